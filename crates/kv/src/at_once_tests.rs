@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::mpsc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_ring::{Addresses, Incarnation, Member, Ring, Status};
+use rkv_storage::{BackendKind, Durability, Faults};
 
-use crate::alone::{engine, ring};
+use crate::alone::{engine, engine_over, ring};
 use crate::{Engine, Write};
 
 fn get(engine: &Arc<Engine>, key: &[u8]) -> Option<Bytes> {
@@ -53,6 +55,51 @@ fn both_ways_see_the_same() {
     assert!(put_at_once(&engine, b"k", "2"));
     assert_eq!(get_at_once(&engine, b"k"), Some(Some("2".into())));
     assert_eq!(engine.coordinator().in_flight(), 0);
+}
+
+#[test]
+fn a_put_overtakes_queued_puts_of_other_keys_only() {
+    // Lost without it: one queued put keeps a busy copy off the short way for good; or it lands on a newer value of its key.
+    let folder = tempfile::tempdir().unwrap();
+    let backend = rkv_storage::open(BackendKind::Fjall, folder.path())
+        .unwrap()
+        .backend;
+    let store = rkv_storage::start(
+        backend,
+        Durability::Always,
+        Duration::ZERO,
+        Faults::default(),
+    )
+    .unwrap();
+    let engine = engine_over(&ring(), store.clone());
+    let put = |key: &[u8]| {
+        let (tell, told) = mpsc::channel();
+        let done = Box::new(move |put: Result<_, _>| tell.send(put.is_ok()).unwrap_or(()));
+        let write = Write::Value {
+            body: "queued".into(),
+            at_ms: None,
+        };
+        engine.put(
+            engine.default_keyspace(),
+            key,
+            write,
+            &PutOptions::default(),
+            done,
+        );
+        told
+    };
+    assert_eq!(put(b"{k}first").recv(), Ok(true));
+    // The writer's thread stands still until `go_on` is dropped.
+    let (go_on, held) = mpsc::sync_channel(0);
+    store.sync(Box::new(move |_| held.iter().for_each(|()| {})));
+    go_on.send(()).unwrap();
+    let queued = put(b"{k}a");
+    assert!(put_at_once(&engine, b"{k}b", "at once"));
+    assert!(!put_at_once(&engine, b"{k}a", "at once"));
+    drop(go_on);
+    assert_eq!(queued.recv(), Ok(true));
+    assert_eq!(get(&engine, b"{k}a"), Some("queued".into()));
+    assert_eq!(get(&engine, b"{k}b"), Some("at once".into()));
 }
 
 #[test]

@@ -112,6 +112,8 @@ pub struct Holding {
     keys: VecDeque<(u64, SmallVec<[Bytes; 1]>)>,
     in_flight: usize,
     last_token: u64,
+    /// The number of the last write that no later one may overtake: a phase, a hint, a deletion, or one that is synced.
+    barrier: u64,
     tally: Tally,
     hints: Addressed,
     /// No entry ends before this; some that did may have been replaced since.
@@ -144,6 +146,7 @@ impl Holding {
             keys: VecDeque::new(),
             in_flight: 0,
             last_token: 0,
+            barrier: 0,
             tally: Tally::new(partitions.slots(id.partition)),
             hints: Addressed::default(),
             first_end_ms: None,
@@ -411,6 +414,9 @@ impl Holding {
             batch.without_values &= !write.brings_value(vnode);
             let Write { key, value, .. } = write;
             if !volatile {
+                if sync || value.is_none() || !self.is_place_of(&key) {
+                    self.barrier = token;
+                }
                 self.leaving.insert(key.clone(), (token, value.clone()));
                 keys.push(key.clone());
             }
@@ -427,9 +433,12 @@ impl Holding {
         token
     }
 
-    /// Whether all writes that left have landed.
-    pub fn is_settled(&self) -> bool {
-        self.in_flight == 0
+    /// Whether a write of `key` may reach the store before those under way: they only put entries under other keys.
+    pub fn may_overtake(&self, key: &[u8]) -> bool {
+        let is_behind_barrier = |(token, _): &(u64, _)| *token > self.barrier;
+        self.in_flight == self.keys.len()
+            && self.keys.front().is_none_or(is_behind_barrier)
+            && !self.is_leaving(key)
     }
 
     /// Makes one write at once, if the store can. It is to land before anybody is told of it: see [`Store::land`]. `None`: nothing has
@@ -604,6 +613,7 @@ impl Holding {
             Space::Meta | Space::Foreign | Space::Log => {}
         }
         self.in_flight += 1;
+        self.barrier = token;
         self.drops.insert(token);
         effects.push(Effect::Drop { token, start, end });
         token

@@ -1,7 +1,9 @@
 //! The fast path of a command: no effects, no waiting.
 //!
-//! A copy that serves, does not move, and has no write under way decides, carries out and counts a get here, and a put if the store
+//! A copy that serves and does not move decides, carries out and counts a get here, and a put if the store
 //! takes it without waiting for a disk, and whoever asks has it land. Any other command takes the usual way through `commands`.
+//!
+//! Such a put overtakes queued puts of other keys. If it queued behind them instead, a busy copy would never come back to this path.
 
 use bytes::Bytes;
 use rkv_storage::{Error, Store};
@@ -23,11 +25,11 @@ impl Actor {
         is_landed_by_caller: bool,
     ) -> bool {
         let may_land_later =
-            || is_landed_by_caller && store.takes_at_once() && self.holding.is_settled();
+            |key| is_landed_by_caller && store.takes_at_once() && self.holding.may_overtake(key);
         let key = match command {
             Command::Get { key } => key,
             Command::Put { key, hint_for }
-                if hint_for.is_empty() && (store.is_volatile() || may_land_later()) =>
+                if hint_for.is_empty() && (store.is_volatile() || may_land_later(key)) =>
             {
                 key
             }
