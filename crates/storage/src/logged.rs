@@ -364,7 +364,8 @@ impl<B: Backend> Logged<B> {
     fn write_out(&self) -> Result<(), Error> {
         self.shared.check()?;
         let unwritten = self.log.lock().take_unwritten();
-        if let Some(unwritten) = unwritten {
+        if let Some(mut unwritten) = unwritten {
+            unwritten.fill_block();
             let written = unwritten.write();
             written.map_err(|error| self.shared.fail_io(&error))?;
             self.log.lock().give_back(unwritten);

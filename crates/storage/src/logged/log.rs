@@ -2,8 +2,7 @@
 //!
 //! Each batch is one record: a checksum, the record's length, the log's life, then its changes. A log's records count up to the
 //! first that is not whole: what a crash tore, or what the file held in an earlier life. For a log that is done with is
-//! written over by a later one: its blocks are there already, so a sync writes what is new and nothing about the file (measured on
-//! ext4: 110 us instead of 200).
+//! written over by a later one: its blocks are there already, so a sync writes what is new and nothing about the file.
 //!
 //! What a crash tears was never synced. So the first record behind a sync bears a mark: how much of which log is on the disk for
 //! certain. A log that is whole for less than that was damaged since, and that is said: who took its end for torn would lose what
@@ -52,6 +51,9 @@ const KEPT_BUFFER_BYTES: usize = 4 << 20;
 /// A file is prepared in pieces of so much, and after each it is rested for so many times as long as that took: the disk is others'.
 const PIECE_BYTES: usize = 256 << 10;
 const RESTS: u32 = 3;
+
+/// A block of the file system, and a page of its cache, on most machines.
+const BLOCK_BYTES: u64 = 4096;
 
 const LOG: &str = "log";
 const SPARE: &str = "spare";
@@ -114,6 +116,15 @@ pub(super) struct Unwritten {
 }
 
 impl Unwritten {
+    /// Fills a block that they begin with zeros, which are no record. Else the system would first read that block of a reused file
+    /// from the disk, and each sync of a growing file would write its length too.
+    pub(super) fn fill_block(&mut self) {
+        let end = (self.at + self.bytes.len() as u64).next_multiple_of(BLOCK_BYTES);
+        if end > self.at.next_multiple_of(BLOCK_BYTES) {
+            self.bytes.resize((end - self.at) as usize, 0);
+        }
+    }
+
     /// After a failure nobody knows what it has: the log is done for.
     pub(super) fn write(&self) -> io::Result<()> {
         self.file.write_all_at(&self.bytes, self.at)
@@ -640,6 +651,28 @@ mod tests {
 
     fn untouched(ends: &[usize], at: usize) -> usize {
         ends.iter().filter(|end| **end <= at).count()
+    }
+
+    /// Lost without it: zeros stand between two records, and all behind them is taken for torn.
+    #[test]
+    fn records_follow_each_other_in_filled_blocks() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Log::begin(dir.path(), 7).unwrap();
+        for n in 0..150 {
+            log.add(&batch(n), |_, _| ());
+            let mut unwritten = log.take_unwritten().unwrap();
+            unwritten.fill_block();
+            unwritten.write().unwrap();
+            log.give_back(unwritten);
+            log.synced(log.pushed());
+            let length = log.file().metadata().unwrap().len();
+            assert_eq!(length, log.bytes().next_multiple_of(BLOCK_BYTES));
+        }
+        let mut next = log.next(dir.path()).unwrap();
+        next.add(&batch(150), |_, _| ());
+        next.push().unwrap();
+        let all: Vec<Batch> = (0..=150).map(batch).collect();
+        assert_eq!(read(dir.path(), &[log.name(), next.name()]).unwrap(), all);
     }
 
     /// Lost without it: a torn batch is taken for whole, or a whole one before it is lost.
