@@ -27,7 +27,7 @@ use crate::problem::Problem;
 
 use entry::{Entry, Sought};
 use room::Room;
-use run::Run;
+use run::{Near, Run};
 
 const SLOTS: usize = 16384;
 
@@ -36,6 +36,13 @@ const REST: usize = SLOTS;
 
 /// What an entry takes besides its key and value: its place in a run, and what the allocator adds.
 const ENTRY_COST: u64 = 48;
+
+/// So many keys are prefetched together: more would push each other out of the nearest cache.
+const AHEAD: usize = 16;
+/// So many runs of a shard are prefetched: most have one for each keyspace.
+const FEW_RUNS: usize = 3;
+/// In a shard with more entries writes are prefetched.
+const LARGE: u64 = 1024;
 
 /// Entries in this process's memory.
 pub struct Memory {
@@ -59,25 +66,60 @@ struct Shard {
 }
 
 impl Shard {
-    fn apply(&mut self, op: &Op) {
-        match op {
-            Op::Put(key, value) => self.put(&Sought::new(key), value),
-            Op::Delete(key) => self.delete(&Sought::new(key)),
+    fn apply<'a>(&mut self, mut ops: impl ExactSizeIterator<Item = &'a Op>) {
+        // Parts of a large collection lie far apart, and nobody has read those that are only written.
+        while ops.len() > 1 && self.entries > LARGE {
+            let some = ops.by_ref().take(AHEAD);
+            let some: SmallVec<[_; AHEAD]> = some.map(|op| (Sought::new(op.key()), op)).collect();
+            let runs = self.prefetch(some.iter().map(|(key, _)| key));
+            for ((key, op), run) in some.iter().zip(runs) {
+                self.latest = run;
+                self.write(key, op);
+            }
         }
+        ops.for_each(|op| self.write(&Sought::new(op.key()), op));
+    }
+
+    fn write(&mut self, key: &Sought<'_>, op: &Op) {
+        match op {
+            Op::Put(_, value) => self.put(key, value),
+            Op::Delete(_) => self.delete(key),
+        }
+    }
+
+    /// Prefetches the entries of these keys together, and returns their runs.
+    fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Sought<'a>>) -> SmallVec<[usize; AHEAD]> {
+        let (mut runs, mut pieces) = (SmallVec::new(), SmallVec::<[_; AHEAD]>::new());
+        for key in keys {
+            let found = self.find_from(runs.last().copied().unwrap_or(self.latest), key);
+            runs.push(found.unwrap_or_default());
+            if let Ok(at) = found {
+                let near = self.runs[at].near(key);
+                near.prefetch_piece();
+                pieces.push(near);
+            }
+        }
+        pieces.iter().for_each(Near::prefetch_entry);
+        runs
     }
 
     /// The run that the key is in, or belongs to; else where one belongs that it begins.
     fn find(&self, key: &Sought<'_>) -> Result<usize, usize> {
+        self.find_from(self.latest, key)
+    }
+
+    /// The same with a guess, which is tried first.
+    fn find_from(&self, guess: usize, key: &Sought<'_>) -> Result<usize, usize> {
         // So it almost always is; and whoever asks for it to be fetched looks at no entries here.
         if let [only] = &self.runs[..]
             && only.is_of(key)
         {
             return Ok(0);
         }
-        if self.is_in(self.latest, key) {
-            return Ok(self.latest);
+        if self.is_in(guess, key) {
+            return Ok(guess);
         }
-        let behind = self.runs.partition_point(|run| run.begins_by(key.whole));
+        let behind = self.runs.partition_point(|run| run.begins_by(key));
         let near = [behind.wrapping_sub(1), behind].into_iter();
         let mut near = near.filter(|at| self.runs.get(*at).is_some_and(|run| run.is_of(key)));
         near.next().ok_or(behind)
@@ -88,21 +130,19 @@ impl Shard {
         let Some(run) = self.runs.get(at).filter(|run| run.is_of(key)) else {
             return false;
         };
-        let neighbour = |at: Option<usize>| self.runs.get(at?);
-        match run.begins_by(key.whole) {
-            true => neighbour(at.checked_add(1)).is_none_or(|next| !next.begins_by(key.whole)),
-            false => neighbour(at.checked_sub(1)).is_none_or(|before| !before.is_of(key)),
-        }
+        // Only a run that was split has a neighbour that the key could belong to.
+        let neighbour = |at: usize| self.runs.get(at).filter(|run| run.is_of(key));
+        (neighbour(at.wrapping_sub(1)).is_none() || run.begins_by(key))
+            && neighbour(at + 1).is_none_or(|next| !next.begins_by(key))
     }
 
     fn get(&self, key: &Sought<'_>) -> Option<&Entry> {
         self.runs[self.find(key).ok()?].get(key)
     }
 
-    fn expect(&self, key: &Sought<'_>, what: fn(&Run, &Sought<'_>)) {
-        if let Ok(at) = self.find(key) {
-            what(&self.runs[at], key);
-        }
+    fn near(&self, key: &[u8]) -> Option<Near<'_>> {
+        let key = Sought::new(key);
+        Some(self.runs[self.find(&key).ok()?].near(&key))
     }
 
     fn put(&mut self, key: &Sought<'_>, value: &[u8]) {
@@ -165,7 +205,10 @@ impl Shard {
 
     /// The runs that may have entries of `start..end`.
     fn touched(&self, start: &[u8], end: &[u8]) -> Range<usize> {
-        let begin_by = |bound: &[u8]| self.runs.partition_point(|run| run.begins_by(bound));
+        let begin_by = |bound: &[u8]| {
+            let bound = Sought::new(bound);
+            self.runs.partition_point(|run| run.begins_by(&bound))
+        };
         let (first, behind) = (begin_by(start), begin_by(end));
         first.saturating_sub(1)..behind
     }
@@ -296,19 +339,24 @@ impl Backend for Memory {
         Ok(())
     }
 
-    /// Shards first, then the places of their entries, then the entries: each look finds what the one before asked for.
+    /// Shards first, then their runs, the pieces, the entries: each pass reads what the one before has prefetched.
     fn expect(&self, keys: &[&Bytes]) {
-        let shards = || keys.iter().map(|key| &self.shards[Memory::shard_of(key)]);
-        shards().for_each(prefetch::fetch);
-        for (key, shard) in keys.iter().zip(shards()) {
-            if let Some(shard) = shard.try_read() {
-                shard.expect(&Sought::new(key), Run::expect_entries);
+        for keys in keys.chunks(AHEAD) {
+            for key in keys {
+                // A shard is longer than a cache line, and ends where the next begins.
+                let shards = self.shards[Memory::shard_of(key)..].iter();
+                shards.take(2).for_each(prefetch::fetch);
             }
-        }
-        for (key, shard) in keys.iter().zip(shards()) {
-            if let Some(shard) = shard.try_read() {
-                shard.expect(&Sought::new(key), Run::expect_value);
+            let shards = keys.iter().map(|key| &self.shards[Memory::shard_of(key)]);
+            // No lock is waited for, so they may be taken in any order.
+            let held: SmallVec<[_; AHEAD]> = shards.map(RwLock::try_read).collect();
+            for shard in held.iter().flatten().filter(|it| it.runs.spilled()) {
+                shard.runs.iter().take(FEW_RUNS).for_each(Run::prefetch);
             }
+            let pieces = held.iter().zip(keys);
+            let pieces = pieces.filter_map(|(shard, key)| shard.as_ref()?.near(key));
+            let pieces: SmallVec<[_; AHEAD]> = pieces.inspect(Near::prefetch_piece).collect();
+            pieces.iter().for_each(Near::prefetch_entry);
         }
     }
 
@@ -325,7 +373,7 @@ impl Backend for Memory {
         let shard = Memory::shard_of(first.key());
         if ops.all(|op| Memory::shard_of(op.key()) == shard) {
             let mut shard = self.shards[shard].write();
-            batch.ops.iter().for_each(|op| shard.apply(op));
+            shard.apply(batch.ops.iter());
             self.note(&mut shard);
             return Ok(());
         }
@@ -339,7 +387,7 @@ impl Backend for Memory {
             .map(|ops| self.shards[ops[0].0].write())
             .collect();
         for (shard, ops) in held.iter_mut().zip(by_shard()) {
-            ops.iter().for_each(|(_, at)| shard.apply(&batch.ops[*at]));
+            shard.apply(ops.iter().map(|(_, at)| &batch.ops[*at]));
             self.note(shard);
         }
         Ok(())

@@ -18,6 +18,8 @@ pub fn fetch<T>(thing: &T) {
 
 /// Has all of `things` fetched.
 pub(crate) fn fetch_all<T>(things: &[T]) {
-    let each = LINE_BYTES.div_ceil(size_of::<T>().max(1));
+    let each = (LINE_BYTES / size_of::<T>().max(1)).max(1);
     things.iter().step_by(each).for_each(fetch);
+    // They need not begin where a line does.
+    things.last().into_iter().for_each(fetch);
 }

@@ -56,11 +56,11 @@ impl Entry {
     }
 
     /// Its key, in a run of this prefix and stem.
-    fn key(&self, prefix: u64, stem: &[u8]) -> Bytes {
+    fn key(&self, prefix: u64, stem: &Stem) -> Bytes {
         let length = stem.len() + self.length();
         let mut key = Vec::with_capacity(length.max(stem.len() + HEAD_BYTES));
         key.extend_from_slice(&prefix.to_be_bytes());
-        key.extend_from_slice(stem);
+        stem.append_to(&mut key);
         key.extend_from_slice(&self.head.to_be_bytes());
         key.truncate(length);
         key.extend_from_slice(self.rest());
@@ -77,7 +77,7 @@ impl Entry {
     }
 
     /// Key and value, in a run of this prefix and stem.
-    pub(super) fn to_pair(&self, prefix: u64, stem: &[u8]) -> (Bytes, Bytes) {
+    pub(super) fn to_pair(&self, prefix: u64, stem: &Stem) -> (Bytes, Bytes) {
         (self.key(prefix, stem), Bytes::copy_from_slice(self.value()))
     }
 
@@ -106,6 +106,39 @@ impl Entry {
     }
 }
 
+/// What the keys of a run have in common behind their first 8 bytes, as numbers that order as these bytes do.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Stem {
+    /// Missing bytes are zero.
+    parts: (u64, u64, u64),
+    length: usize,
+}
+
+impl Stem {
+    fn of(bytes: &[u8]) -> Stem {
+        if bytes.is_empty() {
+            return Stem::default();
+        }
+        let (first, rest) = part_of(bytes);
+        let (second, rest) = part_of(rest);
+        let (third, rest) = part_of(rest);
+        assert!(rest.is_empty(), "keys have at most 32 bytes in common");
+        Stem {
+            parts: (first, second, third),
+            length: bytes.len(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.length
+    }
+
+    fn append_to(&self, key: &mut Vec<u8>) {
+        let parts = <[u64; 3]>::from(self.parts).map(u64::to_be_bytes);
+        key.extend_from_slice(&parts.as_flattened()[..self.length]);
+    }
+}
+
 /// A key that is looked for, in its parts.
 #[derive(Clone, Copy)]
 pub(super) struct Sought<'a> {
@@ -113,7 +146,7 @@ pub(super) struct Sought<'a> {
     /// The first 8 bytes, missing ones as zero.
     pub(super) prefix: u64,
     /// What else its run keeps for all its entries: of most keys nothing.
-    pub(super) stem: &'a [u8],
+    pub(super) stem: Stem,
     /// The next 8 bytes, missing ones as zero.
     pub(super) head: u64,
     rest: &'a [u8],
@@ -134,7 +167,7 @@ impl<'a> Sought<'a> {
         Sought {
             whole: key,
             prefix,
-            stem,
+            stem: Stem::of(stem),
             head,
             rest,
             length: key.len() - stem.len(),
@@ -147,9 +180,11 @@ fn part_of(bytes: &[u8]) -> (u64, &[u8]) {
     match bytes.split_first_chunk::<PART_BYTES>() {
         Some((part, behind)) => (u64::from_be_bytes(*part), behind),
         None => {
-            let mut part = [0; PART_BYTES];
-            part[..bytes.len()].copy_from_slice(bytes);
-            (u64::from_be_bytes(part), &[])
+            let backwards = bytes.iter().rev();
+            (
+                backwards.fold(0, |part, byte| part >> 8 | u64::from(*byte) << 56),
+                &[],
+            )
         }
     }
 }

@@ -14,7 +14,7 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::entry::{Entry, Sought};
+use super::entry::{Entry, Sought, Stem};
 use crate::prefetch;
 
 /// Entries of a piece at most: just under 512 bytes, which allocators have a size for.
@@ -36,15 +36,33 @@ pub(super) struct Run {
     pieces: SmallVec<[Piece; 1]>,
 }
 
-/// At hand: it is compared with each key that is looked for.
-type Stem = SmallVec<[u8; 24]>;
-
 /// Some neighbouring entries.
 struct Piece {
     /// The head of the first: a piece that is passed over is not looked into.
     least: u64,
     /// In order.
     entries: Vec<Entry>,
+}
+
+/// The piece of a key that is needed soon.
+pub(super) struct Near<'a> {
+    entries: &'a [Entry],
+    head: u64,
+}
+
+impl Near<'_> {
+    pub(super) fn prefetch_piece(&self) {
+        prefetch::fetch_all(self.entries);
+    }
+
+    /// Reads the piece, and prefetches the entries that the key is compared with.
+    pub(super) fn prefetch_entry(&self) {
+        let like = self
+            .entries
+            .iter()
+            .filter(|entry| entry.head() == self.head);
+        like.for_each(Entry::expect);
+    }
 }
 
 /// A piece, and a place in it.
@@ -58,7 +76,7 @@ impl Run {
         let least = key.head;
         Run {
             prefix: key.prefix,
-            stem: key.stem.into(),
+            stem: key.stem,
             least,
             pieces: smallvec![Piece { least, entries }],
         }
@@ -66,23 +84,28 @@ impl Run {
 
     /// Whether the key begins as those of this run.
     pub(super) fn is_of(&self, key: &Sought<'_>) -> bool {
-        self.order(key) == Ordering::Equal
+        self.prefix == key.prefix && self.stem == key.stem
     }
 
     /// Whether its first key is at or before this one.
-    pub(super) fn begins_by(&self, key: &[u8]) -> bool {
-        let key = Sought::behind(key, self.stem.len());
-        let order = self.order(&key).then_with(|| {
-            let heads = self.least.cmp(&key.head);
-            heads.then_with(|| self.pieces[0].entries[0].order(&key))
+    #[inline]
+    pub(super) fn begins_by(&self, key: &Sought<'_>) -> bool {
+        let order = |key: &Sought<'_>| {
+            let order = self.stem.cmp(&key.stem).then(self.least.cmp(&key.head));
+            order.then_with(|| self.pieces[0].entries[0].order(key))
+        };
+        let prefixes = self.prefix.cmp(&key.prefix);
+        let order = prefixes.then_with(|| match self.stem.len() == key.stem.len() {
+            true => order(key),
+            false => order(&Sought::behind(key.whole, self.stem.len())),
         });
-        order != Ordering::Greater
+        order.is_le()
     }
 
     /// How what its keys have in common lies to the beginning of this one.
     fn order(&self, key: &Sought<'_>) -> Ordering {
         let prefixes = self.prefix.cmp(&key.prefix);
-        prefixes.then_with(|| order_of_stems(&self.stem, key.stem))
+        prefixes.then_with(|| self.stem.cmp(&key.stem))
     }
 
     /// The upper half, if it has become long.
@@ -93,7 +116,7 @@ impl Run {
         let pieces: SmallVec<[Piece; 1]> = self.pieces.drain(MOST_PIECES / 2..).collect();
         Some(Run {
             prefix: self.prefix,
-            stem: self.stem.clone(),
+            stem: self.stem,
             least: pieces[0].least,
             pieces,
         })
@@ -108,7 +131,8 @@ impl Run {
         let at = self.piece_of(key);
         let entries = self.pieces.get(at).map_or(&[][..], |piece| &piece.entries);
         let is_less = |entry: &&Entry| entry.head() < key.head;
-        let less = entries.iter().take_while(is_less).count();
+        // All are read, without a branch: their cache misses overlap.
+        let less = entries.iter().filter(is_less).count();
         let is_like = |entry: &&Entry| entry.head() == key.head;
         let like = entries[less..].iter().take_while(is_like).count();
         let found = entries[less..less + like].binary_search_by(|entry| entry.order(key));
@@ -120,6 +144,12 @@ impl Run {
 
     /// The last piece that begins at or before the key; the first, if none does.
     fn piece_of(&self, key: &Sought<'_>) -> usize {
+        // By numbers alone the search has no branch to mispredict.
+        let upto = self.pieces.partition_point(|piece| piece.least <= key.head);
+        let at = upto.saturating_sub(1);
+        if at == 0 || self.pieces[at].least < key.head {
+            return at;
+        }
         let begins_by = |piece: &Piece| match piece.least.cmp(&key.head) {
             Ordering::Less => true,
             Ordering::Equal => piece.entries[0].order(key) != Ordering::Greater,
@@ -150,28 +180,21 @@ impl Run {
         Some(&self.pieces[at].entries[place])
     }
 
-    /// Has the piece fetched that the key is in.
-    pub(super) fn expect_entries(&self, key: &Sought<'_>) {
-        if let Some(piece) = self.likely(key) {
-            prefetch::fetch_all(&piece.entries);
-        }
+    /// Prefetches what a search reads first.
+    pub(super) fn prefetch(&self) {
+        prefetch::fetch(&self.prefix);
+        prefetch::fetch(&self.least);
+        prefetch::fetch(&self.pieces);
     }
 
-    /// Has the entry fetched.
-    pub(super) fn expect_value(&self, key: &Sought<'_>) {
-        let mut entries = self
-            .likely(key)
-            .into_iter()
-            .flat_map(|piece| &piece.entries);
-        if let Some(entry) = entries.find(|entry| entry.head() == key.head) {
-            entry.expect();
-        }
-    }
-
-    /// The piece of the key, as far as numbers tell: no entry is looked into.
-    fn likely(&self, key: &Sought<'_>) -> Option<&Piece> {
+    /// The entries that the key is among, as far as numbers tell: none is looked into.
+    pub(super) fn near(&self, key: &Sought<'_>) -> Near<'_> {
         let behind = self.pieces.partition_point(|piece| piece.least <= key.head);
-        self.pieces.get(behind.saturating_sub(1))
+        let piece = self.pieces.get(behind.saturating_sub(1));
+        Near {
+            entries: piece.map_or(&[], |piece| &piece.entries),
+            head: key.head,
+        }
     }
 
     /// Holds the value under the key; how many bytes of key and value were held there before, if there was an entry.
@@ -309,19 +332,6 @@ impl Run {
             Ordering::Greater => (0, 0),
         }
     }
-}
-
-/// A few bytes are compared as numbers: almost always these tell it.
-fn order_of_stems(one: &[u8], other: &[u8]) -> Ordering {
-    if one.len() != other.len() {
-        // The bound of a range may be short.
-        return one.cmp(other);
-    }
-    let (ones, rest) = one.as_chunks::<8>();
-    let (others, other_rest) = other.as_chunks::<8>();
-    let number = |part: &[u8; 8]| u64::from_be_bytes(*part);
-    let parts = ones.iter().map(number).cmp(others.iter().map(number));
-    parts.then_with(|| rest.iter().cmp(other_rest))
 }
 
 /// Grows a piece that is full and smaller than it may be.
