@@ -4,14 +4,13 @@
 //! member is the first entry behind it, and the block before another is found by its key: engines need only read forwards.
 //! Up to a block's size a set has none.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 
 use crate::changes::after;
-use crate::ordered::Ordered;
-use crate::place::{Stem, Tag, is_part, joined};
+use crate::place::{Stem, joined};
 use crate::ranking::{END, under};
 use crate::refusal::Result;
-use crate::{Entry, Evaluation, Table, Write};
+use crate::{Changes, Entry, Evaluation, Table};
 
 /// Blocks that are read at once.
 const PAGE: usize = 64;
@@ -36,45 +35,20 @@ impl Block {
         }
     }
 
-    /// What its entry holds.
-    fn encode(&self) -> Bytes {
-        let mut value = Vec::with_capacity(4 + self.start.len());
+    pub(crate) fn decode((key, mut value): Entry) -> Block {
+        Block {
+            end: key.slice(size_of::<Stem>()..),
+            count: value.try_get_u32().unwrap_or_default().into(),
+            start: value,
+        }
+    }
+
+    /// Writes its entry.
+    fn write(&self, stem: &Stem, changes: &mut Changes<'_>) {
         let count = u32::try_from(self.count).expect("a block has some hundred members");
-        value.put_u32(count);
-        value.put_slice(&self.start);
-        value.into()
-    }
-}
-
-/// More are forgotten: those of a set of some million members.
-const MOST_KNOWN: usize = 8192;
-
-/// Entries of blocks that were looked at or written, by their store keys. Each tells by itself which members are in it, so some are of
-/// use without the others.
-#[derive(Debug, Clone, Default)]
-pub struct KnownBlocks(Ordered<Bytes>);
-
-impl KnownBlocks {
-    /// These writes were made.
-    pub fn follow(&mut self, writes: &[Write]) {
-        for (key, value) in writes.iter().filter(|(key, _)| is_part(key, Tag::Block)) {
-            match value {
-                Some(value) => self.0.set(key, value.clone()),
-                None => self.0.remove(key),
-            }
-        }
-        self.forget_if_many();
-    }
-
-    pub(crate) fn forget_if_many(&mut self) {
-        if self.0.len() > MOST_KNOWN {
-            self.clear();
-        }
-    }
-
-    /// Forgets all: the table is another.
-    pub fn clear(&mut self) {
-        self.0.clear();
+        let key = changes.join(&[stem, &self.end]);
+        let value = changes.join(&[&count.to_be_bytes(), &self.start]);
+        changes.put(key, value);
     }
 }
 
@@ -91,65 +65,61 @@ impl Blocks {
     /// The block that a rank key belongs to; none where there are no blocks.
     pub(crate) fn of(&self, on: &Evaluation<'_>, rank: &[u8]) -> Result<Option<Block>> {
         // One that ends just behind it, or later.
-        self.at_place(on, &joined(&[&self.stem, rank, &[0]]))
+        self.ending_at(on, &joined(&[rank, &[0]]))
     }
 
-    /// The block that ends there, or else the one around it.
-    pub(crate) fn ending_at(&self, on: &Evaluation<'_>, end: &[u8]) -> Result<Option<Block>> {
-        self.at_place(on, &joined(&[&self.stem, end]))
-    }
-
-    /// The same by the store key of a block that ends there. The last is looked at first: where many members were taken from the end,
+    /// The block that ends there, or else the one around it. The last is looked at first: where many members were taken from the end,
     /// deleted blocks lie before it.
-    fn at_place(&self, on: &Evaluation<'_>, place: &[u8]) -> Result<Option<Block>> {
-        if let Some(known) = self.known(on, place) {
-            return Ok(Some(known));
+    pub(crate) fn ending_at(&self, on: &Evaluation<'_>, end: &[u8]) -> Result<Option<Block>> {
+        if let Some(known) = on.blocks.borrow().ending_at(&self.stem, end) {
+            return Ok(Some(known.clone()));
         }
-        let end = &place[self.stem.len()..];
         let last = under(&self.stem, END);
         let found = match on.changes.get(&last)? {
             None => None,
-            Some(value) => match self.block((last, value)) {
+            Some(value) => match Block::decode((last, value)) {
                 last if &last.start[..] < end => Some(last),
                 _ => self.read(on, end, END, 1)?.pop(),
             },
         };
         if let Some(block) = &found {
-            let (key, value) = (under(&self.stem, &block.end), block.encode());
-            on.blocks.borrow_mut().0.insert(key, value);
+            on.blocks.borrow_mut().put(&self.stem, block);
         }
         Ok(found)
     }
 
-    /// The same, if a command before has written it, or looked at it.
-    fn known(&self, on: &Evaluation<'_>, place: &[u8]) -> Option<Block> {
-        let known = on.blocks.borrow();
-        let (key, value) = known.0.from(place).next()?;
-        let is_of_this = key.starts_with(&self.stem);
-        let block = is_of_this.then(|| self.block((key.clone(), value.clone())))?;
-        (block.start[..] < place[self.stem.len()..]).then_some(block)
+    /// Changes the count of a rank key's block, if that is cached and need be neither divided nor joined then. False: nothing was done.
+    pub(crate) fn recount(&self, on: &mut Evaluation<'_>, rank: &[u8], by: i64) -> bool {
+        let Some(block) = on.blocks.get_mut().of(&self.stem, rank) else {
+            return false;
+        };
+        let most = on.context.limits.block_members;
+        let count = block.count.saturating_add_signed(by);
+        if count > most || by < 0 && is_small(count, most) {
+            return false;
+        }
+        block.count = count;
+        block.write(&self.stem, &mut on.changes);
+        true
     }
 
     pub(crate) fn put(&self, on: &mut Evaluation<'_>, block: &Block) {
-        let (key, value) = (under(&self.stem, &block.end), block.encode());
-        on.blocks.get_mut().0.set(&key, value.clone());
-        on.changes.put(key, value);
+        on.blocks.get_mut().put(&self.stem, block);
+        block.write(&self.stem, &mut on.changes);
     }
 
     fn delete(&self, on: &mut Evaluation<'_>, end: &[u8]) {
-        let key = under(&self.stem, end);
-        on.blocks.get_mut().0.remove(&key);
-        on.changes.delete(key);
+        on.blocks.get_mut().remove(&self.stem, end);
+        on.changes.delete(under(&self.stem, end));
     }
 
     /// Notes that a block has lost a member, and joins it with a neighbour if both hold little.
     pub(crate) fn shrink(&self, on: &mut Evaluation<'_>, mut block: Block) -> Result<()> {
         block.count -= 1;
         let most = on.context.limits.block_members;
-        let neighbour = match block.count {
-            0 => self.neighbour(on, &block)?,
-            count if count < most / 4 => self.neighbour(on, &block)?,
-            _ => None,
+        let neighbour = match is_small(block.count, most) {
+            true => self.neighbour(on, &block)?,
+            false => None,
         };
         let joined =
             neighbour.filter(|other| block.count == 0 || block.count + other.count < most * 3 / 4);
@@ -237,14 +207,11 @@ impl Blocks {
     fn read(&self, on: &Evaluation<'_>, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Block>> {
         let to = under(&self.stem, &after(to));
         let entries = on.changes.range(&under(&self.stem, from), &to, most)?;
-        Ok(entries.into_iter().map(|entry| self.block(entry)).collect())
+        Ok(entries.into_iter().map(Block::decode).collect())
     }
+}
 
-    fn block(&self, (key, mut value): Entry) -> Block {
-        Block {
-            end: key.slice(self.stem.len()..),
-            count: value.try_get_u32().unwrap_or_default().into(),
-            start: value,
-        }
-    }
+/// Whether a block of so many members is to be joined with a neighbour that has room.
+fn is_small(count: u64, most: u64) -> bool {
+    count == 0 || count < most / 4
 }

@@ -4,11 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::ordered::Ordered;
 use crate::place::slot_of;
 use crate::{Entry, Place, Table, Unreadable};
+
+/// Short keys and values share allocations of this size.
+const BUFFER_BYTES: usize = 1024;
 
 /// A store key, and what it holds from then on; `None`: nothing.
 pub type Write = (Bytes, Option<Bytes>);
@@ -28,6 +31,8 @@ pub struct Changes<'t> {
     table: &'t dyn Table,
     writes: Ordered<Option<Bytes>>,
     bytes: usize,
+    /// Room for the next keys and values: see [`Changes::join`].
+    buffer: BytesMut,
 }
 
 impl<'t> Changes<'t> {
@@ -37,7 +42,21 @@ impl<'t> Changes<'t> {
             table,
             writes: Ordered::default(),
             bytes: 0,
+            buffer: BytesMut::new(),
         }
+    }
+
+    /// Puts together a key or value that is about to be written. It shares an allocation with its neighbours, which live as long.
+    #[inline]
+    pub(crate) fn join(&mut self, pieces: &[&[u8]]) -> Bytes {
+        let bytes = pieces.iter().map(|piece| piece.len()).sum();
+        if self.buffer.capacity() < bytes {
+            self.buffer = BytesMut::with_capacity(BUFFER_BYTES.max(bytes));
+        }
+        for piece in pieces {
+            self.buffer.extend_from_slice(piece);
+        }
+        self.buffer.split().freeze()
     }
 
     /// `key` holds `value` from now on.

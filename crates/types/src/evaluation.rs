@@ -6,9 +6,9 @@ use bytes::{BufMut, Bytes};
 use rkv_resp::{CommandError, Reply, integer};
 use rkv_ring::Slot;
 
-use crate::blocks::KnownBlocks;
 use crate::command::Keys;
 use crate::head::{Body, Head};
+use crate::known_blocks::KnownBlocks;
 use crate::place::{Tag, is_of, slot_of};
 use crate::refusal::{Result, Stop, WRONG_TYPE, refuse};
 use crate::{Changes, Place, Spec, Table, Unreadable, Write, command};
@@ -159,7 +159,6 @@ impl<'t> Evaluation<'t> {
 
     /// Those that it knows, as the table has them once all is written that comes out.
     pub fn take_blocks(&mut self) -> KnownBlocks {
-        self.blocks.get_mut().forget_if_many();
         self.blocks.take()
     }
 
@@ -276,10 +275,14 @@ impl<'t> Evaluation<'t> {
                 held.map(Head::decode).transpose()?
             }
         };
-        match head {
-            Some(head) => self.unless_ended(key, head),
-            None => Ok(None),
+        let Some(head) = head else {
+            return Ok(None);
+        };
+        // A large collection's head often stays as it is, and the next command needs it again.
+        if matches!((&looked.held, &head.body), (Held::Unknown, Body::Split(_))) {
+            looked.held = Held::Head(head.clone());
         }
+        self.unless_ended(key, head)
     }
 
     fn unless_ended(&mut self, key: &[u8], head: Head) -> Result<Option<Head>> {
@@ -477,7 +480,8 @@ impl<'t> Evaluation<'t> {
 
     /// Replaces a string by a number; its deadline stays.
     pub(crate) fn put_number(&mut self, key: &[u8], number: i64, deadline_ms: Option<u64>) {
-        self.write_held(key, Held::Bytes(Head::encode_number(number, deadline_ms)));
+        let head = Head::encode_number(number, deadline_ms, &mut self.changes);
+        self.write_held(key, Held::Bytes(head));
     }
 
     /// An id for the parts of a collection. Following the time, it is above all that a keyspace had before it was restored.

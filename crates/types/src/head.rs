@@ -6,7 +6,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_resp::integer;
 
-use crate::Unreadable;
+use crate::{Changes, Unreadable};
 
 const FORMAT: u8 = 2;
 const TYPE: u8 = 0x0f;
@@ -178,13 +178,17 @@ impl Head {
     }
 
     /// The entry of a string that is a number.
-    pub(crate) fn encode_number(number: i64, deadline_ms: Option<u64>) -> Bytes {
+    pub(crate) fn encode_number(
+        number: i64,
+        deadline_ms: Option<u64>,
+        changes: &mut Changes<'_>,
+    ) -> Bytes {
         let mut text = itoa::Buffer::new();
         let text = text.format(number).as_bytes();
         let flags = deadline_ms.map_or(0, |_| HAS_DEADLINE);
         let deadline = deadline_ms.map(u64::to_be_bytes);
         let deadline = deadline.as_ref().map_or(&[][..], |bytes| bytes);
-        [&[FORMAT, flags], deadline, text].concat().into()
+        changes.join(&[&[FORMAT, flags], deadline, text])
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Head, Unreadable> {
@@ -362,7 +366,8 @@ mod tests {
                 deadline_ms,
                 ..Head::string(number.to_string().into())
             };
-            let bytes = Head::encode_number(number, deadline_ms);
+            let bytes =
+                Head::encode_number(number, deadline_ms, &mut Changes::new(&crate::Nothing));
             assert_eq!(bytes, head.encode());
             assert_eq!(Head::number(&bytes), Some((number, deadline_ms)));
         }

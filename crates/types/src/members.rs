@@ -114,15 +114,21 @@ impl Members {
         }
     }
 
-    /// The same where the name is about to get another value, which depends on this one.
-    pub(crate) fn look(&mut self, on: &Evaluation<'_>, name: &[u8]) -> Result<Option<Bytes>> {
+    /// What `see` makes of the value, where the name is about to get another value, which depends on this one.
+    pub(crate) fn look<T>(
+        &mut self,
+        on: &Evaluation<'_>,
+        name: &[u8],
+        see: impl FnOnce(&[u8]) -> T,
+    ) -> Result<Option<T>> {
         if let Parts::Split(split) = &self.parts {
             let entry = self.entry(on, split.id, name);
             let held = on.changes.get(&entry)?;
-            self.looked = Some((entry, held.clone()));
-            return Ok(held);
+            let seen = held.as_deref().map(see);
+            self.looked = Some((entry, held));
+            return Ok(seen);
         }
-        self.get(on, name)
+        Ok(self.get(on, name)?.as_deref().map(see))
     }
 
     /// Returns the value that the name had before.

@@ -59,32 +59,12 @@ impl<T> Default for Ordered<T> {
 }
 
 impl<T> Ordered<T> {
-    pub(crate) fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    pub(crate) fn clear(&mut self) {
-        self.0.clear();
-    }
-
     pub(crate) fn get(&self, key: &[u8]) -> Option<&T> {
         self.0.get(Sought::ref_cast(key))
     }
 
     pub(crate) fn insert(&mut self, key: Bytes, value: T) {
         self.0.insert(Key(key), value);
-    }
-
-    /// [`Ordered::insert`] for a key that is often there: it is copied only where it is not.
-    pub(crate) fn set(&mut self, key: &Bytes, value: T) {
-        match self.0.get_mut(Sought::ref_cast(key)) {
-            Some(held) => *held = value,
-            None => self.insert(key.clone(), value),
-        }
-    }
-
-    pub(crate) fn remove(&mut self, key: &[u8]) {
-        self.0.remove(Sought::ref_cast(key));
     }
 
     /// From the first key on to before the second.

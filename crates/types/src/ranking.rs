@@ -78,7 +78,8 @@ impl Ranking {
         split: &mut Split,
         rank: &[u8],
     ) -> Result<()> {
-        on.changes.put(under(&self.members, rank), Bytes::new());
+        let entry = on.changes.join(&[&self.members, rank]);
+        on.changes.put(entry, Bytes::new());
         match &mut split.ends {
             Ends::Scores { lowest, .. } if split.count > 1 && rank < &lowest[..] => {
                 *lowest = Bytes::copy_from_slice(rank);
@@ -94,6 +95,9 @@ impl Ranking {
                     highest: only,
                 }
             }
+        }
+        if self.blocks.recount(on, rank, 1) {
+            return Ok(());
         }
         let most = on.context.limits.block_members;
         let block = match self.blocks.of(on, rank)? {
@@ -143,7 +147,8 @@ impl Ranking {
         split: &mut Split,
         rank: &[u8],
     ) -> Result<()> {
-        on.changes.delete(under(&self.members, rank));
+        let entry = on.changes.join(&[&self.members, rank]);
+        on.changes.delete(entry);
         let (lowest, highest) = ends(split);
         let next = match rank {
             _ if split.count == 0 => None,
@@ -157,6 +162,9 @@ impl Ranking {
         if let (Some(next), Ends::Scores { lowest, highest }) = (next, &mut split.ends) {
             let end = if rank == &lowest[..] { lowest } else { highest };
             *end = next;
+        }
+        if self.blocks.recount(on, rank, -1) {
+            return Ok(());
         }
         match self.blocks.of(on, rank)? {
             Some(block) => self.blocks.shrink(on, block),

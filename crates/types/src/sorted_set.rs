@@ -63,7 +63,7 @@ impl SortedSet {
 
     /// The same where the member may get another score, which depends on this one.
     pub(crate) fn look(&mut self, on: &Evaluation<'_>, member: &[u8]) -> Result<Option<f64>> {
-        Ok(self.members.look(on, member)?.map(score_of))
+        self.members.look(on, member, |value| score_of(value))
     }
 
     /// Adds a member or gives it another score.
@@ -74,7 +74,7 @@ impl SortedSet {
         score: f64,
     ) -> Result<()> {
         let value = encode(score).to_be_bytes();
-        let held = Bytes::copy_from_slice(&value);
+        let held = on.changes.join(&[&value]);
         let before = self.members.put(on, member, held)?;
         if before.as_deref() == Some(&value[..]) || self.begin_ranking(on)? {
             return Ok(());
@@ -197,6 +197,6 @@ fn scored(mut rank: Bytes) -> Scored {
     (rank, score)
 }
 
-pub(crate) fn score_of(mut value: Bytes) -> f64 {
+pub(crate) fn score_of(mut value: impl Buf) -> f64 {
     decode(value.try_get_u64().unwrap_or_default())
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use rkv_resp::reply::double;
 use rkv_resp::{CommandError, Reply};
+use smallvec::SmallVec;
 
 use super::random::{self, Count};
 use super::scan::scan;
@@ -63,7 +64,9 @@ impl Options {
             ..Options::default()
         };
         let mut rest = args;
-        while let [option, behind @ ..] = rest {
+        while let [option, behind @ ..] = rest
+            && option.first().is_some_and(u8::is_ascii_alphabetic)
+        {
             let flag = match option.to_ascii_uppercase().as_slice() {
                 b"NX" => &mut options.nx,
                 b"XX" => &mut options.xx,
@@ -109,7 +112,7 @@ impl Options {
 
 pub(super) fn zadd(on: &mut Evaluation<'_>, args: &[Bytes], incr: bool) -> Result<Reply> {
     let (options, pairs) = Options::parse(&args[2..], incr)?;
-    let mut scores = Vec::with_capacity(pairs.len());
+    let mut scores = SmallVec::<[_; 4]>::with_capacity(pairs.len());
     for [score, member] in pairs {
         scores.push((score::parse(score)?, member));
     }

@@ -1,0 +1,133 @@
+//! A leader's cache of the counted blocks of large sorted sets.
+//!
+//! A member that moves changes the counts of two blocks. Without the cache each would take a range read to find. A block says by itself
+//! which members it has, so any part of a set's blocks is of use.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::Write;
+use crate::blocks::Block;
+use crate::place::{Stem, Tag, is_part};
+
+/// With more blocks the cache is emptied: they are those of some million members.
+const MOST: usize = 8192;
+
+/// Blocks that were read or written, as the table has them.
+#[derive(Debug, Clone, Default)]
+pub struct KnownBlocks {
+    sets: BTreeMap<Stem, Set>,
+    count: usize,
+}
+
+/// Blocks of one sorted set in the order of their ends, each beside the score of its end: most searches read only these.
+#[derive(Debug, Clone, Default)]
+struct Set(Vec<(u64, Box<Block>)>);
+
+impl Set {
+    /// The position of the block that ends there, or else of the first that ends later.
+    fn find(&self, end: &[u8]) -> Result<usize, usize> {
+        let score = score_of(end);
+        self.0.binary_search_by(|(other, block)| {
+            other.cmp(&score).then_with(|| block.end[..].cmp(end))
+        })
+    }
+}
+
+/// The first 8 bytes of a rank key or of a bound, as a number that orders as they do.
+fn score_of(rank: &[u8]) -> u64 {
+    let padded = || std::array::from_fn(|at| rank.get(at).copied().unwrap_or(0));
+    u64::from_be_bytes(rank.first_chunk().copied().unwrap_or_else(padded))
+}
+
+impl KnownBlocks {
+    /// These writes were made.
+    pub fn follow(&mut self, writes: &[Write]) {
+        for (key, value) in writes.iter().filter(|(key, _)| is_part(key, Tag::Block)) {
+            match (key.split_first_chunk(), value) {
+                (Some((stem, _)), Some(value)) => {
+                    self.put(stem, &Block::decode((key.clone(), value.clone())));
+                }
+                (Some((stem, end)), None) => self.remove(stem, end),
+                (None, _) => {}
+            }
+        }
+    }
+
+    /// Forgets all: the table is another.
+    pub fn clear(&mut self) {
+        *self = KnownBlocks::default();
+    }
+
+    /// The block that this rank key belongs to.
+    pub(crate) fn of(&mut self, stem: &Stem, rank: &[u8]) -> Option<&mut Block> {
+        let set = self.sets.get_mut(stem)?;
+        let at = set.find(rank).map_or_else(|later| later, |ended| ended + 1);
+        let (_, block) = set.0.get_mut(at)?;
+        (block.start[..] <= *rank).then_some(block)
+    }
+
+    /// The block that ends there, or else the one around it.
+    pub(crate) fn ending_at(&self, stem: &Stem, end: &[u8]) -> Option<&Block> {
+        let set = self.sets.get(stem)?;
+        let (Ok(at) | Err(at)) = set.find(end);
+        let (_, block) = set.0.get(at)?;
+        (block.start[..] < *end).then_some(block)
+    }
+
+    pub(crate) fn put(&mut self, stem: &Stem, block: &Block) {
+        if self.count >= MOST {
+            self.clear();
+        }
+        // Copied, so that the cache keeps no larger buffer alive.
+        let mut end = Bytes::from([&block.start[..], &block.end].concat());
+        let (start, count) = (end.split_to(block.start.len()), block.count);
+        let block = Block { start, end, count };
+        let set = self.sets.entry(*stem).or_default();
+        match set.find(&block.end) {
+            Ok(at) => *set.0[at].1 = block,
+            Err(at) => {
+                set.0.insert(at, (score_of(&block.end), Box::new(block)));
+                self.count += 1;
+            }
+        }
+    }
+
+    pub(crate) fn remove(&mut self, stem: &Stem, end: &[u8]) {
+        if let Some(set) = self.sets.get_mut(stem)
+            && let Ok(at) = set.find(end)
+        {
+            set.0.remove(at);
+            self.count -= 1;
+            if set.0.is_empty() {
+                self.sets.remove(stem);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lost without it: a member at a border, or of a block that is not cached, is counted in the neighbour, and ranks are wrong for good.
+    #[test]
+    fn a_block_has_its_start_and_not_its_end() {
+        let (mut known, stem) = (KnownBlocks::default(), Stem::default());
+        let rank = |member: &str| Bytes::from(format!("onescore{member}"));
+        for (start, end, count) in [("h", "k", 3), ("b", "d", 1), ("d", "f", 2)] {
+            let (start, end) = (rank(start), rank(end));
+            known.put(&stem, &Block { start, end, count });
+        }
+        let members = ["a", "b", "d", "f", "g", "h", "k"].map(rank);
+        let counts = members
+            .clone()
+            .map(|it| known.of(&stem, &it).map_or(0, |it| it.count));
+        assert_eq!(counts, [0, 1, 2, 0, 0, 3, 0]);
+        let counts = members.map(|it| known.ending_at(&stem, &it).map_or(0, |it| it.count));
+        assert_eq!(counts, [0, 0, 1, 2, 0, 0, 3]);
+        known.remove(&stem, &rank("d"));
+        assert_eq!(known.of(&stem, &rank("b")), None);
+    }
+}
