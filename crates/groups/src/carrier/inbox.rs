@@ -11,7 +11,7 @@ pub(super) struct Inbox<T> {
 
 struct Waiting<T> {
     orders: VecDeque<T>,
-    /// The thread sleeps.
+    /// The thread sleeps, and nobody has woken it.
     sleeps: bool,
     /// It is to look, whatever has come.
     is_called: bool,
@@ -40,9 +40,7 @@ impl<T> Inbox<T> {
     pub(super) fn send(&self, order: T) {
         let mut waiting = self.lock();
         waiting.orders.push_back(order);
-        if waiting.sleeps {
-            self.came.notify_one();
-        }
+        self.wake(waiting);
     }
 
     /// For somebody who looks soon: the thread is not woken.
@@ -54,7 +52,14 @@ impl<T> Inbox<T> {
     pub(super) fn call(&self) {
         let mut waiting = self.lock();
         waiting.is_called = true;
-        if waiting.sleeps {
+        self.wake(waiting);
+    }
+
+    /// Wakes the thread once for each sleep, since that is a system call; and without the lock, which it needs at once.
+    fn wake(&self, mut waiting: MutexGuard<'_, Waiting<T>>) {
+        let sleeps = std::mem::take(&mut waiting.sleeps);
+        drop(waiting);
+        if sleeps {
             self.came.notify_one();
         }
     }
