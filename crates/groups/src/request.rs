@@ -136,16 +136,15 @@ impl Bundle {
     pub fn bytes(&self) -> usize {
         self.body.len()
     }
-}
 
-impl From<Bundle> for Parcel {
-    fn from(bundle: Bundle) -> Parcel {
+    /// Takes its commands out, to be asked. None is added after that.
+    pub fn finish(&mut self) -> Parcel {
         Parcel {
-            body: bundle.body.freeze(),
-            commands: bundle.commands,
+            body: std::mem::take(&mut self.body).freeze(),
+            commands: self.commands,
             is_alone: false,
             waits_ms: None,
-            is_write: bundle.is_write,
+            is_write: self.is_write,
             is_long: false,
             is_stale: false,
         }

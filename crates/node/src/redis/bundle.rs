@@ -65,8 +65,7 @@ impl Together {
     }
 
     pub(super) fn begin(mut self) -> UnderWay {
-        let empty = Bundle::new(self.manner.protocol);
-        let parcel = std::mem::replace(&mut self.bundle, empty).into();
+        let parcel = self.bundle.finish();
         UnderWay { of: self, parcel }
     }
 }
