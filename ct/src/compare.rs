@@ -1,12 +1,12 @@
 //! Compares the speed of rkv with that of others on this machine, in one run.
 //!
-//! Sixteen cases, each with a goal. Both sides of a case are started beforehand and asked in turns; the first of a round is
+//! Each case has a goal. Both sides of a case are started beforehand and asked in turns; the first of a round is
 //! the second of the next. Each round gives a ratio; the result is their median, with the lowest and the highest.
 //!
 //! [`spread`] medians and ratios · [`table`] the result · [`stage`] starts both sides · [`benchmark`] runs redis-benchmark
 //! · [`asking`] connections of our own · the cases: `one_node` 1, 2 and 14 · `three_nodes` 3 and 4 · `waited` 5 · `memory` 6 ·
-//! `handoff` 7 and 8 · `strong` 9 · `types` 10 · `large` 11 · `groups` 12 · `secure` 13 · `engines` 15 · `dying` 16 · [`before`] holds this program against an older one
-//! instead.
+//! `handoff` 7 and 8 · `strong` 9 · `types` 10 · `large` 11 · `groups` 12 · `secure` 13 · `engines` 15 · `dying` 16 ·
+//! `latency` 17 · `thousand` 18 · [`before`] holds this program against an older one instead.
 
 pub mod asking;
 pub mod before;
@@ -16,6 +16,7 @@ mod engines;
 mod groups;
 mod handoff;
 mod large;
+mod latency;
 mod memory;
 mod one_node;
 mod secure;
@@ -23,6 +24,7 @@ pub mod spread;
 pub mod stage;
 mod strong;
 pub mod table;
+mod thousand;
 mod three_nodes;
 mod types;
 mod waited;
@@ -66,12 +68,14 @@ pub fn run(case: u8, extent: Extent) -> Result<Vec<Line>> {
         14 => one_node::as_usual(extent),
         15 => engines::beside_engines(extent),
         16 => dying::one_of_three(extent),
+        17 => latency::one_connection(extent),
+        18 => thousand::simulated(extent),
         _ => anyhow::bail!("there is no case {case}: name one of 1 to {}", CASES.len()),
     }
 }
 
 /// The cases, in their order.
-pub const CASES: [Case; 16] = [
+pub const CASES: [Case; 18] = [
     Case {
         number: 1,
         what: "one node, memory, against redis-server without a log",
@@ -135,6 +139,14 @@ pub const CASES: [Case; 16] = [
     Case {
         number: 16,
         what: "quorum calls while one of three nodes is killed and comes back",
+    },
+    Case {
+        number: 17,
+        what: "the slowest calls of one connection, one node, memory, against redis-server",
+    },
+    Case {
+        number: 18,
+        what: "1,000 nodes with 16,384 partitions, simulated",
     },
 ];
 

@@ -25,7 +25,7 @@ struct Arguments {
     /// Only this case; may be given several times.
     #[arg(long = "case", value_name = "N", value_parser = clap::value_parser!(u8).range(1..=CASES.len() as i64))]
     cases: Vec<u8>,
-    /// Ask this program of rkv instead of the others, to see what a change costs; cases 1 to 5.
+    /// Ask this program of rkv instead of the others, to see what a change costs; cases 1 to 5, and 9 and 17 if they are named.
     #[arg(long, value_name = "BINARY")]
     before: Option<PathBuf>,
     /// Where results.json and table.md go.

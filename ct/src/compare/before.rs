@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 use super::spread::{Spread, spread};
 use super::stage::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, lines, one_node, three_nodes, waited};
+use super::{Extent, in_turns, latency, lines, one_node, strong, three_nodes, waited};
 use crate::processes::binary;
 
 /// Two measurements of the same program differ by so much.
@@ -17,10 +17,10 @@ const GOAL: Goal = Goal::AtLeast(0.97);
 /// The same of what something costs.
 const MOST_COST: Goal = Goal::AtMost(1.03);
 
-/// Runs a case that has rates, 1 to 5, with [`binary`] and with `before`.
+/// Runs one of the cases 1 to 5, 9 and 17 with [`binary`] and with `before`.
 pub fn run(case: u8, before: &Path, extent: Extent) -> Result<Vec<Line>> {
     let wants: &[Tool] = match case {
-        5 => &[],
+        5 | 9 | 17 => &[],
         _ => &[Tool::Benchmark],
     };
     if let Some(skipped) = stage::missing(case, wants) {
@@ -43,8 +43,18 @@ pub fn run(case: u8, before: &Path, extent: Extent) -> Result<Vec<Line>> {
         5 => pairs(case, [waited::FIGURE], before, extent, |program| {
             waited::rkv(program, extent)
         }),
+        9 => pairs(
+            case,
+            strong::ROUND.map(|it| it.0),
+            before,
+            extent,
+            |program| strong::rkv(program, extent),
+        ),
+        17 => pairs(case, latency::FIGURES, before, extent, |program| {
+            latency::rkv(program, extent)
+        }),
         _ => {
-            bail!("case {case} has no rates to hold against those of a binary before: name 1 to 5")
+            bail!("case {case} cannot be held against a binary before: name 1 to 5, 9 or 17")
         }
     }
 }
@@ -59,10 +69,13 @@ fn pairs<const N: usize, Round: FnMut() -> Result<[f64; N]>>(
     let (new, old) = (start(binary())?, start(before)?);
     let pairs = in_turns(extent.rounds, new, old)?;
     let mut figures = figures.map(|what| (what, "the binary before", "/s", GOAL));
-    if case == 4 {
-        for (_, _, unit, goal) in &mut figures[three_nodes::RATES..] {
-            (*unit, *goal) = ("us", MOST_COST);
-        }
+    let rates = match case {
+        4 => three_nodes::RATES,
+        17 => 0,
+        _ => N,
+    };
+    for (_, _, unit, goal) in &mut figures[rates..] {
+        (*unit, *goal) = ("us", MOST_COST);
     }
     Ok(lines(case, figures, &pairs))
 }

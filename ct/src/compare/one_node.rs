@@ -7,7 +7,7 @@ use anyhow::Result;
 use super::benchmark::Rates;
 use super::stage::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, benchmark, in_turns, lines};
+use super::{Extent, benchmark, in_turns, lines, types};
 use crate::processes::binary;
 use crate::replies::server::RedisServer;
 
@@ -24,13 +24,18 @@ pub(super) const DURABLE: (&str, &str) = ("fjall", "always");
 
 pub(super) fn in_memory(extent: Extent) -> Result<Vec<Line>> {
     let against = "redis-server, no log";
-    side_by_side(1, extent, IN_MEMORY, &[], against, Goal::AtLeast(1.0))
+    let goals = [1.0, 1.2];
+    let mut all = side_by_side(1, extent, IN_MEMORY, &[], against, goals)?;
+    all.extend(types::counters_and_hashes(goals, extent)?);
+    // A missing peer is named once.
+    all.dedup();
+    Ok(all)
 }
 
 pub(super) fn durable(extent: Extent) -> Result<Vec<Line>> {
     let options = ["--appendonly", "yes", "--appendfsync", "always"];
     let against = "redis-server, appendfsync always";
-    side_by_side(2, extent, DURABLE, &options, against, Goal::AtLeast(1.2))
+    side_by_side(2, extent, DURABLE, &options, against, [1.2; 2])
 }
 
 /// As both are set up where nobody says more: a killed process loses nothing, a power cut a moment.
@@ -38,16 +43,17 @@ pub(super) fn as_usual(extent: Extent) -> Result<Vec<Line>> {
     let options = ["--appendonly", "yes", "--appendfsync", "everysec"];
     let against = "redis-server, appendfsync everysec";
     let storage = ("fjall", "batch");
-    side_by_side(14, extent, storage, &options, against, Goal::AtLeast(1.0))
+    side_by_side(14, extent, storage, &options, against, [1.0; 2])
 }
 
+/// The last argument has the goals.
 fn side_by_side(
     case: u8,
     extent: Extent,
     storage: (&str, &str),
     options: &[&str],
     against: &'static str,
-    goal: Goal,
+    [alone, piped]: [f64; 2],
 ) -> Result<Vec<Line>> {
     if let Some(skipped) = stage::missing(case, &[Tool::Server, Tool::Benchmark]) {
         return Ok(skipped);
@@ -58,7 +64,8 @@ fn side_by_side(
     let pairs = in_turns(extent.rounds, rkv, || {
         rates(benchmark::run, redis.port, extent)
     })?;
-    let figures = FIGURES.map(|what| (what, against, "/s", goal));
+    let goals = [alone, alone, piped, piped].map(Goal::AtLeast);
+    let figures = std::array::from_fn(|at| (FIGURES[at], against, "/s", goals[at]));
     Ok(lines(case, figures, &pairs))
 }
 

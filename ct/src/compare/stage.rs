@@ -81,16 +81,21 @@ fn start(
     Processes::start_shaped(count, shape)
 }
 
+/// Cargo, without the flags that releases are built with.
+pub(super) fn cargo() -> Command {
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo.env_remove("CARGO_ENCODED_RUSTFLAGS");
+    cargo
+}
+
 /// Builds the program in this folder beside our sources, which has dependencies that nobody else is to build.
 pub fn build(folder: &str) -> Result<PathBuf> {
     let ct = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let target = ct.join("../target").join(folder);
-    let output = Command::new(cargo)
+    let output = cargo()
         .args(["build", "--release", "--quiet", "--locked", "--target-dir"])
         .arg(&target)
         .current_dir(ct.join(folder))
-        .env_remove("CARGO_ENCODED_RUSTFLAGS")
         .output()?;
     let said = String::from_utf8_lossy(&output.stderr);
     ensure!(

@@ -18,11 +18,23 @@ use crate::processes::{binary, eventually, free_ports};
 
 /// Keys that callers draw from.
 const KEYS: usize = 100_000;
-/// Many callers, and one.
+/// Callers that warm both sides up.
 const MANY: usize = 64;
 
-/// What a round measures: callers, and whether they write.
-const ROUND: [(usize, bool); 4] = [(MANY, true), (MANY, false), (1, true), (1, false)];
+/// What a round measures: its name, the callers, whether they write, and the goal.
+pub(super) const ROUND: [(&str, usize, bool, f64); 6] = [
+    ("strong put, 64 callers", 64, true, 10.0),
+    ("strong get, 64 callers", 64, false, 5.0),
+    ("strong put, 256 callers", 256, true, 10.0),
+    ("strong get, 256 callers", 256, false, 5.0),
+    ("strong put, 1 caller", 1, true, 1.0),
+    ("strong get, 1 caller", 1, false, 1.0),
+];
+
+/// How long each of them is asked.
+fn long(extent: Extent) -> Duration {
+    Duration::from_millis(extent.of(3_000, 500) as u64)
+}
 
 pub(super) fn against_etcd(extent: Extent) -> Result<Vec<Line>> {
     let installed = Command::new("etcd").arg("--version").output();
@@ -31,29 +43,27 @@ pub(super) fn against_etcd(extent: Extent) -> Result<Vec<Line>> {
         return Ok(vec![Line::Skipped { case: 9, why }]);
     }
     let program = stage::build("etcd")?;
-    let long = Duration::from_millis(extent.of(4_000, 500) as u64);
-    let mut rkv = rkv(binary(), long)?;
+    let long = long(extent);
+    let mut rkv = rkv(binary(), extent)?;
     let etcd = Etcd::start()?;
     etcd.ask(&program, MANY, true, long / 2)?;
     let pairs = in_turns(extent.rounds, &mut rkv, || {
-        let mut rates = [0.0; 4];
-        for (rate, (callers, writes)) in rates.iter_mut().zip(ROUND) {
+        let mut rates = [0.0; ROUND.len()];
+        for (rate, (_, callers, writes, _)) in rates.iter_mut().zip(ROUND) {
             *rate = etcd.ask(&program, callers, writes, long)?;
         }
         Ok(rates)
     })?;
-    let figure = |what, goal| (what, "etcd", "/s", Goal::AtLeast(goal));
-    let figures = [
-        figure("strong put, 64 callers", 8.0),
-        figure("strong get, 64 callers", 4.0),
-        figure("strong put, 1 caller", 1.0),
-        figure("strong get, 1 caller", 1.0),
-    ];
+    let figures = ROUND.map(|(what, _, _, goal)| (what, "etcd", "/s", Goal::AtLeast(goal)));
     Ok(lines(9, figures, &pairs))
 }
 
 /// Starts three nodes of this program; each call of what comes back is a round.
-fn rkv(binary: &Path, long: Duration) -> Result<impl FnMut() -> Result<[f64; 4]> + use<>> {
+pub(super) fn rkv(
+    binary: &Path,
+    extent: Extent,
+) -> Result<impl FnMut() -> Result<[f64; ROUND.len()]> + use<>> {
+    let long = long(extent);
     let nodes = stage::three_nodes_on_disk(binary)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -64,8 +74,8 @@ fn rkv(binary: &Path, long: Duration) -> Result<impl FnMut() -> Result<[f64; 4]>
     Ok(move || {
         // The nodes end with this closure.
         let _running = &nodes;
-        let mut rates = [0.0; 4];
-        for (rate, (count, writes)) in rates.iter_mut().zip(ROUND) {
+        let mut rates = [0.0; ROUND.len()];
+        for (rate, (_, count, writes, _)) in rates.iter_mut().zip(ROUND) {
             *rate = runtime.block_on(callers(&keys, count, writes, long))?;
         }
         Ok(rates)

@@ -9,23 +9,22 @@ use super::{Extent, in_turns, lines};
 use crate::processes::{Redis, binary};
 use crate::replies::server::RedisServer;
 
+const COUNTER: &[&str] = &["INCR", "counter:__rand_int__"];
 const HASH: &[&str] = &["HSET", "hash", "field:__rand_int__", "some value"];
 const SORTED: &[&str] = &["ZADD", "sorted", "__rand_int__", "member:__rand_int__"];
 const SCRIPT: &[&str] = &["EVAL", "return redis.call('get', KEYS[1])", "1", "key"];
 
-/// What is asked for, as it is called alone and in pipelines.
-const ASKED: [(&str, &str, &[&str]); 9] = [
+/// A command: what it is called alone and in pipelines, and its words.
+type Named = (&'static str, &'static str, &'static [&'static str]);
+
+const ASKED: [Named; 9] = [
     (
         "SET",
         "SET, pipeline 16",
         &["SET", "key:__rand_int__", "some value"],
     ),
     ("GET", "GET, pipeline 16", &["GET", "key:__rand_int__"]),
-    (
-        "INCR",
-        "INCR, pipeline 16",
-        &["INCR", "counter:__rand_int__"],
-    ),
+    ("INCR", "INCR, pipeline 16", COUNTER),
     ("HSET", "HSET, pipeline 16", HASH),
     (
         "LPUSH",
@@ -48,7 +47,33 @@ const ASKED: [(&str, &str, &[&str]); 9] = [
 const KEYS: usize = 100_000;
 
 pub(super) fn on_database_1(extent: Extent) -> Result<Vec<Line>> {
-    if let Some(skipped) = stage::missing(10, &[Tool::Server, Tool::Benchmark]) {
+    beside_redis(10, ASKED, [0.9, 0.7], extent)
+}
+
+/// What case 1 has of them, with these goals alone and in pipelines.
+pub(super) fn counters_and_hashes(goals: [f64; 2], extent: Extent) -> Result<Vec<Line>> {
+    let commands = [
+        (
+            "INCR on database 1",
+            "INCR on database 1, pipeline 16",
+            COUNTER,
+        ),
+        (
+            "HSET on database 1",
+            "HSET on database 1, pipeline 16",
+            HASH,
+        ),
+    ];
+    beside_redis(1, commands, goals, extent)
+}
+
+fn beside_redis<const N: usize>(
+    case: u8,
+    commands: [Named; N],
+    goals: [f64; 2],
+    extent: Extent,
+) -> Result<Vec<Line>> {
+    if let Some(skipped) = stage::missing(case, &[Tool::Server, Tool::Benchmark]) {
         return Ok(skipped);
     }
     let node = stage::one_node(binary(), "memory", "batch")?;
@@ -56,21 +81,21 @@ pub(super) fn on_database_1(extent: Extent) -> Result<Vec<Line>> {
     let (ours, theirs) = ((node.nodes[0].redis, 1), (redis.port, 0));
     let against = "redis-server, no log";
     let mut all = Vec::new();
-    for (pipeline, goal) in [(1, 0.9), (16, 0.7)] {
+    for (pipeline, goal) in [1, 16].into_iter().zip(goals) {
         for side in [ours, theirs] {
             fill(side)?;
-            rates(side, pipeline, extent)?;
+            rates(side, commands, pipeline, extent)?;
         }
         let pairs = in_turns(
             extent.rounds,
-            || rates(ours, pipeline, extent),
-            || rates(theirs, pipeline, extent),
+            || rates(ours, commands, pipeline, extent),
+            || rates(theirs, commands, pipeline, extent),
         )?;
-        let figures = ASKED.map(|(alone, piped, _)| {
+        let figures = commands.map(|(alone, piped, _)| {
             let what = if pipeline == 1 { alone } else { piped };
             (what, against, "/s", Goal::AtLeast(goal))
         });
-        all.extend(lines(10, figures, &pairs));
+        all.extend(lines(case, figures, &pairs));
     }
     Ok(all)
 }
@@ -85,19 +110,20 @@ fn fill((port, database): (u16, u8)) -> Result<()> {
     redis.call(&push).map(drop)
 }
 
-fn rates(
+fn rates<const N: usize>(
     (port, database): (u16, u8),
+    commands: [Named; N],
     pipeline: usize,
     extent: Extent,
-) -> Result<[f64; ASKED.len()]> {
+) -> Result<[f64; N]> {
     let asked = Asked {
         database,
         keys: KEYS,
         pipeline,
         requests: benchmark::requests(extent, pipeline) / 4,
     };
-    let mut rates = [0.0; ASKED.len()];
-    for (rate, (_, _, words)) in rates.iter_mut().zip(ASKED) {
+    let mut rates = [0.0; N];
+    for (rate, (_, _, words)) in rates.iter_mut().zip(commands) {
         *rate = benchmark::command(port, asked, words)?;
     }
     Ok(rates)

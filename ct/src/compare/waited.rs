@@ -63,10 +63,15 @@ pub(super) fn against_redis_cluster(extent: Extent) -> Result<Vec<Line>> {
             Ok([then, together])
         },
     )?;
-    let goal = Goal::AtLeast(1.5);
+    let goal = Goal::AtLeast;
     let figures = [
-        (FIGURE, "Redis Cluster 3+3, SET, then WAIT 1", "/s", goal),
-        (FIGURE, "the same, both in one write", "/s", goal),
+        (
+            FIGURE,
+            "Redis Cluster 3+3, SET, then WAIT 1",
+            "/s",
+            goal(2.0),
+        ),
+        (FIGURE, "the same, both in one write", "/s", goal(1.5)),
     ];
     Ok(lines(5, figures, &pairs))
 }

@@ -67,6 +67,9 @@ fn a_thousand_nodes_join_at_once() {
             it.most_sent as f64 / 1e6,
             it.most_received as f64 / 1e6,
         );
+        // For `scripts/compare`.
+        eprintln!("figure: settled_ms {}", it.settled_ms);
+        eprintln!("figure: ring_bytes {}", it.document);
         staged = it.staged;
     }
     for (what, ms) in staged.iter().flat_map(|ring| cost::of(ring)) {

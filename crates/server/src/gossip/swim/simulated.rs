@@ -304,6 +304,8 @@ fn the_table_of_simulated_clusters() {
         let (begun, before) = (cluster.now, cluster.bytes);
         cluster.pass(5 * SECOND);
         let rest = cluster.rate(begun, before);
+        // For `scripts/compare`.
+        eprintln!("figure: rest_bytes_per_s {rest}");
 
         cluster.step(5, Event::Publish(value(5, 2)));
         let fact = cluster.until(60 * SECOND, |cluster| is_told(cluster, 5, 2));

@@ -1,0 +1,64 @@
+//! Case 18: a thousand simulated nodes.
+//!
+//! The simulators of the ring and of gossip are tests of their crates. They are seeded, so one round is enough.
+
+use anyhow::{Context, Result, ensure};
+
+use super::table::{Goal, Line};
+use super::{Extent, lines, stage};
+
+/// What the lines of a simulator begin with that are read here.
+const FIGURE: &str = "figure: ";
+
+pub(super) fn simulated(extent: Extent) -> Result<Vec<Line>> {
+    if extent.is_quick {
+        let why = "it takes minutes, also in one round".to_owned();
+        return Ok(vec![Line::Skipped { case: 18, why }]);
+    }
+    let ring = simulate(&["--test", "large", "a_thousand_nodes_join_at_once"])?;
+    let gossip = simulate(&["--lib", "the_table_of_simulated_clusters"])?;
+    let ours = [
+        last(&ring, "settled_ms")? / 1e3,
+        last(&gossip, "rest_bytes_per_s")?,
+        last(&ring, "ring_bytes")?,
+    ];
+    let goals = [60.0, 20e3, rkv_wire::codec::MAX_HEADER as f64];
+    let goal = Goal::AtMost(1.0);
+    let figures = [
+        (
+            "1,000 nodes join and settle, simulated",
+            "the goal",
+            "s",
+            goal,
+        ),
+        ("gossip of one of them at rest", "the goal", "B/s", goal),
+        (
+            "their ring while copies move",
+            "the largest message",
+            "B",
+            goal,
+        ),
+    ];
+    Ok(lines(18, figures, &[(ours, goals)]))
+}
+
+/// Runs a test that is otherwise left out, built as for `cargo test --workspace`; returns its standard error.
+fn simulate(test: &[&str]) -> Result<String> {
+    let output = stage::cargo()
+        .args(["test", "--quiet", "--locked", "--workspace"])
+        .args(test)
+        .args(["--", "--ignored", "--nocapture"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()?;
+    let said = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{test:?} failed: {said}");
+    Ok(said.into_owned())
+}
+
+/// The figure of this name for the last cluster, which is the largest.
+fn last(printed: &str, name: &str) -> Result<f64> {
+    let mut lines = printed.lines().rev();
+    let text = lines.find_map(|line| line.strip_prefix(FIGURE)?.strip_prefix(name));
+    let text = text.with_context(|| format!("the simulator printed no {name}"))?;
+    Ok(text.trim().parse()?)
+}
