@@ -171,7 +171,10 @@ async fn everything_that_can_be_asked_for() {
     };
     let too_many = client.put_quorum("k", "v", 3, 4, second).await;
     assert_eq!(invalid(too_many.unwrap_err()), "bad_quorum");
-    assert_eq!(invalid(client.put("", "v").await.unwrap_err()), "bad_key");
+    assert_eq!(
+        invalid(client.put(vec![0; 65_537], "v").await.unwrap_err()),
+        "bad_key"
+    );
     let elsewhere = client.keyspace("elsewhere").get("k").await;
     assert_eq!(invalid(elsewhere.unwrap_err()), "no_such_keyspace");
     let huge = client.put("k", vec![0; 9 << 20]).await;

@@ -69,8 +69,8 @@ async fn values_of_any_type() {
     assert_eq!(reason(eventual.unwrap_err()), "not_strong");
     let nowhere = client.strong::<i64>("nowhere").get("k").await;
     assert_eq!(reason(nowhere.unwrap_err()), "no_such_keyspace");
-    let nameless = names.get("").await;
-    assert_eq!(reason(nameless.unwrap_err()), "bad_key");
+    let too_long = names.get(vec![0; 65_537]).await;
+    assert_eq!(reason(too_long.unwrap_err()), "bad_key");
 }
 
 /// Lost without it: a keyspace with many keys stays on three nodes, or its callers notice that it is split and merged again.

@@ -119,7 +119,6 @@ fn what_ends_is_ended() {
 fn what_is_not_plain_is_left_alone() {
     // Lost without it: a key that is refused is stored, or one that others hold too is answered by this node alone.
     let engine_alone = engine(&ring());
-    assert!(!put_at_once(&engine_alone, b"", "v") && get_at_once(&engine_alone, b"").is_none());
     let long = vec![b'k'; 1 << 20];
     assert!(!put_at_once(&engine_alone, &long, "v") && get_at_once(&engine_alone, &long).is_none());
 

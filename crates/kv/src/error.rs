@@ -14,8 +14,8 @@ pub enum KvError {
     /// Yours: a number that no request can have.
     #[error(transparent)]
     Policy(#[from] PolicyError),
-    /// Yours: the key is empty or too long.
-    #[error("a key has from 1 to {most} bytes (limits.key_bytes), not {length}")]
+    /// Yours: the key is too long, or empty where a service is asked.
+    #[error("a key has {} {most} bytes (limits.key_bytes), not {length}", if *.length == 0 { "from 1 to" } else { "at most" })]
     Key {
         /// Its length.
         length: usize,

@@ -403,7 +403,7 @@ impl Engine {
         key: &[u8],
     ) -> Result<(), KvError> {
         let most = self.bounds().key_bytes;
-        if key.is_empty() || key.len() > most {
+        if key.len() > most {
             return Err(KvError::Key {
                 length: key.len(),
                 most,

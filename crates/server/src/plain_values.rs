@@ -56,7 +56,7 @@ pub fn begin(
     };
     let bounds = engine.bounds();
     let (length, most) = (key.len(), bounds.key_bytes);
-    if length == 0 || length > most {
+    if length > most {
         return done(refused(&KvError::Key { length, most }), Bytes::new());
     }
     let (length, most) = (args.get(2).map_or(0, Bytes::len), bounds.value_bytes);

@@ -92,7 +92,7 @@ fn check(
     }
     let bounds = engine.bounds();
     let (length, most) = (key.len(), bounds.key_bytes);
-    if length == 0 || length > most {
+    if length > most {
         return Err(refused(&KvError::Key { length, most }).into());
     }
     let Ok(args) = rmp_serde::from_slice::<Vec<Bytes>>(command) else {

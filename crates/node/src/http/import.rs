@@ -77,7 +77,7 @@ impl Http {
     fn check(&self, record: Record) -> Result<Record, ApiError> {
         let bounds = self.engine.bounds();
         let (length, most) = (record.key.len(), bounds.key_bytes);
-        if length == 0 || length > most {
+        if length > most {
             return Err(KvError::Key { length, most }.into());
         }
         let (length, most) = (record.content.longest(), bounds.value_bytes);

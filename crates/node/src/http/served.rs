@@ -351,7 +351,6 @@ async fn every_mistake_gets_the_error_document() {
     let key = "k".repeat(70_000);
     let padding = "v".repeat(17 << 20);
     for (path, body, status, kind, reason) in [
-        ("/v1/kv/get", json!({"key": ""}), 400, "usage", "bad_key"),
         ("/v1/kv/get", json!({"key": key}), 400, "usage", "bad_key"),
         (
             "/v1/kv/get",

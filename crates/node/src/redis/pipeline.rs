@@ -73,7 +73,7 @@ pub(super) struct Pipeline {
     /// When the last reply was there, or the turn began.
     now: Instant,
     /// The key written last; of a long one the memory is given back when another is written.
-    written: Vec<u8>,
+    written: Option<Vec<u8>>,
     /// Where that key lies.
     written_in: Arc<Scope>,
     client: Arc<Client>,
@@ -145,7 +145,7 @@ impl Pipeline {
             noted: None,
             notes: VecDeque::new(),
             now: Instant::now(),
-            written: Vec::new(),
+            written: None,
             inbox: Arc::default(),
             slots: Slots::default(),
             lanes: Lanes::new(),
@@ -269,10 +269,10 @@ impl Pipeline {
 
     /// A request about the key written last, behind that write; `otherwise` is the reply where none was written.
     pub(super) fn ask_of_last_written(&mut self, manner: Manner, ask: Ask, otherwise: Reply) {
-        if self.written.is_empty() {
+        let Some(written) = &self.written else {
             return self.answered(manner, otherwise);
-        }
-        let key = Bytes::copy_from_slice(&self.written);
+        };
+        let key = Bytes::copy_from_slice(written);
         let scope = self.written_in.clone();
         self.ask_in(scope, manner, key, ask);
     }
@@ -710,11 +710,12 @@ impl Pipeline {
 
     /// Keeps the key written last, in a buffer of its own.
     fn remember(&mut self, key: &[u8]) {
-        if self.written.capacity() > KEPT_KEY_BYTES {
-            self.written = Vec::new();
+        let written = self.written.get_or_insert_default();
+        if written.capacity() > KEPT_KEY_BYTES {
+            *written = Vec::new();
         }
-        self.written.clear();
-        self.written.extend_from_slice(key);
+        written.clear();
+        written.extend_from_slice(key);
         if !Arc::ptr_eq(&self.written_in, &self.scope) {
             self.written_in = self.scope.clone();
         }

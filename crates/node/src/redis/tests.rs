@@ -908,7 +908,7 @@ async fn values_are_bounded_and_large_ones_pass() {
     let replies = client.say(&["GET big"; 40].join("\n")).await;
     assert!(replies.iter().all(|reply| reply.len() == (3 << 20) + 2));
     let long = "k".repeat(101);
-    let refused = "-ERR a key has from 1 to 100 bytes (limits.key_bytes), not 101";
+    let refused = "-ERR a key has at most 100 bytes (limits.key_bytes), not 101";
     assert_eq!(
         client.say(&format!("GET {long}\nDEL {long}")).await,
         [refused, refused]
