@@ -106,9 +106,7 @@ def all_go_on(while_dead, deaths):
 if len(PORTS) > 1:
     seen = all_go_on(3, [len(PORTS)])
     for application in applications:
-        # A script is not tried again whose node dies: its connection ends.
-        errors = max(0, seen[application.name] - application.runs_scripts)
-        line(application.name, (0, ""), lambda: (errors, application.complaint(is_own=application.runs_scripts)))
+        line(application.name, (0, ""), lambda: (seen[application.name], application.complaint(is_own=False)))
 all_go_on(1, [1])
 for application in applications:
     line(application.name, "", lambda: application.complaint(is_own=True))

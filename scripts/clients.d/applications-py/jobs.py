@@ -15,8 +15,6 @@ from lines import PORTS
 class Jobs:
     """Gives jobs to a worker, and counts what it did."""
 
-    runs_scripts = False
-
     def __init__(self, file, command):
         self.file = pathlib.Path(file)
         self.asked = []

@@ -11,7 +11,6 @@ LEASE = 3
 
 class Locks:
     name = "lock"
-    runs_scripts = True
 
     def __init__(self):
         self.clients = [redis.Redis(port=port, db=1, socket_timeout=10) for port in (PORTS * 4)[:4]]

@@ -21,7 +21,6 @@ from django.core.cache import cache  # noqa: E402
 
 class Cache:
     name = "django"
-    runs_scripts = False
 
     def __init__(self):
         self.kept = {}
@@ -49,7 +48,6 @@ class Cache:
 
 class Sessions:
     name = "sessions"
-    runs_scripts = False
 
     def __init__(self):
         self.kept = []
@@ -79,7 +77,6 @@ class Sessions:
 
 class Limiter:
     name = "limiter"
-    runs_scripts = True
 
     def __init__(self):
         app = flask.Flask("app")
