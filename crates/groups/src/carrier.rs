@@ -21,6 +21,7 @@ use rkv_ring::NodeName;
 use rkv_ring::keyspace::ShardChange;
 use rkv_scripts::Kill;
 use rkv_storage::{Job, Store};
+use rkv_types::{EventClasses, KeyEvent};
 use rkv_wire::groups::{GroupMessage, GroupReport};
 use rkv_wire::yielding;
 
@@ -71,6 +72,8 @@ pub trait Surroundings: Send + 'static {
     fn send(&self, to: &NodeName, message: GroupMessage, body: Bytes);
     /// Runs something beside the groups, until it ends or the node does.
     fn run(&self, later: Later);
+    /// Carries out [`Effect::Notify`]; never blocks.
+    fn notify(&self, keyspace: &str, events: &[KeyEvent]);
     /// Asks for [`Effect::Begin`].
     fn begin(&self, keyspace: String, group: u32, over: Option<u32>, store: StoreId);
     /// Asks for [`Effect::Shards`].
@@ -194,6 +197,11 @@ impl Carrier {
     /// What the wall clock shows, if it is to be trusted.
     pub fn clock(&self, unix_ms: Option<u64>) {
         self.tell(Event::Clock(unix_ms));
+    }
+
+    /// See [`Event::NotifyOf`].
+    pub fn notify_of(&self, classes: EventClasses) {
+        self.tell(Event::NotifyOf(classes));
     }
 
     /// Refuses clients' writes from now on, or takes them again.
@@ -616,6 +624,7 @@ impl<S: Surroundings> Run<S> {
                 // What is left is dropped at the next start.
                 self.store.drop_range(from, to, Box::new(|_| {}));
             }
+            Effect::Notify { keyspace, events } => self.around.notify(&keyspace, &events),
             Effect::Run(later) => self.around.run(later),
             Effect::Send { to, message, body } => self.around.send(&to, message, body),
             Effect::Answer { ask, result } => {

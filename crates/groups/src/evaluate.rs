@@ -9,7 +9,8 @@ use rkv_ring::slot::SLOTS;
 use rkv_scripts::{Ended, Script, Scripts};
 use rkv_types::command::Keys;
 use rkv_types::{
-    Context, Evaluation, KnownBlocks, Limits, Nothing, Place, Spec, Table, Unreadable,
+    Context, Evaluation, EventClasses, KeyEvent, KnownBlocks, Limits, Nothing, Place, Spec, Table,
+    Unreadable,
 };
 
 use crate::layers::{Layer, Layered, Plot};
@@ -29,6 +30,8 @@ pub(crate) struct Setting {
     /// How many keys there are.
     pub(crate) keys: i64,
     pub(crate) limits: Limits,
+    /// Which keyspace events are wanted.
+    pub(crate) classes: EventClasses,
     /// The group's number and generation.
     pub(crate) group: (u64, u32),
     /// The last entry of the log whose writes are seen.
@@ -59,6 +62,8 @@ pub(crate) struct Evaluated {
     pub(crate) dropped: Vec<Bytes>,
     /// The keys of commands that wrote.
     pub(crate) changed: Vec<Bytes>,
+    /// To be published when it is committed.
+    pub(crate) events: Vec<KeyEvent>,
     /// By how many keys slots have more.
     pub(crate) moved: Vec<(u16, i64)>,
     /// Whether the last reply says that there is nothing.
@@ -99,6 +104,7 @@ struct Done {
     ended_ms: Option<u64>,
     changed: Vec<Bytes>,
     published: Vec<Published>,
+    events: Vec<KeyEvent>,
 }
 
 fn most_bytes(limits: &Limits) -> usize {
@@ -223,6 +229,7 @@ pub(crate) fn evaluate_knowing(
         ended_ms: made.ended_ms.max(done.ended_ms),
         dropped: made.dropped,
         changed: done.changed,
+        events: done.events,
         moved: made.moved,
         next_args,
         blocks,
@@ -332,7 +339,11 @@ impl<'a> Run<'a> {
         }
         let before = self.on.bytes();
         self.on.answers_client(self.at.is_some());
-        let reply = self.on.run_found(spec, args)?;
+        let (classes, events) = (self.setting.classes, &mut self.done.events);
+        let reply = match spec.writes && classes.is_on() {
+            true => self.on.run_with_events(spec, args, classes, events)?,
+            false => self.on.run_found(spec, args)?,
+        };
         if self.on.bytes() != before {
             match spec.keys {
                 // Of most commands, without a list of its own.
@@ -501,6 +512,7 @@ impl<'a> Run<'a> {
         self.done.ended_ms = self.done.ended_ms.max(done.ended_ms);
         self.done.changed.extend(done.changed);
         self.done.published.extend(done.published);
+        self.done.events.extend(done.events);
     }
 
     /// All bytes that were written.
@@ -596,6 +608,7 @@ mod tests {
             last_id: 0,
             keys,
             limits: Limits::default(),
+            classes: EventClasses::default(),
             group: (1, 1),
             index: 0,
             slots: (0, SLOTS),

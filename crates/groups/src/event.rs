@@ -8,6 +8,7 @@ use rkv_raft::{GroupId, ReplicaId, StoreId};
 use rkv_ring::keyspace::{Policy, ShardChange};
 use rkv_ring::{ClusterId, Epoch, NodeName};
 use rkv_storage::{Batch, Error, Scan};
+use rkv_types::{EventClasses, KeyEvent};
 use rkv_wire::groups::GroupMessage;
 
 use crate::job::{Job, Worked};
@@ -140,6 +141,8 @@ pub enum Event {
     /// From now on clients' writes are refused, or are taken again: this node is on its way into another cluster, where its
     /// keys would be lost.
     HoldWrites(bool),
+    /// From now on leaders on this node report these keyspace events.
+    NotifyOf(EventClasses),
     /// This node is about to stop, and its store goes with it: its groups are to let it go before.
     Leave,
     /// These groups have lost a majority for good. An operator accepts that what they acknowledged last may be lost: they go on
@@ -203,6 +206,13 @@ pub enum Effect {
     },
     /// Do this outside, as a machine's command wants it of the leader that took it on.
     Run(Later),
+    /// Publish the keyspace events of a committed entry.
+    Notify {
+        /// Where they happened.
+        keyspace: String,
+        /// In their order.
+        events: Vec<KeyEvent>,
+    },
     /// Delete a range of the store that nobody refers to.
     DropRange(Bytes, Bytes),
     /// Send this to another node, at most once.

@@ -24,7 +24,7 @@ use rkv_raft::{
 };
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Scan, Store};
-use rkv_types::Limits;
+use rkv_types::{EventClasses, Limits};
 use rkv_wire::groups::{GroupAnswer, GroupMessage, Hello, Letter};
 
 pub use policy::MERGE_BYTES;
@@ -126,6 +126,7 @@ pub struct Groups {
     seed: u64,
     options: Options,
     limits: Limits,
+    classes: EventClasses,
     machines: Machines,
     out: Outbox,
 }
@@ -195,6 +196,7 @@ impl Groups {
             seed: identity.seed,
             options,
             limits,
+            classes: EventClasses::default(),
             machines,
             out: Outbox::default(),
         };
@@ -395,6 +397,7 @@ impl Groups {
                 request,
                 until_ms,
             }),
+            Event::NotifyOf(classes) => self.classes = classes,
             Event::Forget(ask) => self.coordinator.forget(ask, &mut self.out),
             Event::Worked { by, worked } => {
                 if let Writer::Replica(of, life) = by {
@@ -439,6 +442,7 @@ impl Groups {
             out: &mut self.out,
             born: &mut self.shards.born,
             limits: self.limits,
+            classes: self.classes,
             fault: self.options.fault,
         };
         Some(run(replica, &mut around))

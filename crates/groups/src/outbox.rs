@@ -7,12 +7,14 @@ use bytes::{Bytes, BytesMut};
 use rkv_raft::{GroupId, Message, ReplicaId};
 use rkv_ring::NodeName;
 use rkv_storage::Batch;
+use rkv_types::KeyEvent;
 use rkv_wire::groups::{GroupMessage, Letter};
 
 use crate::event::{Effect, View, Writer};
 use crate::job::Job;
 use crate::layout;
 use crate::machine::Later;
+use crate::routes::are_kin;
 
 /// Entries of several letters travel together up to this size.
 const BODY_BYTES: usize = 8 << 20;
@@ -27,6 +29,7 @@ pub(crate) struct Outbox {
     writes: Vec<(Writer, Arc<Batch>, bool)>,
     jobs: Vec<(Writer, Job)>,
     later: Vec<Later>,
+    events: Vec<(GroupId, Vec<KeyEvent>)>,
 }
 
 impl Outbox {
@@ -78,6 +81,11 @@ impl Outbox {
         self.later.extend(later);
     }
 
+    /// Has keyspace events published.
+    pub(crate) fn notify(&mut self, of: GroupId, events: Vec<KeyEvent>) {
+        self.events.push((of, events));
+    }
+
     /// Hands on what was gathered: what is for this node itself goes to `local`.
     pub(crate) fn post(
         &mut self,
@@ -100,6 +108,14 @@ impl Outbox {
             job: Box::new(job),
         }));
         effects.extend(out.later.into_iter().map(Effect::Run));
+        for (of, events) in out.events {
+            // The ring may not list a group yet that came from a split.
+            let mut listed = view.iter().flat_map(|view| &view.groups);
+            if let Some(listed) = listed.find(|it| are_kin(it.group, of)) {
+                let keyspace = listed.keyspace.clone();
+                effects.push(Effect::Notify { keyspace, events });
+            }
+        }
         for inquiry in out.inquiries {
             for node in view.iter().flat_map(|view| view.others.keys()) {
                 let letters = out.letters.entry(node.clone()).or_default();

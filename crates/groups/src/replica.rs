@@ -32,7 +32,7 @@ use rkv_raft::{
     RequestId, Role, Saved, Site, Stone,
 };
 use rkv_storage::{Batch, Error, Op, Store};
-use rkv_types::Limits;
+use rkv_types::{EventClasses, Limits};
 use serde::{Deserialize, Serialize};
 
 use crate::ground::{Ground, Piece};
@@ -61,6 +61,7 @@ pub(crate) struct Around<'a> {
     /// Groups that came from a split, and can be opened.
     pub(crate) born: &'a mut Vec<GroupId>,
     pub(crate) limits: Limits,
+    pub(crate) classes: EventClasses,
     pub(crate) fault: Fault,
 }
 

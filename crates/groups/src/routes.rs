@@ -17,7 +17,7 @@ pub(crate) struct Routes {
 }
 
 /// Whether both belong to one keyspace.
-fn are_kin(one: GroupId, other: GroupId) -> bool {
+pub(crate) fn are_kin(one: GroupId, other: GroupId) -> bool {
     one.cluster == other.cluster && one.number >> 32 == other.number >> 32
 }
 

@@ -244,6 +244,8 @@ pub(crate) struct DefaultKeyspace {
 pub(crate) struct Redis {
     /// The keyspaces that SELECT 0, 1, ... mean, by name. Default `default` and `strong`.
     pub(crate) databases: Vec<String>,
+    /// Which events strong keyspaces publish, in Redis's letters. Default none.
+    pub(crate) notify_keyspace_events: Option<String>,
     /// What AUTH must give. Default none, which keeps `listen.redis` on loopback.
     pub(crate) password: Option<Secret>,
     /// The file that holds it. Default none.
@@ -259,6 +261,7 @@ impl Default for Redis {
     fn default() -> Redis {
         Redis {
             databases: vec!["default".to_owned(), "strong".to_owned()],
+            notify_keyspace_events: None,
             password: None,
             password_file: None,
             users: BTreeMap::new(),

@@ -286,7 +286,10 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
 fn redis_config(config: &Config, addresses: &Addresses) -> RedisConfig {
     let expose = |secret: &Secret| secret.expose().to_owned();
     let users = config.redis.users.iter();
+    let events = config.redis.notify_keyspace_events.as_ref();
+    let events = events.and_then(|it| rkv_types::EventClasses::parse(it.as_bytes()));
     RedisConfig {
+        event_classes: events.unwrap_or_default(),
         password: config.redis.password.as_ref().map(expose),
         users: users
             .map(|(name, user)| (name.clone(), user.account()))

@@ -98,9 +98,25 @@ EVAL, EVALSHA and their read-only forms run Lua 5.1 on strong keyspaces, with th
 - A script is atomic. It may use keys that it was not given, where the keyspace has one shard, as database 1 has.
 - It is ended after 5 seconds, 2,000,000,000 steps or 64 MiB of memory, and by SCRIPT KILL. Nothing of it holds then, and the error says which it
   was. Other writes to its keyspace wait while it runs, reads do not.
-- If the node that runs it dies it is not tried again by itself: it may have been applied, and the connection ends.
+- A script whose leader dies is sent to the next one, and is carried out once. Should that die as well, as it would of a script that brings nodes
+  down, the caller's connection ends.
 - All nodes find a script that one was given. SCRIPT LOAD gives it to all that are up, so it outlives the node that was told. A script that
   only EVAL brought may be lost with its node; clients that are told `NOSCRIPT` send it again by themselves.
+
+## Keyspace events
+
+    redis-cli config set notify-keyspace-events Ex
+    redis-cli subscribe __keyevent@1__:expired
+
+Strong keyspaces that have a number in `redis.databases` publish Redis's events, with its letters and channels. Database 0 publishes none: its
+replicas agree on no order of writes.
+
+- A subscriber of any node hears of all keys, once the write is committed, in the order of each shard's log.
+- An event is sent at most once. It may be lost when its leader changes or a node is cut off. Nodes of versions without events publish none.
+- CONFIG SET holds for all nodes as long as one of them runs; one that starts learns it within seconds. `redis.notify_keyspace_events` holds from the
+  start.
+- `expired` comes when the key is deleted: by the next write to it, or by its leader, which walks 1,000 keys a second, and 10,000 where many have expired.
+- There is no `keymiss`, and no `xgroup-createconsumer` for a consumer that a read or claim brings. SMOVE reports `sadd` also for a member that was there.
 
 ## Transactions
 
@@ -132,7 +148,6 @@ away their connections break, as with one Redis that restarts.
 - Redlock takes one address as well: the nodes are one Redis, and would never grant a lock several times.
 - Celery and RQ may lose the job that a worker takes just when its connection breaks, as on any Redis. RQ's worker ends if that happens within a
   job: something is to start it again.
-- A script that runs on the node that dies is not tried again: its caller's connection ends, and libraries reconnect.
 
 `scripts/clients` tries them all.
 ";

@@ -18,8 +18,8 @@ use crate::slot::{Partition, PartitionCount, Slot};
 /// The latest version of the ring document that this program reads and writes. 1: no keyspace but `default`, of which only
 /// the floor is set. 2: the table of keyspaces. 3: shards, machines, and [`WITH_COLLECTIONS`]
 /// eventual keyspaces that hold more than strings. 4: [`WITH_TEXTS`] strings in parts. 5: [`WITH_RESIZE`] the number of partitions may
-/// change. 6: [`WITH_DIFFERENCES`] nothing new in the document, but it may be sent as what changed.
-pub const RING_VERSION: u16 = WITH_DIFFERENCES;
+/// change. 6: [`WITH_DIFFERENCES`] nothing new in the document, but it may be sent as what changed. 7: [`WITH_EVENTS`] nothing new in it either.
+pub const RING_VERSION: u16 = WITH_EVENTS;
 /// The first version whose programs keep strings in parts, as counted numbers are: those before drop them.
 pub const WITH_TEXTS: u16 = 4;
 /// The first version whose programs keep the hashes, sets and sorted sets of eventual keyspaces: those before drop them.
@@ -28,6 +28,8 @@ pub const WITH_COLLECTIONS: u16 = 3;
 pub const WITH_RESIZE: u16 = 5;
 /// The first version whose programs read a ring that is sent as its difference from the one before.
 pub const WITH_DIFFERENCES: u16 = 6;
+/// The first version whose programs read messages about keyspace events.
+pub const WITH_EVENTS: u16 = 7;
 
 /// A cluster's identity, drawn at random when it is founded.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use rkv_kv::Engine;
-use rkv_ring::NodeName;
+use rkv_ring::{NodeName, WITH_EVENTS};
 use rkv_vnode::World;
 use rkv_wire::message::Message;
 use rkv_wire::redis::RedisMessage;
@@ -49,9 +49,15 @@ impl RedisPeers {
             .collect()
     }
 
-    /// Sends a message, at most once; those to one node arrive in their order.
+    /// Sends a message, at most once; those to one node arrive in their order. A program that cannot read it is sent nothing.
     pub fn send(&self, to: &NodeName, message: RedisMessage, body: Bytes) {
-        self.world.send(to, Message::Redis { message, body });
+        let is_of_events = matches!(
+            message,
+            RedisMessage::Events | RedisMessage::EventClasses { .. }
+        );
+        if !is_of_events || self.world.reads(to, WITH_EVENTS) {
+            self.world.send(to, Message::Redis { message, body });
+        }
     }
 
     pub(crate) fn hear(&self, from: &NodeName, message: RedisMessage, body: Bytes) {

@@ -18,6 +18,7 @@ use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::keyspace::{Keyspace, KeyspaceChange, Rule, ShardChange, group_number};
 use rkv_ring::{NodeName, Partition, Refusal, Ring, Slot, Status};
 use rkv_storage::Store;
+use rkv_types::{EventClasses, KeyEvent};
 use rkv_vnode::World;
 use rkv_wire::groups::{GroupMessage, GroupReport};
 use rkv_wire::message::Message;
@@ -32,6 +33,9 @@ use crate::world::RealWorld;
 /// How often the groups are told the time of the wall clock.
 const CLOCK_MS: u64 = 1_000;
 
+/// Told the events of a keyspace.
+type Listener = Box<dyn Fn(&str, &[KeyEvent]) + Send + Sync>;
+
 /// The strong keyspaces of one node.
 pub struct Strong {
     carrier: Carrier,
@@ -39,6 +43,7 @@ pub struct Strong {
     /// The view that the groups know.
     seen: Mutex<Option<Arc<rkv_vnode::View>>>,
     told_at: AtomicU64,
+    listener: OnceLock<Listener>,
 }
 
 /// What the groups' thread reaches of the node.
@@ -84,6 +89,7 @@ impl Strong {
             machines,
             seen: Mutex::new(None),
             told_at: AtomicU64::new(0),
+            listener: OnceLock::new(),
         });
         let _ = myself.set(Arc::downgrade(&strong));
         let told = Arc::downgrade(&strong);
@@ -160,6 +166,16 @@ impl Strong {
     /// Ends the script that runs on this node; false: none does.
     pub fn kill_script(&self) -> bool {
         self.carrier.kill_script()
+    }
+
+    /// `listener` is told the keyspace events of the groups that this node leads. It must not block.
+    pub fn listen(&self, listener: impl Fn(&str, &[KeyEvent]) + Send + Sync + 'static) {
+        let _ = self.listener.set(Box::new(listener));
+    }
+
+    /// Which events these are from now on.
+    pub fn notify_of(&self, classes: EventClasses) {
+        self.carrier.notify_of(classes);
     }
 
     /// Refuses clients' writes from now on, or takes them again.
@@ -241,6 +257,14 @@ impl Surroundings for Outside {
         if let Some(world) = self.world.upgrade() {
             let message = Box::new(message);
             world.send(to, Message::Raft { message, body });
+        }
+    }
+
+    fn notify(&self, keyspace: &str, events: &[KeyEvent]) {
+        if let Some(strong) = self.strong.get().and_then(Weak::upgrade)
+            && let Some(listener) = strong.listener.get()
+        {
+            listener(keyspace, events);
         }
     }
 

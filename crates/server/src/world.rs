@@ -133,7 +133,15 @@ impl RealWorld {
 
     /// Whether the program of `node` knows the messages that came with strong keyspaces.
     pub(crate) fn reads_new_messages(&self, node: &NodeName) -> bool {
-        self.reads.lock().get(node).is_some_and(|reads| *reads >= 2)
+        self.reads(node, 2)
+    }
+
+    /// Whether its program is known to read this version.
+    pub(crate) fn reads(&self, node: &NodeName, version: u16) -> bool {
+        self.reads
+            .lock()
+            .get(node)
+            .is_some_and(|reads| *reads >= version)
     }
 
     /// `node` is reached at `address`.

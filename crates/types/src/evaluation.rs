@@ -294,6 +294,30 @@ impl<'t> Evaluation<'t> {
         Ok(None)
     }
 
+    /// A key's head, whether its time has come or not.
+    fn stored_head(&mut self, key: &[u8]) -> Result<Option<Head>, Unreadable> {
+        let place = self.context.place.head(key);
+        self.table().get(&place)?.map(Head::decode).transpose()
+    }
+
+    /// Deletes a key if its time has come, ahead of a command that writes; says whether it had.
+    pub(crate) fn remove_if_ended(&mut self, key: &[u8]) -> Result<bool, Unreadable> {
+        let ended = self.stored_head(key)?.filter(|head| self.has_ended(head));
+        if let Some(head) = &ended {
+            self.writes = true;
+            self.remove(key, head);
+        }
+        Ok(ended.is_some())
+    }
+
+    /// How many entries a key has beside its head; none: it has no head.
+    pub(crate) fn size(&mut self, key: &[u8]) -> Result<Option<u64>, Unreadable> {
+        Ok(self.stored_head(key)?.map(|head| match head.body {
+            Body::Whole(_) => 0,
+            Body::Split(split) => split.count,
+        }))
+    }
+
     fn has_looked(&self, key: &[u8]) -> bool {
         let looked = self.looked.as_ref();
         looked.is_some_and(|looked| is_of(&looked.place, key))

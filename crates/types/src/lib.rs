@@ -21,7 +21,7 @@
 //! In reading order: [`table`] what is read · [`changes`] what was written so far, over it · [`place`] where entries lie ·
 //! [`evaluation`] one entry of the log, a command or several · [`command`] finds a command's row · `head` a key's own
 //! entry · `members` fields of a hash, members of a set ·
-//! `sorted_set`, `ranking`, `blocks`, `known_blocks` those with scores · `list` elements in a row · `stream` entries with ids, `consumers` who reads them together · `hyperloglog` counts in strings, `geo` places in sorted sets · `commands/` one file for each family of commands · [`sweep`] what large collections leave.
+//! `sorted_set`, `ranking`, `blocks`, `known_blocks` those with scores · `list` elements in a row · `stream` entries with ids, `consumers` who reads them together · `hyperloglog` counts in strings, `geo` places in sorted sets · `commands/` one file for each family of commands · `events` what subscribers hear of them · [`sweep`] what large collections leave.
 
 mod blocks;
 pub mod changes;
@@ -30,6 +30,7 @@ mod commands;
 mod consumers;
 mod decimal;
 pub mod evaluation;
+mod events;
 mod geo;
 mod head;
 mod hyperloglog;
@@ -51,6 +52,7 @@ pub use changes::{Changes, Write, apply, range_back_over, range_over};
 pub use command::Spec;
 pub use commands::walk::{Ended, scan_from, scan_slot};
 pub use evaluation::{Context, Evaluation, Limits, Outcome};
+pub use events::{EventClasses, KeyEvent};
 pub use known_blocks::KnownBlocks;
 pub use place::Place;
 pub use sweep::{ended, notes, sweep};

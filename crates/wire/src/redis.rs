@@ -50,6 +50,13 @@ pub enum RedisMessage {
         /// Comes back with the answer.
         number: u64,
     },
+    /// Keyspace events: the keyspace, then name and key of each.
+    Events,
+    /// The letters of `notify-keyspace-events`.
+    EventClasses {
+        /// When they were set, in unix milliseconds: the latest hold.
+        set_ms: u64,
+    },
     /// Answers one of the others.
     Answer {
         /// Which.

@@ -12,6 +12,7 @@ mod clones;
 mod crowd;
 mod detection;
 mod disks;
+mod events;
 mod first_steps;
 mod flush;
 mod full_disk;

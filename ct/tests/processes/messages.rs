@@ -3,14 +3,14 @@
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Processes, Redis, Reply, eventually};
 
-fn texts(reply: &Reply) -> Vec<String> {
+pub(super) fn texts(reply: &Reply) -> Vec<String> {
     match reply {
         Reply::Array(all) => all.iter().map(Reply::text).collect(),
         one => vec![one.text()],
     }
 }
 
-fn strong(port: u16) -> Result<Redis> {
+pub(super) fn strong(port: u16) -> Result<Redis> {
     let mut redis = Redis::connect(port)?;
     ensure!(redis.call(&["SELECT", "1"])?.text() == "OK");
     Ok(redis)

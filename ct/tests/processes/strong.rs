@@ -130,7 +130,7 @@ fn count_at(
 }
 
 /// Until each node has a replica that votes.
-fn is_whole(cluster: &Processes) -> Result<()> {
+pub(super) fn is_whole(cluster: &Processes) -> Result<()> {
     eventually("each node has a replica that votes", || {
         let votes = |node: &Node| {
             let mut redis = node.redis().ok()?;

@@ -25,6 +25,7 @@ impl Surroundings for Nobody {
     }
     fn send(&self, _: &NodeName, _: GroupMessage, _: Bytes) {}
     fn run(&self, _: Later) {}
+    fn notify(&self, _: &str, _: &[KeyEvent]) {}
     fn begin(&self, _: String, _: u32, _: Option<u32>, _: StoreId) {}
     fn shards(&self, _: String, _: ShardChange) {}
 }

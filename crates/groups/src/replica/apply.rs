@@ -56,6 +56,9 @@ impl Replica {
                 }
                 replies = Some(outcome.replies.clone());
                 self.make(index, outcome, &mut batch, around);
+                if let Some(events) = self.ahead.as_mut().and_then(|it| it.events.remove(&index)) {
+                    around.out.notify(self.of, events);
+                }
             }
             Content::Proposal(Proposal::EndLife { node, boot }) => {
                 let changes = self.state.sessions.end_life(&node, boot);

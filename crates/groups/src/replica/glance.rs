@@ -65,6 +65,7 @@ impl Replica {
                 last_id,
                 keys,
                 limits,
+                classes: Default::default(),
                 group: (self.of.number, self.of.generation),
                 index,
                 slots: (self.state.shard.first, self.state.shard.end),

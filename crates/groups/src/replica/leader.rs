@@ -3,12 +3,14 @@
 //! What they write and their replies go into the log; a reply leaves when its entry is committed. What only reads waits for a
 //! read barrier instead.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use rkv_raft::{CommandId, Event, Fault, Proposal, Refusal, ReplicaId, RequestId, Standing};
 use rkv_resp::Reply;
 use rkv_ring::NodeName;
 use rkv_scripts::Scripts;
-use rkv_types::KnownBlocks;
+use rkv_types::{KeyEvent, KnownBlocks};
 use rkv_wire::groups::{GroupAnswer, GroupMessage};
 
 use super::apart::Apart;
@@ -34,6 +36,8 @@ pub(super) struct Ahead {
     /// As they are behind all that it has appended; some of them.
     pub(super) blocks: KnownBlocks,
     pub(super) changed: Changed,
+    /// Keyspace events of entries that are not applied yet, by index. The log does not have them.
+    pub(super) events: BTreeMap<u64, Vec<KeyEvent>>,
     pub(super) sweep: Sweep,
     pub(super) apart: Apart,
     pub(super) waiting: Waiting,
@@ -60,6 +64,7 @@ impl Ahead {
             },
             blocks: KnownBlocks::default(),
             changed: Changed::since(applied.index),
+            events: BTreeMap::new(),
             sweep: Sweep::default(),
             apart: Apart::default(),
             waiting: Waiting::default(),
@@ -98,6 +103,9 @@ impl Ahead {
         for key in &evaluated.changed {
             self.changed.note(key, index);
             self.waiting.note(key);
+        }
+        if !evaluated.events.is_empty() {
+            self.events.insert(index, evaluated.events);
         }
         self.sweep.notes.extend(evaluated.dropped);
         self.census.note(&evaluated.moved);
@@ -303,6 +311,7 @@ impl Replica {
             last_id,
             keys,
             limits: around.limits,
+            classes: around.classes,
             group: (self.of.number, self.of.generation),
             index,
             slots: self.slots_ahead(),

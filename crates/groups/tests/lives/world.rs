@@ -596,6 +596,7 @@ impl World {
             Effect::DropRange(from, to) => {
                 self.nodes[name].store.drop_now(&from, &to).unwrap();
             }
+            Effect::Notify { .. } => unreachable!("no events are asked for"),
             Effect::Run(later) => counters::run(later),
             Effect::Send { to, message, body } => self.send(name, to.as_str(), message, body),
             Effect::Answer { ask, result } => match &mut self.asked {

@@ -44,6 +44,8 @@ pub(crate) enum Kind {
     Millis(i64, i64),
     /// A span of time in seconds, within these; also `5s`, `2m`.
     Seconds(i64, i64),
+    /// The letters of Redis's `notify-keyspace-events`.
+    EventClasses,
     /// Q.
     Partitions,
     /// A number above 0.
@@ -87,6 +89,7 @@ pub(crate) const KEYS: &[Key] = &[
     may("default.r", Kind::Number(1, 255)),
     may("default.w", Kind::Number(1, 255)),
     must("redis.databases", Kind::Names),
+    may("redis.notify_keyspace_events", Kind::EventClasses),
     may("redis.password", Kind::Secret),
     may("redis.password_file", Kind::Path),
     may("redis.users", Kind::Users),
@@ -193,6 +196,11 @@ impl Kind {
             (Kind::Seconds(least, most), it) => {
                 self.within(time(&it, duration::Unit::Seconds), &it, least..=most)
             }
+            (Kind::EventClasses, Value::String(it))
+                if rkv_types::EventClasses::parse(it.as_bytes()).is_some() =>
+            {
+                Ok(Value::String(it))
+            }
             (Kind::Partitions, it) => {
                 let number = meant::number(&it);
                 let is_fit =
@@ -261,6 +269,7 @@ impl Kind {
             Kind::Seconds(least, most) => format!(
                 "whole seconds from {least} to {most}, as a number or a text such as \"5s\", \"2m\" or \"1d\""
             ),
+Kind::EventClasses => "letters of `Ag$lshzxeKEtmdn`, such as \"Ex\"".into(),
             Kind::Partitions => "a power of two from 8 to 16384".into(),
             Kind::Weight => "a number above 0, at most 1000".into(),
             Kind::Word(words) => {

@@ -40,6 +40,7 @@ pub(crate) async fn serve(
     if let Some(peers) = &server.peers {
         peers.listen(Arc::downgrade(&server));
     }
+    let events = server.start_events();
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -69,6 +70,7 @@ pub(crate) async fn serve(
         }
     }
     drop(listener);
+    events.abort();
     server.stop();
     while let Some(ended) = connections.join_next().await {
         look_at(ended, &threads, &mut connections);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_ring::NodeName;
 use rkv_server::RedisPeers;
+use rkv_types::EventClasses;
 use rkv_wire::redis::{RedisMessage, join, split};
 use tokio::runtime::Handle;
 
@@ -106,6 +107,12 @@ impl Peers {
                 let known: Vec<Bytes> = known.collect();
                 answer(number, known.len() as u64, &known);
             }
+            RedisMessage::Events => server.publish_events(&texts),
+            RedisMessage::EventClasses { set_ms } => {
+                if let Some(classes) = texts.first().and_then(|it| EventClasses::parse(it)) {
+                    server.adopt_event_classes(set_ms, classes);
+                }
+            }
             RedisMessage::FlushScripts => server.scripts.flush(),
             RedisMessage::KillScript { number } => {
                 answer(number, u64::from(server.kill_script()), &[]);
@@ -135,6 +142,15 @@ impl Peers {
         let body = join(texts);
         for node in self.link.live() {
             self.link.send(&node, message.clone(), body.clone());
+        }
+    }
+
+    /// Tells one of them, at random.
+    pub(super) fn tell_any(&self, message: RedisMessage, texts: &[Bytes]) {
+        let others = self.link.live();
+        let random = getrandom::u32().unwrap_or(0) as usize;
+        if let Some(at) = random.checked_rem(others.len()) {
+            self.link.send(&others[at], message, join(texts));
         }
     }
 

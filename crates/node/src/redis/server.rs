@@ -12,12 +12,14 @@ use rkv_kv::Engine;
 use rkv_resp::Limits;
 use rkv_ring::keyspace::{DEFAULT_NAME, Rule, STRONG_NAME};
 use rkv_server::{RedisPeers, Strong};
+use rkv_types::EventClasses;
 use rkv_wire::redis::RedisMessage;
 
 use super::acl_log::AclLog;
 use super::client::Client;
 use super::commands::Snapshots;
 use super::credentials::{Account, DEFAULT_USER};
+use super::events;
 use super::messages::Messages;
 use super::peers::{Done, Peers};
 use super::scripts::Library;
@@ -48,6 +50,8 @@ pub(crate) struct RedisConfig {
     pub(crate) users: BTreeMap<String, Account>,
     /// `redis.databases`: the names of the keyspaces that SELECT chooses from.
     pub(crate) databases: Vec<String>,
+    /// `redis.notify_keyspace_events`
+    pub(crate) event_classes: EventClasses,
     /// `limits.connections`.
     pub(crate) connections: usize,
     /// `advertise.redis`: what clients are told.
@@ -70,6 +74,7 @@ impl Default for RedisConfig {
             password: None,
             users: BTreeMap::new(),
             databases: vec!["default".to_owned()],
+            event_classes: EventClasses::default(),
             connections: 10_000,
             announced: String::new(),
             patience: Patience::default(),
@@ -111,6 +116,7 @@ pub(super) struct Server {
     pub(super) snapshots: Snapshots,
     /// Who listens to what.
     pub(super) messages: Messages,
+    pub(super) events: events::Setting,
     pub(super) scripts: Library,
     pub(super) peers: Option<Peers>,
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
@@ -130,6 +136,7 @@ impl Server {
             engine,
             stats: config.figures.stats.clone(),
             messages: Messages::default(),
+            events: events::Setting::default(),
             scripts: Library::default(),
             peers: config.peers.clone().map(Peers::new),
             config,

@@ -1,11 +1,12 @@
 //! CONFIG GET and CONFIG SET.
 //!
-//! Tools ask for some of Redis' settings before they begin; these are answered with what holds here. Only the slow log's
+//! Tools ask for some of Redis' settings before they begin; these are answered with what holds here. Only the slow log's and keyspace events
 //! can be changed while the node runs. rkv's own configuration is read at the start and shown by `rkv config show`.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
 use rkv_resp::glob::matches_ignoring_case;
+use rkv_types::EventClasses;
 
 use super::server::Server;
 use super::slow_log;
@@ -14,6 +15,7 @@ use super::slow_log;
 const SHOWN_BYTES: usize = 128;
 
 const SLOWER_THAN: &str = "slowlog-log-slower-than";
+const EVENTS: &str = "notify-keyspace-events";
 const MOST_ENTRIES: &str = "slowlog-max-len";
 
 /// CONFIG GET
@@ -52,7 +54,7 @@ fn all(server: &Server) -> [(&'static str, String); 16] {
             super::listener::KEEPALIVE.as_secs().to_string(),
         ),
         ("timeout", "0".to_owned()),
-        ("notify-keyspace-events", String::new()),
+        (EVENTS, server.event_classes().to_string()),
     ]
 }
 
@@ -75,6 +77,7 @@ pub(super) fn set(server: &Server, settings: &[(Bytes, Bytes)]) -> Reply {
         match change {
             Change::SlowerThan(us) => server.slow_log.set_slower_than_us(us),
             Change::MostEntries(most) => server.slow_log.set_most(most),
+            Change::Events(classes) => server.set_event_classes(classes),
             Change::None => {}
         }
     }
@@ -85,6 +88,7 @@ pub(super) fn set(server: &Server, settings: &[(Bytes, Bytes)]) -> Reply {
 enum Change {
     SlowerThan(i64),
     MostEntries(usize),
+    Events(EventClasses),
     /// What is asked for holds already.
     None,
 }
@@ -108,6 +112,15 @@ fn change(server: &Server, name: &str, value: &[u8]) -> Result<Change, Reply> {
     if name.eq_ignore_ascii_case(MOST_ENTRIES) {
         let most = number(slow_log::MOST_ENTRIES as i64, 0)?;
         return Ok(Change::MostEntries(usize::try_from(most).unwrap_or(0)));
+    }
+    if name.eq_ignore_ascii_case(EVENTS) {
+        return match EventClasses::parse(value) {
+            None => Err(failed(
+                name,
+                "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.",
+            )),
+            Some(classes) => Ok(Change::Events(classes)),
+        };
     }
     let known = all(server)
         .into_iter()

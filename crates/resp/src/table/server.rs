@@ -114,7 +114,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         usage: "parameter value [parameter value ...]",
         summary: "Changes settings of the running node.",
-        differences: "Only `slowlog-log-slower-than` and `slowlog-max-len` change (and a setting may be set to what it is): the rest is read when the node starts.",
+        differences: "Only `notify-keyspace-events` (on all nodes), `slowlog-log-slower-than` and `slowlog-max-len` change (and a setting may be set to what it is): the rest is read when the node starts.",
         ..CONFIG
     },
     Spec {

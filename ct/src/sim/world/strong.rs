@@ -148,6 +148,7 @@ impl World {
                 disk.submit(Job { batch, sync, done });
             }
             Effect::Evaluate { .. } => unreachable!("no client here sends scripts"),
+            Effect::Notify { .. } => unreachable!("no events are asked for"),
             Effect::Run(_) => unreachable!("no machine runs here"),
             Effect::Snapshot { by, to, range } => {
                 let (tell, told) = mpsc::channel();

@@ -1,0 +1,243 @@
+//! Keyspace events: what a command did to its keys, in the names that Redis publishes.
+//!
+//! They follow from the command, its reply, and its keys before and after it. So commands know nothing of events, and these cost
+//! nothing while they are off.
+
+mod classes;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rkv_resp::Reply;
+
+use crate::{Evaluation, Spec, Unreadable};
+
+pub use classes::EventClasses;
+
+/// Something that happened to a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyEvent {
+    /// `set`, `expired`, ...
+    pub name: &'static str,
+    /// The key.
+    pub key: Bytes,
+}
+
+/// Of the keys that exist: their parts, where the head counts them.
+type Sizes<'a> = BTreeMap<&'a Bytes, u64>;
+
+impl Evaluation<'_> {
+    /// [`Evaluation::run_found`] of a command that writes. Its events of these classes are added to `events`.
+    pub fn run_with_events(
+        &mut self,
+        spec: &Spec,
+        args: &[Bytes],
+        classes: EventClasses,
+        events: &mut Vec<KeyEvent>,
+    ) -> Result<Reply, Unreadable> {
+        let keys = spec.keys_of(args);
+        let (before, after) = (Sizes::new(), Sizes::new());
+        let mut report = Report {
+            classes,
+            events,
+            before,
+            after,
+        };
+        for key in &keys {
+            if self.remove_if_ended(key)? {
+                report.add(b'x', "expired", key);
+            }
+            report
+                .before
+                .extend(self.size(key)?.map(|size| (*key, size)));
+        }
+        let bytes = self.bytes();
+        let reply = self.run_found(spec, args)?;
+        if has_effect(spec.name, &reply, self.bytes() != bytes) {
+            for key in &keys {
+                report
+                    .after
+                    .extend(self.size(key)?.map(|size| (*key, size)));
+            }
+            report.command(spec.name, args, &keys, &reply);
+        }
+        Ok(reply)
+    }
+}
+
+/// Whether Redis counts the command as a change. That is not always whether an entry was written.
+fn has_effect(name: &str, reply: &Reply, has_written: bool) -> bool {
+    match (name, reply) {
+        (_, Reply::Error(_)) => false,
+        ("hset" | "hmset" | "hincrby" | "hincrbyfloat" | "ltrim", _) => true,
+        ("sadd" | "xtrim" | "xdel", Reply::Integer(0)) => false,
+        _ => has_written,
+    }
+}
+
+/// The events of one command.
+struct Report<'a> {
+    classes: EventClasses,
+    events: &'a mut Vec<KeyEvent>,
+    before: Sizes<'a>,
+    after: Sizes<'a>,
+}
+
+impl<'a> Report<'a> {
+    fn command(
+        &mut self,
+        name: &'static str,
+        args: &'a [Bytes],
+        keys: &[&'a Bytes],
+        reply: &Reply,
+    ) {
+        let (Some(&first), Some(&last)) = (keys.first(), keys.last()) else {
+            return;
+        };
+        let is = |at: usize, word: &str| {
+            args.get(at)
+                .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+        };
+        // Pops that choose among keys name theirs first.
+        let popped = match reply {
+            Reply::Array(all) => keys
+                .iter()
+                .find(|key| matches!(all.first(), Some(Reply::Bulk(it)) if it == **key)),
+            _ => None,
+        };
+        let popped = popped.map_or(first, |key| *key);
+        let side = keys.len() + if name.starts_with('b') { 3 } else { 2 };
+        match name {
+            "set" | "setnx" | "getset" | "setex" | "psetex" | "mset" | "msetnx" | "rkv.swap" => {
+                keys.iter().for_each(|key| self.changed(b'$', "set", key));
+                let is_deadline = |at| ["ex", "px", "exat", "pxat"].iter().any(|word| is(at, word));
+                if name.ends_with("setex") || name == "set" && (3..args.len()).any(is_deadline) {
+                    self.changed(b'g', "expire", first);
+                }
+            }
+            "del" | "unlink" | "getdel" => keys.iter().for_each(|key| self.deleted(key)),
+            "getex" if is(2, "persist") => self.add(b'g', "persist", first),
+            "expire" | "pexpire" | "expireat" | "pexpireat" | "getex" => {
+                self.stored(b'g', "expire", first)
+            }
+            "rename" | "renamenx" => {
+                self.add(b'n', "new", last);
+                self.add(b'g', "rename_from", first);
+                self.add(b'g', "rename_to", last);
+            }
+            "copy" => {
+                self.add(b'n', "new", last);
+                self.add(b'g', "copy_to", last);
+            }
+            "lmove" | "blmove" | "rpoplpush" | "brpoplpush" => {
+                self.changed(b'l', if is(4, "right") { "rpush" } else { "lpush" }, last);
+                self.changed(b'l', if is(3, "left") { "lpop" } else { "rpop" }, first);
+            }
+            "blpop" | "brpop" => self.changed(b'l', &name[1..], popped),
+            "bzpopmin" | "bzpopmax" => self.changed(b'z', &name[1..], popped),
+            "lmpop" | "blmpop" if is(side, "left") => self.changed(b'l', "lpop", popped),
+            "lmpop" | "blmpop" => self.changed(b'l', "rpop", popped),
+            "zmpop" | "bzmpop" if is(side, "min") => self.changed(b'z', "zpopmin", popped),
+            "zmpop" | "bzmpop" => self.changed(b'z', "zpopmax", popped),
+            "smove" => {
+                self.changed(b's', "srem", first);
+                self.changed(b's', "sadd", last);
+            }
+            "zadd" if matches!(reply, Reply::Double(_)) => self.changed(b'z', "zincr", first),
+            "bitop" => self.stored(b'$', "set", first),
+            "sinterstore" | "sunionstore" | "sdiffstore" => self.stored(b's', name, first),
+            "zinterstore" | "zunionstore" | "zdiffstore" | "zrangestore" | "geosearchstore" => {
+                self.stored(b'z', name, first)
+            }
+            "georadius" | "georadiusbymember" => self.stored(b'z', "georadiusstore", last),
+            "sort" => {
+                if let Some(at) = (3..args.len()).rfind(|at| is(at - 1, "store")) {
+                    self.stored(b'l', "sortstore", &args[at]);
+                }
+            }
+            "xadd" => {
+                let before = self.before.get(first).copied().unwrap_or(0);
+                self.changed(b't', name, first);
+                if self.after.get(first).is_some_and(|after| *after <= before) {
+                    self.add(b't', "xtrim", first);
+                }
+            }
+            "xgroup" => {
+                if let Some(event) = OF_GROUPS.iter().find(|it| is(1, &it["xgroup-".len()..])) {
+                    self.changed(b't', event, first);
+                }
+            }
+            _ => {
+                if let Some((class, event)) = of_one_key(name) {
+                    self.changed(class, event, first);
+                }
+            }
+        }
+    }
+
+    /// The event, behind `new` if it began the key, and before `del` if it emptied it.
+    fn changed(&mut self, class: u8, name: &'static str, key: &'a Bytes) {
+        if !self.before.contains_key(key) {
+            if !self.after.contains_key(key) {
+                return;
+            }
+            self.before.insert(key, 0);
+            self.add(b'n', "new", key);
+        }
+        self.add(class, name, key);
+        self.deleted(key);
+    }
+
+    /// The event if the key exists now, else `del` alone.
+    fn stored(&mut self, class: u8, name: &'static str, key: &'a Bytes) {
+        match self.after.contains_key(key) {
+            true => self.changed(class, name, key),
+            false => self.deleted(key),
+        }
+    }
+
+    /// `del`, once, if the key is gone.
+    fn deleted(&mut self, key: &'a Bytes) {
+        if !self.after.contains_key(key) && self.before.remove(key).is_some() {
+            self.add(b'g', "del", key);
+        }
+    }
+
+    fn add(&mut self, class: u8, name: &'static str, key: &Bytes) {
+        if self.classes.has(class) {
+            let key = key.clone();
+            self.events.push(KeyEvent { name, key });
+        }
+    }
+}
+
+const OF_GROUPS: [&str; 5] = [
+    "xgroup-create",
+    "xgroup-destroy",
+    "xgroup-setid",
+    "xgroup-createconsumer",
+    "xgroup-delconsumer",
+];
+
+/// Class and event of a command that changes its first key.
+fn of_one_key(name: &'static str) -> Option<(u8, &'static str)> {
+    Some(match name {
+        "persist" => (b'g', name),
+        "append" | "setrange" | "setbit" | "incrbyfloat" => (b'$', name),
+        "incr" | "decr" | "incrby" | "decrby" => (b'$', "incrby"),
+        "bitfield" => (b'$', "setbit"),
+        "pfadd" | "pfmerge" => (b'$', "pfadd"),
+        "hset" | "hmset" | "hsetnx" => (b'h', "hset"),
+        "hdel" | "hincrby" | "hincrbyfloat" => (b'h', name),
+        "lpush" | "lpushx" => (b'l', "lpush"),
+        "rpush" | "rpushx" => (b'l', "rpush"),
+        "lpop" | "rpop" | "lset" | "ltrim" | "lrem" | "linsert" => (b'l', name),
+        "sadd" | "srem" | "spop" => (b's', name),
+        "zadd" | "geoadd" => (b'z', "zadd"),
+        "zincrby" => (b'z', "zincr"),
+        "zrem" | "zpopmin" | "zpopmax" => (b'z', name),
+        "zremrangebyrank" | "zremrangebyscore" | "zremrangebylex" => (b'z', name),
+        "xdel" | "xtrim" | "xsetid" => (b't', name),
+        _ => return None,
+    })
+}
