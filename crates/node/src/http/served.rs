@@ -484,7 +484,7 @@ async fn figures_move_and_their_labels_are_bounded() {
     let before = watched(&node).await;
     let put = node.post("/v1/kv/put", json!({"key": "a", "value": "1"}));
     assert_eq!(put.await.0, 200);
-    for key in ["a", "absent", ""] {
+    for key in ["a", "absent", &"k".repeat(65_537)] {
         node.post("/v1/kv/get", json!({"key": key})).await;
     }
     let refused = node.post("/v1/kv/get", json!({"key": "a", "n": 9}));
