@@ -1,16 +1,12 @@
 //! Coordinates requests: carries each from its first message to its last answer.
 //!
 //! Any node coordinates. The state machine of a request (`rkv_quorum::Put`, `Get`) decides; the coordinator sends its
-//! messages, feeds it the answers, and calls the caller back once. Events of one request are handled one at a time: whoever
-//! finds the machine in use leaves the event in its inbox, and whoever is with it handles that too. No lock is held during
-//! a send that a second request could wait for.
+//! messages, feeds it the answers, and calls the caller back once. A machine steps under the lock of its table. Everything else happens
+//! after that lock is released, so the messages of two steps may overtake each other, as they may in the network.
 //!
-//! Its parts: `asked` the request as it was asked · `in_flight` one request in flight · `drive` events and effects · `fast_path`
-//! the fast path · `translate` conversion to and from wire messages.
+//! Its parts: `asked` the request as it was asked · `in_flight` one request in flight · `translate` conversion to and from wire messages.
 
 mod asked;
-mod drive;
-mod fast_path;
 mod in_flight;
 mod translate;
 
@@ -21,23 +17,20 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_quorum::clock::Clock;
-use rkv_quorum::fast_path::FastGet;
-use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError};
-use rkv_quorum::roster::Ask;
-use rkv_quorum::{get, put};
-use rkv_ring::NodeName;
+use rkv_quorum::{Ask, Clock, Draft, Get, GetOutcome, Object, Put, PutOutcome, PutPolicy, Stamp};
+use rkv_ring::{NodeName, Preflist};
+use rkv_vnode::Router;
 use rkv_vnode::router::Route;
-use rkv_vnode::{Router, View};
-use rkv_wire::message::{Answer, RequestId, Role};
+use rkv_wire::message::{Answer, Command, RequestId, Role};
+use smallvec::SmallVec;
 
 use crate::engine::Done;
 use crate::error::KvError;
 use crate::figures::{Counters, End, Op, SAMPLED};
+use crate::replica::KV;
 
-use drive::Came;
-use in_flight::{Counted, Event, Getting, InFlight, Machine, Putting, Table, pop};
-use translate::wire_id;
+use in_flight::{Event, InFlight, Machine, ONLY_ASK, Output, Table};
+use translate::{number_and_ask, wire_id, wire_role, within};
 
 pub use asked::{Now, Place, Question, Reply, Times};
 
@@ -52,7 +45,9 @@ const SLOW_MS: u64 = 1_000;
 /// Low bits of a request id that number the asks of one request.
 const ASK_BITS: u32 = 12;
 /// The ask whose answer nobody waits for: hints and repairs after the fact.
-const UNHEARD: u64 = (1 << ASK_BITS) - 1;
+const UNHEARD: Ask = Ask((1 << ASK_BITS) - 1);
+/// How long a replica may take over those.
+const UNHEARD_WITHIN_MS: u32 = 5_000;
 
 /// Carries the requests of one node.
 pub struct Coordinator {
@@ -84,8 +79,11 @@ impl Coordinator {
 
     /// A request id that no other request of this boot has.
     pub fn fresh_id(&self) -> RequestId {
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
-        RequestId((number << ASK_BITS) & (u64::MAX >> 1))
+        wire_id(self.fresh_number(), ONLY_ASK)
+    }
+
+    fn fresh_number(&self) -> u64 {
+        self.next.fetch_add(1, Ordering::Relaxed) & (u64::MAX >> (ASK_BITS + 1))
     }
 
     /// Requests under way.
@@ -93,173 +91,98 @@ impl Coordinator {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// Whose turn it is, if a get that begins now is to spare owners: while at least `many` other requests are under way.
-    pub fn turn_to_spare(&self, many: usize) -> Option<usize> {
-        let spares = self.in_flight() >= many;
-        spares.then(|| self.next.load(Ordering::Relaxed) as usize)
-    }
-
-    /// The get as it is to begin if it spares owners in this turn.
-    pub fn sparing(&self, get: get::Get, turn: Option<usize>, now_ms: u64) -> get::Get {
-        let Some(turn) = turn else {
-            return get;
-        };
-        let slow = self.slow.load();
-        get.sparing(&self.me, turn, |node| {
-            slow.get(node).is_some_and(|until_ms| now_ms < *until_ms)
-        })
-    }
-
-    /// The same of a get that goes as everybody expects; none while an owner is slow.
-    pub fn sparing_plainly(
-        &self,
-        get: FastGet,
-        turn: Option<usize>,
-        now_ms: u64,
-    ) -> Option<FastGet> {
-        let Some(turn) = turn else {
-            return Some(get);
-        };
-        let slow = self.slow.load();
-        let is_slow = slow.values().any(|until_ms| now_ms < *until_ms);
-        (!is_slow).then(|| get.sparing(&self.me, turn))
-    }
-
-    /// These have taken long over a get that spared others.
-    fn are_slow(&self, nodes: &[(NodeName, Ask)], now_ms: u64) {
-        self.slow.rcu(|slow| {
-            let mut slow = BTreeMap::clone(slow);
-            slow.retain(|_, until_ms| now_ms < *until_ms);
-            slow.extend(
-                nodes
-                    .iter()
-                    .map(|(node, _)| (node.clone(), now_ms + SLOW_MS)),
-            );
-            slow
-        });
-    }
-
     /// What is counted of requests.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
+    /// Makes a get that is about to begin spare owners, if at least `many` other requests are under way.
+    pub fn spare(&self, get: &mut Get, many: usize, now_ms: u64) {
+        if self.in_flight() >= many {
+            let turn = self.next.load(Ordering::Relaxed) as usize;
+            let slow = self.slow.load();
+            get.spare(&self.me, turn, |node| {
+                slow.get(node).is_some_and(|until_ms| now_ms < *until_ms)
+            });
+        }
+    }
+
     /// Begins a put.
     pub fn put(
         &self,
-        machine: Box<put::Put>,
-        op: Op,
+        (draft, stamp): (Draft, Stamp),
+        policy: PutPolicy,
+        preflist: &Arc<Preflist>,
         place: Place,
         times: Times,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
-        let machine = Machine::Put(Putting {
-            machine,
-            encoded: None,
-            done: Some(done),
-        });
-        self.begin(self.fresh_id(), machine, op, place, times);
+        let op = match draft {
+            Draft::Tombstone | Draft::Part { body: None, .. } => Op::Delete,
+            _ => Op::Put,
+        };
+        let bytes = place.key.len() + draft.bytes();
+        let put = Put::new(policy, preflist, draft, stamp, self.me.clone());
+        let request = InFlight {
+            machine: Machine::Put(put, Some(done)),
+            op,
+            place,
+            times,
+            bytes,
+            first_asks: 0,
+        };
+        self.begin(Box::new(request), policy.w);
     }
 
-    /// Begins a get.
+    /// Begins a get that needs `r` answers.
     pub fn get(
         &self,
-        machine: Box<get::Get>,
+        get: Get,
+        r: u8,
         place: Place,
         times: Times,
         done: Done<Result<GetOutcome, KvError>>,
     ) {
-        let machine = Machine::Get(Getting {
-            machine,
-            done: Some(done),
-        });
-        self.begin(self.fresh_id(), machine, Op::Get, place, times);
-    }
-
-    fn begin(&self, id: RequestId, machine: Machine, op: Op, place: Place, times: Times) {
-        match self.open(id, machine, op, place, times) {
-            Ok(desk) => self.take(&desk, Event::Begin, times.now),
-            Err(machine) => self.turn_away(*machine, op),
-        }
-    }
-
-    /// There is no room for it: told at once, so that whoever asks can go elsewhere or slow down.
-    fn turn_away(&self, machine: Machine, op: Op) {
-        self.counters.ended(op, End::Busy);
-        match machine {
-            Machine::Put(Putting { machine, done, .. }) => {
-                let error = QuorumError::of_put(ErrorKind::Busy, (0, machine.w()), false);
-                done.into_iter()
-                    .for_each(|done| done(Err(error.clone().into())));
-            }
-            Machine::Get(Getting { machine, done, .. }) => {
-                let error = QuorumError::of_get(ErrorKind::Busy, (0, machine.r()));
-                done.into_iter()
-                    .for_each(|done| done(Err(error.clone().into())));
-            }
-            Machine::Ask { done } => done.into_iter().for_each(|done| done(None)),
-        }
-    }
-
-    fn open(
-        &self,
-        id: RequestId,
-        machine: Machine,
-        op: Op,
-        place: Place,
-        times: Times,
-    ) -> Result<Arc<InFlight>, Box<Machine>> {
-        let base = id.0;
-        let mut table = self.shard(base).lock();
-        if !table.has_room() {
-            return Err(Box::new(machine));
-        }
-        let desk = Arc::new(InFlight::new(base, op, place, times, machine));
-        table.insert(desk.clone());
-        self.in_flight.fetch_add(1, Ordering::Relaxed);
-        Ok(desk)
-    }
-
-    fn close(&self, desk: &InFlight) {
-        if self.shard(desk.base).lock().remove(desk.base) {
-            self.in_flight.fetch_sub(1, Ordering::Relaxed);
-        }
+        let request = InFlight {
+            machine: Machine::Get(get, Some(done)),
+            op: Op::Get,
+            bytes: place.key.len(),
+            place,
+            times,
+            first_asks: 0,
+        };
+        self.begin(Box::new(request), r);
     }
 
     /// Sends one command to `to`'s vnode of a service and waits for its answer; `None`: none came in time, or `to` was
     /// lost.
     pub fn ask(&self, to: &NodeName, question: Question, now: Now, done: Done<Option<Reply>>) {
+        let (slot, key) = (question.slot, Bytes::new());
         let until_ms = now.ms() + question.timeout_ms;
-        let machine = Machine::Ask { done: Some(done) };
-        let place = Place {
-            slot: question.slot,
-            key: Bytes::new(),
+        let request = InFlight {
+            machine: Machine::Ask(to.clone(), Some(done)),
+            op: Op::Other,
+            place: Place { slot, key },
+            times: Times { now, until_ms },
+            bytes: 0,
+            first_asks: 0,
         };
-        let times = Times { now, until_ms };
-        let desk = match self.open(self.fresh_id(), machine, Op::Other, place, times) {
-            Ok(desk) => desk,
-            Err(machine) => return self.turn_away(*machine, Op::Other),
-        };
-        let ask = Ask(0);
-        {
-            let mut request = desk.request.lock();
-            request.asked.push((to.clone(), ask));
-            desk.due_ms.store(until_ms, Ordering::Release);
+        let number = self.fresh_number();
+        if !self.admit(number, Box::new(request), 1) {
+            return;
         }
+        let id = wire_id(number, ONLY_ASK);
         let route = Route {
-            id: wire_id(desk.base, ask),
+            id,
             service: question.service,
-            slot: question.slot,
+            slot,
             ring: question.ring,
             role: Role::Owner,
-            within_ms: u32::try_from(question.timeout_ms).unwrap_or(u32::MAX),
+            within_ms: within(until_ms, now.ms()),
         };
-        let body = question.body;
-        let answered = self
-            .router
-            .deliver(&self.me, to, route, question.command, body);
-        if let Some((answer, body)) = answered {
-            self.take(&desk, Event::Answer(to.clone(), ask, answer, body), now);
+        let Question { command, body, .. } = question;
+        if let Some((answer, body)) = self.router.deliver(&self.me, to, route, command, body) {
+            self.answered(id, to, answer, body, now);
         }
     }
 
@@ -267,137 +190,189 @@ impl Coordinator {
 
     /// A replica answered.
     pub fn answered(&self, id: RequestId, from: &NodeName, answer: Answer, body: Bytes, now: Now) {
-        let (base, ask) = (id.0 & !UNHEARD, id.0 & UNHEARD);
-        if ask == UNHEARD {
-            return;
-        }
-        let ask = Ask(ask as u32);
-        if self.answered_plainly((base, ask), from, (&answer, &body), now) {
-            return;
-        }
-        if let Some(desk) = self.find(base) {
-            self.take(&desk, Event::Answer(from.clone(), ask, answer, body), now);
+        let (number, ask) = number_and_ask(id);
+        if ask != UNHEARD {
+            self.handle(number, Event::Answer(from.clone(), ask, answer, body), now);
         }
     }
 
     /// `node` cannot be reached any more; of these requests it is known that they never left.
     pub fn node_lost(&self, node: &NodeName, undelivered: &[RequestId], now_ms: u64) {
-        let undelivered: Arc<[RequestId]> = undelivered.into();
-        self.expect_no_more(|it| it.awaits(node));
-        for desk in self.desks() {
-            let lost = Event::Lost(node.clone(), undelivered.clone());
-            self.take(&desk, lost, Now::at_ms(now_ms));
+        let lost = self.select(|request| {
+            let of_node = request.awaited().into_iter().filter(|(to, _)| *to == node);
+            of_node.map(|(_, ask)| ask).collect::<SmallVec<[Ask; 2]>>()
+        });
+        for (number, ask) in lost {
+            let sent = !undelivered.contains(&wire_id(number, ask));
+            let event = Event::Unreachable(node.clone(), ask, sent);
+            self.handle(number, event, Now::at_ms(now_ms));
         }
     }
 
-    /// A ring was adopted: what was refused for the ring's sake is routed anew.
+    /// A ring was adopted: requests that go by another are routed anew.
     pub fn rerouted(&self, now_ms: u64) {
-        self.expect_no_more(|_| true);
-        let desks = self.desks();
+        let current = self.router.view().id();
+        let behind = self.select(|it| (it.ring()? != current).then_some(it.place.slot));
+        // Read after the requests: it is no older than what any of them is routed by.
         let view = self.router.view();
-        for desk in desks {
-            self.reroute(&desk, &view, now_ms);
+        for (number, slot) in behind {
+            let preflist = view.preflist(view.ring().partition_of(slot));
+            self.handle(number, Event::Preflist(preflist), Now::at_ms(now_ms));
         }
     }
 
     /// Time passed. A request that looked at the ring just before another was adopted, and began just after, was not
     /// there to be routed anew: it is now.
     pub fn tick(&self, now_ms: u64) {
-        let current = self.router.view().id();
-        self.expect_no_more(|it| it.is_due(now_ms) || it.ring() != current);
-        let desks = self.desks();
-        // Looked at after the desks: it is no older than what any of them is routed by.
-        let view = self.router.view();
-        for desk in desks {
-            if desk.is_routed_otherwise(view.id()) {
-                self.reroute(&desk, &view, now_ms);
-            }
-            if desk.due_ms.load(Ordering::Acquire) <= now_ms {
-                self.take(&desk, Event::Tick, Now::at_ms(now_ms));
-            }
+        self.rerouted(now_ms);
+        for (number, ()) in self.select(|it| it.is_due(now_ms).then_some(())) {
+            self.handle(number, Event::Tick, Now::at_ms(now_ms));
         }
-    }
-
-    fn reroute(&self, desk: &InFlight, view: &View, now_ms: u64) {
-        let preflist = view.preflist(view.ring().partition_of(desk.slot)).clone();
-        self.take(desk, Event::Preflist(preflist), Now::at_ms(now_ms));
     }
 
     // ---- carrying ----------------------------------------------------------------------------------------------------
 
-    fn shard(&self, base: u64) -> &Mutex<Table> {
-        &self.shards[(base >> ASK_BITS) as usize % SHARDS]
-    }
-
-    fn desks(&self) -> Vec<Arc<InFlight>> {
-        let mut desks = Vec::new();
-        for shard in &self.shards {
-            desks.extend(shard.lock().desks.values().cloned());
+    /// Takes a request's first step. Its messages leave once it is in the table, where their answers find it.
+    fn begin(&self, mut request: Box<InFlight>, quorum: u8) {
+        let (number, op, times) = (self.fresh_number(), request.op, request.times);
+        let mut output = Output::default();
+        request.step(times.now.ms(), Event::Begin, &self.clock, &mut output);
+        request.first_asks = output.sends.len() as u32;
+        if output.is_finished || self.admit(number, request, quorum) {
+            self.carry_out(number, op, times, &mut output, times.now);
         }
-        desks
     }
 
-    /// Hands an event to a request, unless somebody is with it: then it is left for that one.
-    fn take(&self, desk: &InFlight, event: Event, now: Now) {
-        let mut event = Some(event);
-        loop {
-            let Some(mut request) = desk.request.try_lock() else {
-                let Some(event) = event.take() else {
-                    return;
-                };
-                desk.inbox.lock().push_back(event);
-                continue;
+    /// Puts a request into its table. False: that is full, and the caller was told at once, so that it can go elsewhere or slow down.
+    fn admit(&self, number: u64, request: Box<InFlight>, quorum: u8) -> bool {
+        let mut table = self.shard(number).lock();
+        if table.has_room() {
+            table.insert(number, request);
+            self.in_flight.fetch_add(1, Ordering::Relaxed);
+            return true;
+        }
+        drop(table);
+        self.counters.ended(request.op, End::Busy);
+        if let Some(completion) = request.busy(quorum) {
+            completion.call_back();
+        }
+        false
+    }
+
+    /// Hands an event to a request, if that is still in flight.
+    fn handle(&self, number: u64, event: Event<'_>, now: Now) {
+        let mut table = self.shard(number).lock();
+        let Some(request) = table.get_mut(number) else {
+            return;
+        };
+        let (op, times) = (request.op, request.times);
+        if number.is_multiple_of(SAMPLED)
+            && let Event::Answer(node, ask, ..) = &event
+            && (1..=request.first_asks).contains(&ask.0)
+            && *node != self.me
+        {
+            let us = now.us().saturating_sub(times.now.us());
+            self.counters.answered(node, us);
+        }
+        let mut output = Output::default();
+        request.step(now.ms(), event, &self.clock, &mut output);
+        let finished = output.is_finished.then(|| table.remove(number));
+        drop(table);
+        if finished.is_some() {
+            self.in_flight.fetch_sub(1, Ordering::Relaxed);
+        }
+        self.carry_out(number, op, times, &mut output, now);
+    }
+
+    fn carry_out(&self, number: u64, op: Op, times: Times, output: &mut Output, now: Now) {
+        if let Some(slow) = &output.hedged {
+            self.hedged(slow, now.ms());
+        }
+        if !output.sends.is_empty() {
+            self.send(number, times, output, now);
+        }
+        if let Some(completion) = output.completion.take() {
+            let end = completion.end(|| self.router.wall_ms());
+            self.count(number, op, times.now, end, now);
+            completion.call_back();
+        }
+    }
+
+    /// Delivers a step's commands. What this node's own copy answers at once is handled when all have left.
+    fn send(&self, number: u64, times: Times, output: &mut Output, now: Now) {
+        let encoded = output.objects.iter().map(Object::encode).map(Bytes::from);
+        let bodies: SmallVec<[Bytes; 1]> = encoded.collect();
+        let mut at_once: SmallVec<[Event<'_>; 1]> = SmallVec::new();
+        for send in output.sends.drain(..) {
+            let route = Route {
+                id: wire_id(number, send.ask),
+                service: KV,
+                slot: send.slot,
+                ring: send.ring,
+                role: wire_role(send.role),
+                within_ms: match send.ask {
+                    UNHEARD => UNHEARD_WITHIN_MS,
+                    _ => within(times.until_ms, now.ms()),
+                },
             };
-            let mut came = Came::default();
-            let mut finished = false;
-            while let Some(event) = pop(&desk.inbox)
-                .or_else(|| event.take())
-                .or_else(|| came.here.pop())
+            if matches!(send.command, Command::Repair { .. }) {
+                self.counters.repaired();
+            }
+            let (to, command) = (send.to, send.command);
+            let body = send.object.map_or_else(Bytes::new, |at| bodies[at].clone());
+            if let Some((answer, body)) = self.router.deliver(&self.me, &to, route, command, body)
+                && send.ask != UNHEARD
             {
-                if let Event::Lost(node, undelivered) = event {
-                    desk.lose(&request, &node, &undelivered);
-                } else {
-                    finished |= self.drive(desk, &mut request, event, now, &mut came);
-                }
-            }
-            let due_ms = if finished {
-                u64::MAX
-            } else {
-                request.next_tick_ms(desk.due_ms.load(Ordering::Acquire))
-            };
-            desk.due_ms.store(due_ms, Ordering::Release);
-            drop(request);
-            if finished {
-                self.close(desk);
-            }
-            if let Some(told) = came.told {
-                let end = told.end(|| self.router.wall_ms());
-                self.count(desk.counted(), end, now);
-                told.tell();
-            }
-            if desk.inbox.lock().is_empty() {
-                return;
+                at_once.push(Event::Answer(to, send.ask, answer, body));
             }
         }
+        for answer in at_once {
+            self.handle(number, answer, now);
+        }
+    }
+
+    /// A get has asked the owners that it spared, because these were slow or for another reason.
+    fn hedged(&self, nodes: &[NodeName], now_ms: u64) {
+        self.counters.hedged();
+        if nodes.is_empty() {
+            return;
+        }
+        self.slow.rcu(|slow| {
+            let mut slow = BTreeMap::clone(slow);
+            slow.retain(|_, until_ms| now_ms < *until_ms);
+            slow.extend(nodes.iter().map(|node| (node.clone(), now_ms + SLOW_MS)));
+            slow
+        });
     }
 
     /// A request has ended. One that ends in the call that began it is timed now and then: see [`crate::figures`].
-    fn count(&self, counted: Counted, end: End, now: Now) {
-        let Counted {
-            op,
-            began,
-            is_sampled,
-        } = counted;
+    fn count(&self, number: u64, op: Op, began: Now, end: End, now: Now) {
         self.counters.ended(op, end);
         if now > began {
             self.counters.took(op, end, now.us() - began.us(), 1);
-        } else if is_sampled {
+        } else if number.is_multiple_of(SAMPLED) {
             let us = self.router.now_us().saturating_sub(began.us());
             self.counters.took(op, end, us, SAMPLED);
         }
     }
+
+    fn shard(&self, number: u64) -> &Mutex<Table> {
+        &self.shards[number as usize % SHARDS]
+    }
+
+    /// All that `pick` finds in the requests in flight, each with its request's number.
+    fn select<I: IntoIterator>(&self, pick: impl Fn(&InFlight) -> I) -> Vec<(u64, I::Item)> {
+        let mut picked = Vec::new();
+        for shard in &self.shards {
+            for (number, request) in shard.lock().iter() {
+                picked.extend(pick(request).into_iter().map(|it| (number, it)));
+            }
+        }
+        picked
+    }
 }
 
 #[cfg(test)]
-#[path = "sparing_tests.rs"]
+mod sparing_tests;
+#[cfg(test)]
 mod tests;

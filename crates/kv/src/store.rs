@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_quorum::Get;
 use rkv_quorum::clock::Stamp;
-use rkv_quorum::fast_path::{FastGet, FastPut, Row};
 use rkv_quorum::object::{Kind, Version};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
 use rkv_quorum::policy::{GetOptions, GetPolicy, PutOptions, PutPolicy};
 use rkv_quorum::put::Draft;
-use rkv_quorum::{Get, Put};
 use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Partition, Preflist, Slot};
 use rkv_vnode::{Fault, View};
 use rkv_wire::message::{Answer, Command, CopyState, ServiceId};
@@ -130,22 +129,11 @@ impl Engine {
         policy: PutPolicy,
         done: Done<Result<PutOutcome, KvError>>,
     ) {
-        let slot = place.slot;
-        let op = match draft {
-            Draft::Tombstone | Draft::Part { body: None, .. } => Op::Delete,
-            _ => Op::Put,
-        };
         let view = self.host().view_now();
-        let preflist = view.preflist(view.ring().partition_of(slot));
-        let (times, coordinator) = (self.times(policy.timeout_ms), self.coordinator());
-        if let Some(row) = Row::of(preflist, policy.n, policy.timeout_ms) {
-            drop(view);
-            let put = FastPut::new(row, policy, draft, stamp, times.now.ms());
-            return coordinator.put_plainly(put, op, place, times, done);
-        }
-        let put = Box::new(Put::new(policy, preflist, draft, stamp, self.me().clone()));
+        let preflist = view.preflist(view.ring().partition_of(place.slot)).clone();
         drop(view);
-        coordinator.put(put, op, place, times, done);
+        let (times, coordinator) = (self.times(policy.timeout_ms), self.coordinator());
+        coordinator.put((draft, stamp), policy, &preflist, place, times, done);
     }
 
     fn put_keeping_deadline(
@@ -251,24 +239,14 @@ impl Engine {
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         let (times, coordinator) = (self.times(policy.timeout_ms), self.coordinator());
-        let now_ms = times.now.ms();
-        let turn = coordinator.turn_to_spare(self.bounds().sparing_from);
-        let fault = self.host().fault();
-        if !matches!(fault, Fault::FallbackAbsenceVotes | Fault::GetNeverHedges)
-            && let Some(row) = Row::of(preflist, policy.n, policy.timeout_ms)
-            && let get = FastGet::new(row, policy, now_ms)
-            && let Some(get) = coordinator.sparing_plainly(get, turn, now_ms)
-        {
-            return coordinator.get_plainly(get, place, times, done);
+        let mut get = Get::new(policy, preflist);
+        match self.host().fault() {
+            Fault::FallbackAbsenceVotes => get.count_absence(),
+            Fault::GetNeverHedges => get.never_hedge(),
+            _ => {}
         }
-        let get = Get::new(policy, preflist);
-        let get = match fault {
-            Fault::FallbackAbsenceVotes => get.counting_absence(),
-            Fault::GetNeverHedges => get.never_hedging(),
-            _ => get,
-        };
-        let get = coordinator.sparing(get, turn, now_ms);
-        coordinator.get(Box::new(get), place, times, done);
+        coordinator.spare(&mut get, self.bounds().sparing_from, times.now.ms());
+        coordinator.get(get, policy.r, place, times, done);
     }
 
     /// Who answers for `key` now.

@@ -1,21 +1,24 @@
-//! The state machine of one quorum read.
+//! One quorum read.
 //!
-//! It asks all owners that are up, or only as many as r needs and the others if those do not suffice ([`Get::sparing`]).
-//! Fallbacks are asked only when the owners that are up cannot make r. A fallback counts when it has the object, never when
-//! it has nothing; the answer of a copy that is catching up is merged and does not count.
-//!
-//! After it has answered, the machine waits for the remaining replicas until the deadline, then repairs the owners that
-//! were behind.
+//! A get begins on the fast path if all owners are up, and stays there while they hold the same: there is nothing to merge and nothing
+//! to repair. On any other event it grows into the full machine (`get/full.rs`), which replays what has happened so far. Callers see no
+//! difference.
+
+pub(crate) mod full;
+
+use std::sync::Arc;
 
 use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::SmallVec;
 
-use crate::object::{Kind, Object, Version};
-use crate::outcome::{ErrorKind, FINISHED, GetOutcome, QuorumError, ResultWord};
-use crate::policy::{GetPolicy, majority};
-use crate::repair::behind;
-use crate::roster::{Ask, Refusal, Roster, Seat, Standing};
+use crate::object::{Kind, Object};
+use crate::outcome::{FINISHED, GetOutcome, QuorumError, ResultWord};
+use crate::policy::GetPolicy;
+use crate::roster::{Ask, Awaited, Refusal};
+use crate::row::Row;
 use crate::tally::Role;
+
+use full::FullGet;
 
 /// So long those that were asked at first have for it, before the others are asked too: several times what an answer takes when
 /// all is well.
@@ -87,105 +90,57 @@ pub enum Effect {
 /// What a step wishes for; room for what one asks of three replicas.
 pub type Effects = SmallVec<[Effect; 4]>;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    New,
-    Asking,
-    Lingering,
-    Finished,
-}
-
-/// What an answer held, without its body.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct View {
-    version: Option<Version>,
-    catching_up: bool,
-}
-
 /// One get.
 #[derive(Debug, Clone)]
 pub struct Get {
-    policy: GetPolicy,
-    roster: Roster<View>,
-    merged: Option<Object>,
-    deadline_ms: u64,
-    phase: Phase,
-    /// Until then somebody is spared, unless the others turn out not to do; `None`: nobody is.
-    sparing_until_ms: Option<u64>,
-    absence_votes: bool,
-    never_hedges: bool,
+    state: State,
+}
+
+#[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "nearly all gets stay fast")]
+enum State {
+    Fast(FastGet),
+    Full(Box<FullGet>),
 }
 
 impl Get {
     /// A get routed by `preflist`, whose first n places take part. Nothing happens before [`Event::Begin`].
-    pub fn new(policy: GetPolicy, preflist: &Preflist) -> Get {
-        Get {
-            policy,
-            roster: Roster::new(preflist, policy.n),
-            merged: None,
-            deadline_ms: 0,
-            phase: Phase::New,
-            sparing_until_ms: None,
-            absence_votes: false,
-            never_hedges: false,
+    pub fn new(policy: GetPolicy, preflist: &Arc<Preflist>) -> Get {
+        let state = match Row::of(preflist, policy.n, policy.timeout_ms) {
+            Some(row) => State::Fast(FastGet {
+                row,
+                policy,
+                spared: None,
+                begun_ms: None,
+                held: None,
+                is_decided: false,
+            }),
+            None => State::Full(Box::new(FullGet::new(policy, preflist))),
+        };
+        Get { state }
+    }
+
+    /// Makes it begin with only as many owners as can make r: with `first` if it is one, of the rest each in its turn, and
+    /// with those that are slow only besides. The others are asked as soon as these cannot make r any more, or when they have
+    /// taken [`HEDGE_MS`] over it. What others lack is not seen by such a get, and not repaired. To be called once, before it begins.
+    pub fn spare(&mut self, first: &NodeName, turn: usize, is_slow: impl Fn(&NodeName) -> bool) {
+        match &mut self.state {
+            State::Fast(fast) if !fast.row.asks().any(|(node, _)| is_slow(node)) => {
+                fast.row.spare(&fast.policy.needed(), first, turn);
+                fast.spared = Some((first.clone(), turn));
+            }
+            _ => self.grown(|full| full.spare(first, turn, is_slow)),
         }
     }
 
-    /// The same, which begins with only as many owners as can make r: with `first` if it is one, of the rest each in its turn, and
-    /// with those that are slow only besides. The others are asked as soon as these cannot make r any more, or when they have
-    /// taken [`HEDGE_MS`] over it. What others lack is not seen by such a get, and not repaired.
-    #[must_use]
-    pub fn sparing(
-        mut self,
-        first: &NodeName,
-        turn: usize,
-        is_slow: impl Fn(&NodeName) -> bool,
-    ) -> Get {
-        let needed = self.policy.needed();
-        self.roster.spare(&needed, first, turn, is_slow);
-        self
+    /// A known fault, for tests of the checks: a fallback that holds nothing counts as well.
+    pub fn count_absence(&mut self) {
+        self.grown(|full| full.absence_votes = true);
     }
 
-    /// Whether it has begun and owners are spared still.
-    pub fn is_sparing(&self) -> bool {
-        self.sparing_until_ms.is_some()
-    }
-
-    /// The same with a known fault, for tests of the checks: a fallback that holds nothing counts as well.
-    #[must_use]
-    pub fn counting_absence(mut self) -> Get {
-        self.absence_votes = true;
-        self
-    }
-
-    /// The same with another known fault: who was spared is never asked.
-    #[must_use]
-    pub fn never_hedging(mut self) -> Get {
-        self.never_hedges = true;
-        self
-    }
-
-    /// How many places are to answer.
-    pub fn r(&self) -> usize {
-        usize::from(self.policy.r)
-    }
-
-    /// The ring that its sends are routed by.
-    pub fn ring(&self) -> RingId {
-        self.roster.ring
-    }
-
-    /// When it wants a [`Event::Tick`], unless something else happens before; none when it waits for nothing.
-    pub fn next_tick_ms(&self) -> Option<u64> {
-        let wake = match self.phase {
-            Phase::New | Phase::Finished => return None,
-            Phase::Asking => {
-                let wake = self.roster.next_wake_ms().into_iter();
-                wake.chain(self.sparing_until_ms).min()
-            }
-            Phase::Lingering => None,
-        };
-        Some(wake.map_or(self.deadline_ms, |wake| wake.min(self.deadline_ms)))
+    /// Another known fault: an owner that was spared is never asked.
+    pub fn never_hedge(&mut self) {
+        self.grown(|full| full.never_hedges = true);
     }
 
     /// Takes an event and appends what is to be done; the caller's answer, if this decides it, which is told first. It is
@@ -196,237 +151,159 @@ impl Get {
         event: Event,
         effects: &mut Effects,
     ) -> Option<Result<GetOutcome, QuorumError>> {
-        let mut decided = None;
-        match (self.phase, event) {
-            (Phase::New, Event::Begin) => decided = self.begin(now_ms, effects).map(Err),
-            (Phase::New | Phase::Finished, _) => return None,
-            (_, event) => self.take(now_ms, event),
+        match (&mut self.state, event) {
+            (State::Fast(fast), Event::Begin) if fast.begun_ms.is_none() => {
+                fast.begin(now_ms, effects);
+                None
+            }
+            (State::Fast(fast), Event::Answer { node, ask, answer }) if fast.expects(&answer) => {
+                fast.answered(&node, ask, answer, effects).map(Ok)
+            }
+            (_, event) => self.grown(|full| full.step(now_ms, event, effects)),
         }
-        let late = now_ms >= self.deadline_ms;
-        if self.phase == Phase::Asking {
-            self.hedge(now_ms);
-            decided = self.decide(late);
-        }
-        if self.phase == Phase::Asking {
-            self.send(effects);
-        }
-        // Once answered, nobody is asked again: only answers that are under way are awaited.
-        let awaits = |seat: &Seat<View>| seat.counts() && seat.is_pending();
-        if self.phase == Phase::Lingering && (late || !self.roster.seats.iter().any(awaits)) {
-            self.repair(effects);
-            self.finish(effects);
-        }
-        decided
     }
 
-    /// Goes on only if r can be reached.
-    fn begin(&mut self, now_ms: u64, effects: &mut Effects) -> Option<QuorumError> {
-        self.deadline_ms = now_ms.saturating_add(self.policy.timeout_ms);
-        let is_sparing = self.roster.seats.iter().any(Seat::is_spared);
-        let hedges = is_sparing && !self.never_hedges;
-        self.sparing_until_ms = hedges.then(|| now_ms.saturating_add(HEDGE_MS));
-        self.phase = Phase::Asking;
-        let needed = self.policy.needed();
-        let up = self.roster.tally(|seat| !seat.is_vacant());
-        let down = self.roster.tally(Seat::is_vacant);
-        let reachable = up.places + down.places.min(self.roster.fallbacks());
-        if reachable >= needed.places && up.owners >= needed.owners {
+    /// Leaves the fast path, and calls `with` on the full machine.
+    fn grown<T>(&mut self, with: impl FnOnce(&mut FullGet) -> T) -> T {
+        match &mut self.state {
+            State::Full(full) => with(full),
+            State::Fast(fast) => {
+                self.state = State::Full(Box::new(fast.grow()));
+                self.grown(with)
+            }
+        }
+    }
+
+    /// Whether it is still on the fast path.
+    pub fn is_fast(&self) -> bool {
+        matches!(self.state, State::Fast(_))
+    }
+
+    /// Whether it has begun and owners are spared still.
+    pub fn is_sparing(&self) -> bool {
+        match &self.state {
+            State::Fast(fast) => fast.begun_ms.is_some() && fast.row.is_sparing(),
+            State::Full(full) => full.is_sparing(),
+        }
+    }
+
+    /// The ring that its sends are routed by.
+    pub fn ring(&self) -> RingId {
+        match &self.state {
+            State::Fast(fast) => fast.row.preflist().ring,
+            State::Full(full) => full.ring(),
+        }
+    }
+
+    /// The asks whose answers are under way.
+    pub fn awaited(&self) -> Awaited<'_> {
+        match &self.state {
+            State::Fast(fast) if fast.begun_ms.is_none() => Awaited::new(),
+            State::Fast(fast) => fast.row.awaited(),
+            State::Full(full) => full.awaited(),
+        }
+    }
+
+    /// When it wants a [`Event::Tick`], unless something else happens before; none when it waits for nothing.
+    pub fn next_tick_ms(&self) -> Option<u64> {
+        match &self.state {
+            State::Fast(fast) => fast.next_tick_ms(),
+            State::Full(full) => full.next_tick_ms(),
+        }
+    }
+}
+
+/// A get to which nothing has happened but that owners hold the same.
+#[derive(Debug, Clone)]
+struct FastGet {
+    row: Row,
+    policy: GetPolicy,
+    /// The `first` and `turn` of [`Get::spare`].
+    spared: Option<(NodeName, usize)>,
+    begun_ms: Option<u64>,
+    /// What all hold that have answered.
+    held: Option<Object>,
+    /// The caller has its answer.
+    is_decided: bool,
+}
+
+impl FastGet {
+    fn begin(&mut self, now_ms: u64, effects: &mut Effects) {
+        self.begun_ms = Some(now_ms);
+        effects.extend(self.row.asks().map(|(to, ask)| Effect::Send {
+            to: to.clone(),
+            role: Role::Owner,
+            ask,
+        }));
+    }
+
+    /// Whether this answer keeps it on the fast path.
+    fn expects(&self, answer: &Answer) -> bool {
+        let held = match answer {
+            Answer::Found(object) => Some(object),
+            Answer::NotFound if self.policy.notfound_ok => None,
+            _ => return false,
+        };
+        let is_first = self.row.tally().nodes == 0;
+        self.begun_ms.is_some() && (is_first || self.held.as_ref() == held)
+    }
+
+    fn answered(
+        &mut self,
+        node: &NodeName,
+        ask: Ask,
+        answer: Answer,
+        effects: &mut Effects,
+    ) -> Option<GetOutcome> {
+        if !self.row.count(node, ask) {
             return None;
         }
-        let kind = match up.places < usize::from(majority(self.policy.n)) {
-            true => ErrorKind::NoQuorum,
-            false => ErrorKind::NoReplicas,
+        if let Answer::Found(object) = answer {
+            self.held.get_or_insert(object);
+        }
+        if self.row.is_complete() {
+            effects.push(Effect::Finished);
+        }
+        if self.is_decided || !self.row.tally().meets(&self.policy.needed()) {
+            return None;
+        }
+        self.is_decided = true;
+        let word = match self.held.as_ref().and_then(|held| held.version().kind()) {
+            Some(Kind::Value) => ResultWord::Ok,
+            _ => ResultWord::NotFound,
         };
-        let counted = match reachable < needed.places {
-            true => (reachable, needed.places),
-            false => (up.owners, needed.owners),
+        Some(GetOutcome {
+            reason: FINISHED,
+            object: self.held.clone(),
+            replicas: self.row.results(&word),
+        })
+    }
+
+    fn next_tick_ms(&self) -> Option<u64> {
+        let begun_ms = self.begun_ms.filter(|_| !self.row.is_complete())?;
+        let wait_ms = match self.row.is_sparing() && !self.is_decided {
+            true => self.policy.timeout_ms.min(HEDGE_MS),
+            false => self.policy.timeout_ms,
         };
-        let error = self.fail(kind, counted);
-        self.finish(effects);
-        Some(error)
+        Some(begun_ms.saturating_add(wait_ms))
     }
 
-    /// Asks those who were spared too, when the others cannot make r or take long over it.
-    fn hedge(&mut self, now_ms: u64) {
-        let Some(until_ms) = self.sparing_until_ms else {
-            return;
+    /// The full machine after the same events. Their effects were carried out already.
+    fn grow(&self) -> FullGet {
+        let mut full = FullGet::new(self.policy, self.row.preflist());
+        if let Some((first, turn)) = &self.spared {
+            full.spare(first, *turn, |_| false);
+        }
+        let Some(begun_ms) = self.begun_ms else {
+            return full;
         };
-        let counts = self.counting();
-        let may_count = |seat: &Seat<View>| {
-            seat.is_due() || (seat.counts() && seat.is_pending()) || counts(seat)
-        };
-        if now_ms >= until_ms || !self.roster.tally(may_count).meets(&self.policy.needed()) {
-            self.roster.spare_nobody();
-            self.sparing_until_ms = None;
+        let mut carried_out = Effects::new();
+        full.step(begun_ms, Event::Begin, &mut carried_out);
+        for (node, ask) in self.row.answered() {
+            let answer = self.held.clone().map_or(Answer::NotFound, Answer::Found);
+            let event = Event::Answer { node, ask, answer };
+            full.step(begun_ms, event, &mut carried_out);
         }
-    }
-
-    fn take(&mut self, now_ms: u64, event: Event) {
-        match event {
-            Event::Begin => {}
-            Event::Answer { node, ask, answer } => match answer {
-                Answer::Found(object) => self.hear(&node, ask, Some(object), false),
-                Answer::NotFound => self.hear(&node, ask, None, false),
-                Answer::CatchingUp(object) => self.hear(&node, ask, object, true),
-                Answer::Refused(refusal) => self.roster.refuse(now_ms, &node, ask, refusal),
-            },
-            Event::Unreachable { node, ask } => self.roster.lose(&node, ask, true),
-            Event::Preflist(preflist) => self.roster.reroute(&preflist),
-            Event::Tick if now_ms < self.deadline_ms => self.roster.wake(now_ms),
-            Event::Tick => {}
-        }
-    }
-
-    fn hear(&mut self, node: &NodeName, ask: Ask, object: Option<Object>, catching_up: bool) {
-        let Some(seat) = self.roster.awaited(node, ask) else {
-            return;
-        };
-        let version = object.as_ref().map(|object| *object.version());
-        seat.standing = Standing::Answered(View {
-            version,
-            catching_up,
-        });
-        match (&mut self.merged, object) {
-            (Some(merged), Some(object)) => merged.merge(&object),
-            (merged @ None, object) => *merged = object,
-            (Some(_), None) => {}
-        }
-    }
-
-    fn decide(&mut self, late: bool) -> Option<Result<GetOutcome, QuorumError>> {
-        let needed = self.policy.needed();
-        let counts = self.counting();
-        let answered = self.roster.tally(counts);
-        if answered.meets(&needed) || self.is_absent_everywhere(is_absent) {
-            self.phase = Phase::Lingering;
-            return Some(Ok(GetOutcome {
-                reason: FINISHED,
-                object: self.merged.clone(),
-                replicas: self.roster.results(None, |view| self.word(view), counts),
-            }));
-        }
-        let kind = if late && self.roster.is_busy() {
-            ErrorKind::Busy
-        } else if late {
-            ErrorKind::Timeout
-        } else {
-            let may_count = |seat: &Seat<View>| seat.is_open() || counts(seat);
-            if !self.roster.tally(may_count).meets(&needed) {
-                self.stand_in();
-            }
-            if self.roster.tally(may_count).meets(&needed)
-                || self.is_absent_everywhere(|seat| seat.is_open() || is_absent(seat))
-                || self.roster.is_misrouted()
-            {
-                return None;
-            }
-            ErrorKind::QuorumNotMet
-        };
-        Some(Err(self.fail(kind, answered.of(&needed))))
-    }
-
-    /// Whether every place of the row is such; with `is_absent`, an answer whatever `notfound_ok` says.
-    fn is_absent_everywhere(&self, such: impl Fn(&Seat<View>) -> bool) -> bool {
-        let owners = self
-            .roster
-            .tally(|seat| seat.role == Role::Owner && such(seat))
-            .owners;
-        self.merged.is_none() && owners == usize::from(self.policy.n)
-    }
-
-    /// Seats a fallback for each place whose owner answers nothing. No more of them than n: hints lie with the first
-    /// in the walk's order, and who holds none proves nothing.
-    fn stand_in(&mut self) {
-        for (_, place) in self.roster.uncovered(|view| view.version.is_some()) {
-            let asked = self
-                .roster
-                .seats
-                .iter()
-                .filter(|seat| seat.role == Role::Fallback);
-            if asked.count() < usize::from(self.policy.n) {
-                self.roster.stand_in(place);
-            }
-        }
-    }
-
-    fn send(&mut self, effects: &mut Effects) {
-        for index in 0..self.roster.seats.len() {
-            let seat = &self.roster.seats[index];
-            if seat.is_due() {
-                let (to, role) = (seat.node.clone(), seat.role);
-                effects.push(Effect::Send {
-                    to,
-                    role,
-                    ask: self.roster.ask(index),
-                });
-            }
-        }
-    }
-
-    fn fail(&mut self, kind: ErrorKind, counted: (usize, usize)) -> QuorumError {
-        let counts = self.counting();
-        let replicas = self
-            .roster
-            .results(Some(kind), |view| self.word(view), counts);
-        self.phase = Phase::Lingering;
-        let reasons = self.roster.reasons();
-        QuorumError::new(kind, false, counted, false, replicas).because(reasons)
-    }
-
-    /// Whose answer counts for r.
-    fn counting(&self) -> impl Fn(&Seat<View>) -> bool + Copy + use<> {
-        let (notfound_ok, absence_votes) = (self.policy.notfound_ok, self.absence_votes);
-        move |seat| counts_for_r(seat, notfound_ok, absence_votes)
-    }
-
-    fn repair(&mut self, effects: &mut Effects) {
-        let Some(merged) = &self.merged else {
-            return;
-        };
-        let owners = self
-            .roster
-            .seats
-            .iter()
-            .filter(|seat| seat.role == Role::Owner);
-        let answers =
-            owners.filter_map(|s| s.answer().map(|view| (&s.node, view.version.as_ref())));
-        for to in behind(answers, merged.version()).cloned() {
-            effects.push(Effect::Repair {
-                to,
-                object: Box::new(merged.clone()),
-            });
-        }
-    }
-
-    fn finish(&mut self, effects: &mut Effects) {
-        self.phase = Phase::Finished;
-        effects.push(Effect::Finished);
-    }
-
-    fn word(&self, view: &View) -> ResultWord {
-        let covers = |v: &Version| self.merged.as_ref().is_none_or(|m| v.covers(m.version()));
-        match &view.version {
-            _ if view.catching_up => ResultWord::Error("catching up".to_owned()),
-            None => ResultWord::NotFound,
-            Some(version) if !covers(version) => ResultWord::Stale,
-            Some(version) if version.kind() == Some(Kind::Value) => ResultWord::Ok,
-            Some(_) => ResultWord::NotFound,
-        }
+        full
     }
 }
-
-fn counts_for_r(seat: &Seat<View>, notfound_ok: bool, absence_votes: bool) -> bool {
-    seat.answer().is_some_and(|view| match view.version {
-        Some(_) => !view.catching_up,
-        None => !view.catching_up && notfound_ok && (seat.role == Role::Owner || absence_votes),
-    })
-}
-
-fn is_absent(seat: &Seat<View>) -> bool {
-    seat.answer()
-        .is_some_and(|view| !view.catching_up && view.version.is_none())
-}
-
-#[cfg(test)]
-#[path = "get_tests.rs"]
-mod tests;

@@ -5,11 +5,10 @@
 //!
 //! In reading order: [`clock`] hybrid logical time · [`object`] versions and their merge · [`policy`] n, r, w, pr, pw ·
 //! [`tally`] counts answers · [`outcome`] the result of a request · [`roster`] which replicas were asked, and their state ·
-//! [`put`] and [`get`] one request each · [`fast_path`] the fast path of both · [`repair`] replicas that are behind.
+//! [`put`] and [`get`] one request each, with its fast path · [`repair`] replicas that are behind.
 //! `ALGORITHM.md` in this crate has the promises and the argument for them.
 
 pub mod clock;
-pub mod fast_path;
 pub mod get;
 pub mod object;
 pub mod outcome;
@@ -17,10 +16,10 @@ pub mod policy;
 pub mod put;
 pub mod repair;
 pub mod roster;
+mod row;
 pub mod tally;
 
 pub use clock::{Clock, Drift, Stamp};
-pub use fast_path::{FastGet, FastPut};
 pub use get::Get;
 pub use object::{Birth, Collection, Deadline, Object, ObjectError, Under, Version};
 pub use outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError, ReplicaResult, ResultWord};
@@ -29,3 +28,6 @@ pub use put::{Draft, Put};
 pub use rkv_ring::{Place, Preflist};
 pub use roster::{Ask, Refusal};
 pub use tally::Role;
+
+#[cfg(test)]
+mod fast_path_tests;

@@ -183,6 +183,9 @@ pub(crate) fn chosen(
     chosen
 }
 
+/// The asks of a request whose answers are under way.
+pub type Awaited<'a> = SmallVec<[(&'a NodeName, Ask); 3]>;
+
 /// Everyone in one request.
 #[derive(Debug, Clone)]
 pub(crate) struct Roster<A> {
@@ -315,6 +318,12 @@ impl<A> Roster<A> {
         self.seats
             .iter_mut()
             .find(|seat| seat.node == *node && awaited(seat))
+    }
+
+    /// All asks that are still awaited.
+    pub(crate) fn pending(&self) -> Awaited<'_> {
+        let pending = self.seats.iter().filter(|seat| seat.is_pending());
+        pending.map(|seat| (&seat.node, seat.ask)).collect()
     }
 
     /// Spares whoever is not needed to make `needed`, before anybody is asked: see [`chosen`].

@@ -1,140 +1,83 @@
-//! A request in flight, and the replicas that it has asked.
+//! A request in flight: its state machine, its caller, and what one event makes it send and answer.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use rkv_quorum::clock::{Clock, Stamp};
-use rkv_quorum::outcome::{GetOutcome, PutOutcome, QuorumError};
+use rkv_quorum::clock::Clock;
+use rkv_quorum::object::Object;
+use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError};
 use rkv_quorum::put::Extent;
-use rkv_quorum::roster::Ask;
-use rkv_quorum::{get, put};
+use rkv_quorum::roster::{Ask, Awaited};
+use rkv_quorum::{Get, Put, Role, get, put};
 use rkv_ring::{NodeName, Preflist, RingId, Slot};
-use rkv_wire::message::{Answer, RequestId};
-use smallvec::SmallVec;
+use rkv_wire::message::{Answer, Command};
+use smallvec::{SmallVec, smallvec};
 
-use super::asked::{Now, Place, Reply, Times};
-use super::fast_path::Expectations;
-use super::translate::wire_id;
-use super::{ASK_BITS, MOST_REQUEST_BYTES, MOST_REQUESTS, SHARDS};
+use super::asked::{Place, Reply, Times};
+use super::translate::{get_event, put_event};
+use super::{MOST_REQUEST_BYTES, MOST_REQUESTS, SHARDS, UNHEARD};
 use crate::engine::Done;
 use crate::error::KvError;
-use crate::figures::{End, Op, SAMPLED};
+use crate::figures::{End, Op};
 
-/// What a request is, and whom to tell.
+/// The one ask of a [`Machine::Ask`].
+pub(super) const ONLY_ASK: Ask = Ask(0);
+
+/// What a request is, and its caller until that has its answer.
 pub(super) enum Machine {
-    Put(Putting),
-    Get(Getting),
-    /// One command to one vnode of any service.
-    Ask {
-        done: Option<Done<Option<Reply>>>,
-    },
+    Put(Put, Option<Done<Result<PutOutcome, KvError>>>),
+    Get(Get, Option<Done<Result<GetOutcome, KvError>>>),
+    /// One command to one node's vnode of any service.
+    Ask(NodeName, Option<Done<Option<Reply>>>),
 }
-
-/// A put, and its caller.
-pub(super) struct Putting {
-    pub(super) machine: Box<put::Put>,
-    /// The object as it was sent last.
-    pub(super) encoded: Option<(Stamp, Extent, Bytes)>,
-    pub(super) done: Option<Done<Result<PutOutcome, KvError>>>,
-}
-
-/// A get, and its caller.
-pub(super) struct Getting {
-    pub(super) machine: Box<get::Get>,
-    pub(super) done: Option<Done<Result<GetOutcome, KvError>>>,
-}
-
-/// Asks that left and were not answered.
-pub(super) type Asks = SmallVec<[(NodeName, Ask); 3]>;
 
 /// All that can happen to a request.
-pub(super) enum Event {
+pub(super) enum Event<'a> {
     Begin,
     Answer(NodeName, Ask, Answer, Bytes),
+    /// An ask will not be answered; true if it may have arrived.
     Unreachable(NodeName, Ask, bool),
-    /// Nothing more comes from a node; these asks never left.
-    Lost(NodeName, Arc<[RequestId]>),
-    Preflist(Arc<Preflist>),
+    Preflist(&'a Preflist),
     Tick,
 }
 
-pub(super) struct Request {
-    pub(super) machine: Machine,
-    pub(super) asked: Asks,
-    /// So many of its asks left when it began: how long those were under way is known.
-    pub(super) asked_at_once: u32,
-    pub(super) until_ms: u64,
-}
-
-/// A request under way.
 pub(super) struct InFlight {
-    pub(super) base: u64,
+    pub(super) machine: Machine,
     pub(super) op: Op,
-    pub(super) began: Now,
-    pub(super) slot: Slot,
-    pub(super) key: Bytes,
-    pub(super) request: Mutex<Request>,
-    pub(super) inbox: Mutex<VecDeque<Event>>,
-    pub(super) due_ms: AtomicU64,
+    pub(super) place: Place,
+    pub(super) times: Times,
     /// Of the key and of what is written.
-    bytes: usize,
+    pub(super) bytes: usize,
+    /// Asks up to this number left when it began: how long those were under way is known.
+    pub(super) first_asks: u32,
 }
 
-/// Some of the requests under way.
+/// What a step leaves to be done once the table's lock is released.
 #[derive(Default)]
-pub(super) struct Table {
-    pub(super) desks: BTreeMap<u64, Arc<InFlight>>,
-    /// Those that need none.
-    pub(super) expected: Expectations,
-    /// What they were brought.
-    bytes: usize,
+pub(super) struct Output {
+    pub(super) sends: SmallVec<[Outgoing; 3]>,
+    /// The bodies of `sends`, each once.
+    pub(super) objects: SmallVec<[Object; 1]>,
+    pub(super) completion: Option<Completion>,
+    pub(super) is_finished: bool,
+    /// A get now asks the owners that it spared. These were too slow, if that is why.
+    pub(super) hedged: Option<Vec<NodeName>>,
 }
 
-impl Table {
-    pub(super) fn insert(&mut self, desk: Arc<InFlight>) {
-        self.bytes += desk.bytes;
-        self.desks.insert(desk.base, desk);
-    }
-
-    pub(super) fn has_room(&self) -> bool {
-        self.desks.len() + self.expected.len() < MOST_REQUESTS / SHARDS
-            && self.bytes + self.expected.bytes() < MOST_REQUEST_BYTES / SHARDS
-    }
-
-    /// The desk of this number; one that needed none gets it now.
-    pub(super) fn desk(
-        &mut self,
-        base: u64,
-        me: &NodeName,
-        clock: &Clock,
-    ) -> Option<Arc<InFlight>> {
-        if let Some(expected) = self.expected.take(base) {
-            self.insert(Arc::new(expected.into_desk(me, clock)));
-        }
-        self.desks.get(&base).cloned()
-    }
-
-    /// Whether it was there.
-    pub(super) fn remove(&mut self, base: u64) -> bool {
-        let removed = self.desks.remove(&base);
-        self.bytes -= removed.as_ref().map_or(0, |desk| desk.bytes);
-        removed.is_some()
-    }
+/// A command for a replica.
+pub(super) struct Outgoing {
+    pub(super) to: NodeName,
+    pub(super) ask: Ask,
+    pub(super) slot: Slot,
+    pub(super) ring: RingId,
+    pub(super) role: Role,
+    pub(super) command: Command,
+    /// Which of [`Output::objects`] goes with it.
+    pub(super) object: Option<usize>,
 }
 
-/// By what a request is counted when it has ended.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Counted {
-    pub(super) op: Op,
-    pub(super) began: Now,
-    pub(super) is_sampled: bool,
-}
-
-/// To be told when no lock is held.
-pub(super) enum Told {
+/// A caller and its answer.
+pub(super) enum Completion {
     Put(
         Done<Result<PutOutcome, KvError>>,
         Result<PutOutcome, QuorumError>,
@@ -147,111 +90,216 @@ pub(super) enum Told {
 }
 
 impl InFlight {
-    /// A request that is about to begin.
-    pub(super) fn new(base: u64, op: Op, place: Place, times: Times, machine: Machine) -> InFlight {
-        let Place { slot, key } = place;
-        InFlight {
-            base,
-            op,
-            began: times.now,
-            bytes: key.len() + machine.bytes(),
-            slot,
-            key,
-            request: Mutex::new(Request {
-                machine,
-                asked: Asks::new(),
-                asked_at_once: 0,
-                until_ms: times.until_ms,
-            }),
-            inbox: Mutex::new(VecDeque::new()),
-            due_ms: AtomicU64::new(u64::MAX),
+    pub(super) fn step(
+        &mut self,
+        now_ms: u64,
+        event: Event<'_>,
+        clock: &Clock,
+        output: &mut Output,
+    ) {
+        match &mut self.machine {
+            Machine::Put(put, done) => {
+                let mut effects = put::Effects::new();
+                if let Some(result) = put.step(now_ms, put_event(event), clock, &mut effects) {
+                    output.completion = done.take().map(|done| Completion::Put(done, result));
+                }
+                output.take_of_put(put, &self.place, &mut effects);
+            }
+            Machine::Get(get, done) => {
+                let was_sparing = get.is_sparing();
+                let mut slow = Vec::new();
+                if was_sparing && matches!(event, Event::Tick) {
+                    slow.extend(get.awaited().into_iter().map(|(node, _)| node.clone()));
+                }
+                let mut effects = get::Effects::new();
+                if let Some(result) = get.step(now_ms, get_event(event), &mut effects) {
+                    output.completion = done.take().map(|done| Completion::Get(done, result));
+                }
+                output.hedged = (was_sparing && !get.is_sparing()).then_some(slow);
+                output.take_of_get(get, &self.place, &mut effects);
+            }
+            Machine::Ask(to, done) => {
+                let reply = match event {
+                    Event::Answer(node, ONLY_ASK, answer, body) if node == *to => {
+                        Some(Reply { node, answer, body })
+                    }
+                    Event::Unreachable(..) | Event::Tick => None,
+                    Event::Begin | Event::Answer(..) | Event::Preflist(_) => return,
+                };
+                output.completion = done.take().map(|done| Completion::Ask(done, reply));
+                output.is_finished = true;
+            }
         }
     }
 
-    /// What was asked of a node that is lost is lost one by one.
-    pub(super) fn lose(&self, request: &Request, node: &NodeName, undelivered: &[RequestId]) {
-        let asked = request.asked.iter().filter(|(to, _)| to == node);
-        let mut inbox = self.inbox.lock();
-        for (to, ask) in asked {
-            let sent = !undelivered.contains(&wire_id(self.base, *ask));
-            inbox.push_front(Event::Unreachable(to.clone(), *ask, sent));
-        }
+    /// The caller's answer when there is no room for the request, which needed `quorum` answers.
+    pub(super) fn busy(self, quorum: u8) -> Option<Completion> {
+        let counted = (0, usize::from(quorum));
+        Some(match self.machine {
+            Machine::Put(_, done) => Completion::Put(
+                done?,
+                Err(QuorumError::of_put(ErrorKind::Busy, counted, false)),
+            ),
+            Machine::Get(_, done) => {
+                Completion::Get(done?, Err(QuorumError::of_get(ErrorKind::Busy, counted)))
+            }
+            Machine::Ask(_, done) => Completion::Ask(done?, None),
+        })
     }
 
-    /// Whether it goes by another ring than `current`; one that is being driven is not looked at.
-    pub(super) fn is_routed_otherwise(&self, current: RingId) -> bool {
-        let request = self.request.try_lock();
-        let ring = request.and_then(|request| match &request.machine {
-            Machine::Put(put) => Some(put.machine.ring()),
-            Machine::Get(get) => Some(get.machine.ring()),
-            Machine::Ask { .. } => None,
-        });
-        ring.is_some_and(|ring| ring != current)
-    }
-
-    pub(super) fn is_sampled(&self) -> bool {
-        is_sampled(self.base)
-    }
-
-    pub(super) fn counted(&self) -> Counted {
-        Counted {
-            op: self.op,
-            began: self.began,
-            is_sampled: self.is_sampled(),
-        }
-    }
-}
-
-/// Whether the request of this number is one of those that are timed.
-pub(super) fn is_sampled(base: u64) -> bool {
-    (base >> ASK_BITS).is_multiple_of(SAMPLED)
-}
-
-impl Machine {
-    /// What it is to write.
-    pub(super) fn bytes(&self) -> usize {
-        match self {
-            Machine::Put(put) => put.machine.bytes(),
-            Machine::Get(_) | Machine::Ask { .. } => 0,
-        }
-    }
-}
-
-impl Request {
-    /// `due_ms` is what was said last.
-    pub(super) fn next_tick_ms(&self, due_ms: u64) -> u64 {
+    pub(super) fn awaited(&self) -> Awaited<'_> {
         match &self.machine {
-            Machine::Put(put) => put.machine.next_tick_ms().unwrap_or(u64::MAX),
-            Machine::Get(get) => get.machine.next_tick_ms().unwrap_or(u64::MAX),
-            Machine::Ask { .. } => due_ms,
+            Machine::Put(put, _) => put.awaited(),
+            Machine::Get(get, _) => get.awaited(),
+            Machine::Ask(to, _) => smallvec![(to, ONLY_ASK)],
+        }
+    }
+
+    /// The ring that it is routed by, if it follows newer ones.
+    pub(super) fn ring(&self) -> Option<RingId> {
+        match &self.machine {
+            Machine::Put(put, _) => Some(put.ring()),
+            Machine::Get(get, _) => Some(get.ring()),
+            Machine::Ask(..) => None,
+        }
+    }
+
+    /// Whether it wants an [`Event::Tick`] by now.
+    pub(super) fn is_due(&self, now_ms: u64) -> bool {
+        let due_ms = match &self.machine {
+            Machine::Put(put, _) => put.next_tick_ms(),
+            Machine::Get(get, _) => get.next_tick_ms(),
+            Machine::Ask(..) => Some(self.times.until_ms),
+        };
+        due_ms.is_some_and(|due_ms| due_ms <= now_ms)
+    }
+}
+
+impl Output {
+    fn take_of_put(&mut self, put: &Put, place: &Place, effects: &mut put::Effects) {
+        let key = || place.key.clone();
+        let mut last = None;
+        for effect in effects.drain(..) {
+            let (to, role, ask, extent, command) = match effect {
+                put::Effect::Send {
+                    to,
+                    role,
+                    ask,
+                    extent,
+                    hint_for,
+                } => {
+                    let key = key();
+                    (to, role, ask, extent, Command::Put { key, hint_for })
+                }
+                put::Effect::Hint { to, role, missing } => {
+                    let key = key();
+                    (
+                        to,
+                        role,
+                        UNHEARD,
+                        Extent::Whole,
+                        Command::Hint { key, missing },
+                    )
+                }
+                put::Effect::Finished => {
+                    self.is_finished = true;
+                    continue;
+                }
+            };
+            if last.replace(extent) != Some(extent) {
+                self.objects.push(put.object(extent));
+            }
+            self.sends.push(Outgoing {
+                to,
+                ask,
+                slot: place.slot,
+                ring: put.ring(),
+                role,
+                command,
+                object: Some(self.objects.len() - 1),
+            });
+        }
+    }
+
+    fn take_of_get(&mut self, get: &Get, place: &Place, effects: &mut get::Effects) {
+        let key = || place.key.clone();
+        for effect in effects.drain(..) {
+            let (to, role, ask, object, command) = match effect {
+                get::Effect::Send { to, role, ask } => {
+                    (to, role, ask, None, Command::Get { key: key() })
+                }
+                get::Effect::Repair { to, object } => {
+                    let at = Some(self.objects.len());
+                    self.objects.push(*object);
+                    (to, Role::Owner, UNHEARD, at, Command::Repair { key: key() })
+                }
+                get::Effect::Finished => {
+                    self.is_finished = true;
+                    continue;
+                }
+            };
+            self.sends.push(Outgoing {
+                to,
+                ask,
+                slot: place.slot,
+                ring: get.ring(),
+                role,
+                command,
+                object,
+            });
         }
     }
 }
 
-impl Told {
+impl Completion {
     pub(super) fn end(&self, wall_ms: impl Fn() -> u64) -> End {
         match self {
-            Told::Put(_, Ok(_)) | Told::Ask(_, Some(_)) => End::Ok,
-            Told::Get(_, Ok(got)) => End::of_object(got.object.as_ref(), wall_ms),
-            Told::Put(_, Err(error)) | Told::Get(_, Err(error)) => End::of_kind(error.kind),
-            Told::Ask(_, None) => End::Timeout,
+            Completion::Put(_, Ok(_)) | Completion::Ask(_, Some(_)) => End::Ok,
+            Completion::Get(_, Ok(got)) => End::of_object(got.object.as_ref(), wall_ms),
+            Completion::Put(_, Err(error)) | Completion::Get(_, Err(error)) => {
+                End::of_kind(error.kind)
+            }
+            Completion::Ask(_, None) => End::Timeout,
         }
     }
 
-    pub(super) fn tell(self) {
+    pub(super) fn call_back(self) {
         match self {
-            Told::Put(done, result) => done(result.map_err(KvError::from)),
-            Told::Get(done, result) => done(result.map_err(KvError::from)),
-            Told::Ask(done, answer) => done(answer),
+            Completion::Put(done, result) => done(result.map_err(KvError::from)),
+            Completion::Get(done, result) => done(result.map_err(KvError::from)),
+            Completion::Ask(done, reply) => done(reply),
         }
     }
 }
 
-pub(super) fn pop(inbox: &Mutex<VecDeque<Event>>) -> Option<Event> {
-    inbox.lock().pop_front()
+/// One shard of the requests in flight, by their numbers.
+#[derive(Default)]
+pub(super) struct Table {
+    requests: BTreeMap<u64, Box<InFlight>>,
+    bytes: usize,
 }
 
-/// One more than the highest number of these asks.
-pub(super) fn asks(asked: impl Iterator<Item = Ask>) -> u32 {
-    asked.map(|ask| ask.0 + 1).max().unwrap_or(0)
+impl Table {
+    pub(super) fn has_room(&self) -> bool {
+        self.requests.len() < MOST_REQUESTS / SHARDS && self.bytes < MOST_REQUEST_BYTES / SHARDS
+    }
+
+    pub(super) fn insert(&mut self, number: u64, request: Box<InFlight>) {
+        self.bytes += request.bytes;
+        self.requests.insert(number, request);
+    }
+
+    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut InFlight> {
+        self.requests.get_mut(&number).map(Box::as_mut)
+    }
+
+    pub(super) fn remove(&mut self, number: u64) -> Option<Box<InFlight>> {
+        let removed = self.requests.remove(&number)?;
+        self.bytes -= removed.bytes;
+        Some(removed)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &InFlight)> {
+        self.requests.iter().map(|(number, it)| (*number, &**it))
+    }
 }

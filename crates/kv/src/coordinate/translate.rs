@@ -1,42 +1,25 @@
 //! Converts between quorum events and wire messages.
 
-use bytes::Bytes;
-use rkv_quorum::clock::Stamp;
 use rkv_quorum::object::Object;
-use rkv_quorum::put::{Extent, Put};
 use rkv_quorum::roster::{Ask, Refusal};
 use rkv_quorum::{get, put, tally};
-use rkv_ring::RingId;
-use rkv_vnode::router::Route;
 use rkv_wire::message::{Answer, RequestId, Role};
 
-use super::UNHEARD;
-use super::in_flight::{Event, InFlight};
-use crate::replica::KV;
+use super::in_flight::Event;
+use super::{ASK_BITS, UNHEARD};
 
-pub(super) fn wire_id(base: u64, ask: Ask) -> RequestId {
-    RequestId(base | (u64::from(ask.0) & UNHEARD))
+/// The id under which an ask of the request of this number travels.
+pub(super) fn wire_id(number: u64, ask: Ask) -> RequestId {
+    RequestId((number << ASK_BITS) | u64::from(ask.0 & UNHEARD.0))
+}
+
+/// The reverse of [`wire_id`].
+pub(super) fn number_and_ask(id: RequestId) -> (u64, Ask) {
+    (id.0 >> ASK_BITS, Ask(id.0 as u32 & UNHEARD.0))
 }
 
 pub(super) fn within(deadline_ms: u64, now_ms: u64) -> u32 {
     u32::try_from(deadline_ms.saturating_sub(now_ms)).unwrap_or(u32::MAX)
-}
-
-pub(super) fn kv_route(
-    desk: &InFlight,
-    ask: Ask,
-    ring: RingId,
-    role: Role,
-    within_ms: u32,
-) -> Route {
-    Route {
-        id: wire_id(desk.base, ask),
-        service: KV,
-        slot: desk.slot,
-        ring,
-        role,
-        within_ms,
-    }
 }
 
 pub(super) fn wire_role(role: tally::Role) -> Role {
@@ -46,30 +29,13 @@ pub(super) fn wire_role(role: tally::Role) -> Role {
     }
 }
 
-/// What is sent, encoded; once for all who are sent the same.
-pub(super) fn encode_once(
-    encoded: &mut Option<(Stamp, Extent, Bytes)>,
-    put: &Put,
-    extent: Extent,
-) -> Bytes {
-    match encoded {
-        Some((stamp, of, bytes)) if *stamp == put.stamp() && *of == extent => bytes.clone(),
-        _ => {
-            let bytes = Bytes::from(put.object(extent).encode());
-            *encoded = Some((put.stamp(), extent, bytes.clone()));
-            bytes
-        }
-    }
-}
-
 /// What the wire says, as the put's machine hears it.
-pub(super) fn put_event(event: Event) -> Option<put::Event> {
-    Some(match event {
+pub(super) fn put_event(event: Event<'_>) -> put::Event {
+    match event {
         Event::Begin => put::Event::Begin,
         Event::Tick => put::Event::Tick,
-        Event::Preflist(preflist) => put::Event::Preflist((*preflist).clone()),
+        Event::Preflist(preflist) => put::Event::Preflist(preflist.clone()),
         Event::Unreachable(node, ask, sent) => put::Event::Unreachable { node, ask, sent },
-        Event::Lost(..) => return None,
         Event::Answer(node, ask, answer, _) => {
             let answer = match answer {
                 Answer::Stored => put::Answer::Stored,
@@ -80,17 +46,16 @@ pub(super) fn put_event(event: Event) -> Option<put::Event> {
             };
             put::Event::Answer { node, ask, answer }
         }
-    })
+    }
 }
 
 /// What the wire says, as the get's machine hears it.
-pub(super) fn get_event(event: Event) -> Option<get::Event> {
-    Some(match event {
+pub(super) fn get_event(event: Event<'_>) -> get::Event {
+    match event {
         Event::Begin => get::Event::Begin,
         Event::Tick => get::Event::Tick,
-        Event::Preflist(preflist) => get::Event::Preflist((*preflist).clone()),
+        Event::Preflist(preflist) => get::Event::Preflist(preflist.clone()),
         Event::Unreachable(node, ask, _) => get::Event::Unreachable { node, ask },
-        Event::Lost(..) => return None,
         Event::Answer(node, ask, answer, body) => {
             let answer = match answer {
                 Answer::Found => match Object::decode(body) {
@@ -110,7 +75,7 @@ pub(super) fn get_event(event: Event) -> Option<get::Event> {
             };
             get::Event::Answer { node, ask, answer }
         }
-    })
+    }
 }
 
 fn refusal(answer: Answer) -> Refusal {

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use proptest::prelude::*;
 use rkv_ring::{ClusterId, Epoch, Partition, Place};
 
 use super::*;
+use crate::object::Birth;
 
 fn ring(epoch: u64) -> RingId {
     RingId {
@@ -49,7 +51,7 @@ fn stamp(time: u64) -> Stamp {
 }
 
 struct Talk {
-    put: Put,
+    put: FullPut,
     clock: Clock,
     now_ms: u64,
     asks: BTreeMap<NodeName, Vec<Ask>>,
@@ -75,7 +77,7 @@ impl Talk {
         };
         let preflist = preflist(1, places, fallbacks);
         Talk {
-            put: Put::new(policy, &preflist, draft, stamp(100), "a".into()),
+            put: FullPut::new(policy, &preflist, draft, stamp(100), "a".into()),
             clock: Clock::new(9, 500),
             now_ms: 5000,
             asks: BTreeMap::new(),
@@ -606,7 +608,7 @@ fn who_lacks_the_value_gets_it_with_the_deadline() {
     let deadline = |places: &str, fallbacks: &str| {
         let mut t = Talk::of(policy(3, 2, 0), places, fallbacks);
         let preflist = preflist(1, places, fallbacks);
-        t.put = Put::new(
+        t.put = FullPut::new(
             policy(3, 2, 0),
             &preflist,
             draft.clone(),
@@ -650,7 +652,7 @@ fn what_is_dead_in_one_copy_is_stored_by_nobody_in_its_place() {
         let mut talk = Talk::of(policy(3, 2, 0), "abc", "de");
         let preflist = preflist(1, "abc", "de");
         let (stamp, me) = (stamp(100), "a".into());
-        talk.put = Put::new(policy(3, 2, 0), &preflist, draft.clone(), stamp, me);
+        talk.put = FullPut::new(policy(3, 2, 0), &preflist, draft.clone(), stamp, me);
         assert_eq!(talk.begin(), "a@100, b@100, c@100");
         talk
     };
@@ -684,11 +686,11 @@ struct World {
 }
 
 impl World {
-    fn step(&mut self, put: &mut Put, now_ms: u64, event: Event, clock: &Clock) {
+    fn step(&mut self, put: &mut FullPut, now_ms: u64, event: Event, clock: &Clock) {
         let mut effects = Effects::new();
         self.done
             .extend(put.step(now_ms, event, clock, &mut effects));
-        let stamp = put.stamp();
+        let stamp = put.stamp;
         for effect in effects {
             assert_eq!(self.finished, 0, "nothing comes after the end: {effect:?}");
             match effect {
@@ -767,7 +769,7 @@ proptest! {
             let down = |c: char| text.contains(c.to_ascii_uppercase());
             text.chars().map(|c| if down(c) { c.to_ascii_uppercase() } else { c }).collect()
         };
-        let mut put = Put::new(
+        let mut put = FullPut::new(
             policy(3, w, pw),
             &preflist(1, &alike(&places), &fallbacks),
             Draft::Tombstone,

@@ -1,48 +1,32 @@
-//! The fast path of a quorum request: all owners are up, each is asked at most once, and each does as it is asked.
-//!
-//! Such a request is only a set of the replicas that have answered. As soon as anything else happens it becomes the full
-//! machine ([`FastPut::grow`], [`FastGet::grow`]): a new machine replays what has happened so far.
-
-mod get;
-mod put;
+//! The owners that a request asks on the fast path, and which of them have answered.
 
 use std::sync::Arc;
 
-use rkv_ring::{NodeName, Preflist, RingId};
+use rkv_ring::{NodeName, Preflist};
 use smallvec::SmallVec;
 
 use crate::outcome::{ReplicaResult, Replicas, ResultWord};
-use crate::roster::{Ask, chosen};
+use crate::roster::{Ask, Awaited, chosen};
 use crate::tally::{Role, Tally};
-
-pub use get::FastGet;
-pub use put::FastPut;
-
-/// What an answer is to a request.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Heard<T> {
-    /// What is not awaited; or it is expected, and decides nothing.
-    Nothing,
-    /// It decides.
-    Enough(T),
-    /// Not what was expected: nothing was done.
-    Otherwise,
-}
 
 /// A row of which every owner is up.
 #[derive(Debug, Clone)]
-pub struct Row {
+pub(crate) struct Row {
     preflist: Arc<Preflist>,
     /// Of each place that takes part: the number of the ask that its node is sent, which are 1, 2, 3, ..., or 0 if it is
     /// spared.
     asks: SmallVec<[u8; 8]>,
     /// How many nodes are asked.
     nodes: u8,
+    /// The asks that were answered, in that order.
+    answered: SmallVec<[u8; 8]>,
+    /// What those answers count for.
+    tally: Tally,
 }
 
 impl Row {
     /// The first `n` places, if there are so many, all of them are up, and there is time to ask them.
-    pub fn of(preflist: &Arc<Preflist>, n: u8, timeout_ms: u64) -> Option<Row> {
+    pub(crate) fn of(preflist: &Arc<Preflist>, n: u8, timeout_ms: u64) -> Option<Row> {
         let places = preflist.places.get(..usize::from(n))?;
         if timeout_ms == 0 || !places.iter().all(|place| place.up) {
             return None;
@@ -59,11 +43,13 @@ impl Row {
             preflist: preflist.clone(),
             asks,
             nodes,
+            answered: SmallVec::new(),
+            tally: Tally::default(),
         })
     }
 
-    /// The same with only as many nodes as can make `needed`: see [`crate::Get::sparing`].
-    fn sparing(mut self, needed: &Tally, first: &NodeName, turn: usize) -> Row {
+    /// Keeps only as many nodes as can make `needed`: see [`crate::Get::spare`].
+    pub(crate) fn spare(&mut self, needed: &Tally, first: &NodeName, turn: usize) {
         let owners: SmallVec<[(&NodeName, usize); 3]> = (1..=self.nodes)
             .filter_map(|ask| self.asked(Ask(u32::from(ask))))
             .collect();
@@ -78,11 +64,15 @@ impl Row {
         for ask in &mut self.asks {
             *ask = numbers[usize::from(*ask) - 1];
         }
-        self
+    }
+
+    /// Whether an owner is not asked.
+    pub(crate) fn is_sparing(&self) -> bool {
+        self.asks.contains(&0)
     }
 
     /// Who is asked, in this order.
-    pub fn asks(&self) -> impl Iterator<Item = (&NodeName, Ask)> {
+    pub(crate) fn asks(&self) -> impl Iterator<Item = (&NodeName, Ask)> {
         let mut last = 0;
         let places = self.preflist.places.iter().zip(&self.asks);
         places.filter_map(move |(place, ask)| {
@@ -92,12 +82,12 @@ impl Row {
         })
     }
 
-    /// The ring that it is of.
-    pub fn ring(&self) -> RingId {
-        self.preflist.ring
+    pub(crate) fn preflist(&self) -> &Preflist {
+        &self.preflist
     }
 
-    fn nodes(&self) -> usize {
+    /// How many nodes are asked.
+    pub(crate) fn nodes(&self) -> usize {
         usize::from(self.nodes)
     }
 
@@ -109,15 +99,44 @@ impl Row {
         Some((&first.node, 1 + asked.count()))
     }
 
-    /// Those of whom nothing was heard, when these asks were answered.
-    fn awaited<'a>(&'a self, answered: &'a [Ask]) -> impl Iterator<Item = (&'a NodeName, Ask)> {
-        self.asks().filter(|(_, ask)| !answered.contains(ask))
+    /// The asks that have no answer yet.
+    pub(crate) fn awaited(&self) -> Awaited<'_> {
+        let is_open = |ask: &Ask| !self.answered.contains(&(ask.0 as u8));
+        self.asks().filter(|(_, ask)| is_open(ask)).collect()
     }
 
-    /// What is told of each place whose node has answered, when all have answered the same.
-    fn results(&self, answered: &[Ask], word: &ResultWord) -> Replicas {
+    /// Counts an answer. False: it was not awaited, and counts for nothing.
+    pub(crate) fn count(&mut self, node: &NodeName, ask: Ask) -> bool {
+        match self.asked(ask) {
+            Some((asked, places)) if asked == node && !self.answered.contains(&(ask.0 as u8)) => {
+                self.answered.push(ask.0 as u8);
+                self.tally.count(Role::Owner, places);
+                true
+            }
+            _ => false,
+        }
+    }
+
+    /// Who has answered, in that order.
+    pub(crate) fn answered(&self) -> impl Iterator<Item = (NodeName, Ask)> {
+        let asks = self.answered.iter().map(|ask| Ask(u32::from(*ask)));
+        asks.filter_map(|ask| Some((self.asked(ask)?.0.clone(), ask)))
+    }
+
+    /// What the answers count for.
+    pub(crate) fn tally(&self) -> &Tally {
+        &self.tally
+    }
+
+    /// Whether every ask has its answer.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.answered.len() == self.nodes()
+    }
+
+    /// The result of each place whose node has answered, when all have answered the same.
+    pub(crate) fn results(&self, word: &ResultWord) -> Replicas {
         let places = self.preflist.places.iter().zip(&self.asks);
-        let answered = places.filter(|(_, ask)| answered.contains(&Ask(u32::from(**ask))));
+        let answered = places.filter(|(_, ask)| self.answered.contains(ask));
         let results = answered.map(|(place, _)| ReplicaResult {
             node: place.node.clone(),
             partition: self.preflist.partition,
@@ -128,6 +147,3 @@ impl Row {
         results.collect()
     }
 }
-
-#[cfg(test)]
-mod tests;

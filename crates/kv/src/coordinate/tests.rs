@@ -213,23 +213,34 @@ fn among_three() -> (Arc<Engine>, u64) {
     let engine = engine(&of_three());
     engine.suspect(&"b".into(), true);
     engine.suspect(&"c".into(), true);
-    let base = engine.coordinator().fresh_id().0 + (1 << ASK_BITS);
-    (engine, base)
+    let number = engine.coordinator().fresh_number() + 1;
+    (engine, number)
 }
 
 /// `node` answers; `a`, `b` and `c` are asked in the order of the row.
-fn says(engine: &Engine, base: u64, node: &str, answer: Answer) {
-    says_with(engine, base, node, answer, Bytes::new());
+fn says(engine: &Engine, number: u64, node: &str, answer: Answer) {
+    says_with(engine, number, node, answer, Bytes::new());
 }
 
-fn says_with(engine: &Engine, base: u64, node: &str, answer: Answer, body: Bytes) {
+fn says_with(engine: &Engine, number: u64, node: &str, answer: Answer, body: Bytes) {
     let view = engine.view();
     let mut row = view.ring().rows[0].iter();
     let at = row.position(|it| it.as_str() == node).expect("an owner");
-    let id = wire_id(base, Ask(at as u32 + 1));
+    let id = wire_id(number, Ask(at as u32 + 1));
     let now = Now::at_us(engine.now_us());
     let coordinator = engine.coordinator();
     coordinator.answered(id, &node.into(), answer, body, now);
+}
+
+/// How many requests in flight have left the fast path.
+fn grown(engine: &Engine) -> usize {
+    let is_grown = |request: &InFlight| match &request.machine {
+        Machine::Put(put, _) => !put.is_fast(),
+        Machine::Get(get, _) => !get.is_fast(),
+        Machine::Ask(..) => false,
+    };
+    let grown = engine.coordinator().select(|it| is_grown(it).then_some(()));
+    grown.len()
 }
 
 fn fails() -> Answer {
@@ -242,38 +253,37 @@ fn fails() -> Answer {
 #[test]
 fn it_is_told_by_two_and_lingers_for_the_third() {
     // Lost without it: a put is told by one copy, or twice, or is never forgotten.
-    let (engine, base) = among_three();
+    let (engine, number) = among_three();
     let told = put(&engine, b"k", LONG_MS);
     assert_eq!(told.try_recv(), Err(TryRecvError::Empty), "a alone");
-    says(&engine, base, "b", Answer::Stored);
-    says(&engine, base, "b", Answer::Stored);
+    says(&engine, number, "b", Answer::Stored);
+    says(&engine, number, "b", Answer::Stored);
     assert_eq!(told.try_recv().unwrap().unwrap().replicas.len(), 2);
-    assert_eq!(engine.in_flight(), 1);
-    says(&engine, base, "c", Answer::Stored);
+    assert_eq!((engine.in_flight(), grown(&engine)), (1, 0));
+    says(&engine, number, "c", Answer::Stored);
     assert_eq!(engine.in_flight(), 0);
     assert_eq!(told.try_recv(), Err(TryRecvError::Disconnected));
-    assert!(engine.coordinator().desks().is_empty());
 }
 
 #[test]
 fn whatever_else_happens_happens_to_a_request_like_any_other() {
     // Lost without it: a put whose owner refuses, is lost, or says nothing is never told, or leaves nobody a hint.
-    let (engine, base) = among_three();
+    let (engine, number) = among_three();
     let told = put(&engine, b"k", LONG_MS);
-    says(&engine, base, "b", fails());
-    assert_eq!(engine.coordinator().desks().len(), 1);
-    says(&engine, base, "c", Answer::Stored);
+    says(&engine, number, "b", fails());
+    assert_eq!(grown(&engine), 1);
+    says(&engine, number, "c", Answer::Stored);
     assert!(told.try_recv().unwrap().is_ok());
     assert_eq!(engine.in_flight(), 0, "b has its hint");
 
-    let (engine, base) = among_three();
+    let (engine, number) = among_three();
     let told = put(&engine, b"k", LONG_MS);
-    says(&engine, base, "c", Answer::Stored);
+    says(&engine, number, "c", Answer::Stored);
     assert!(told.try_recv().unwrap().is_ok());
     let coordinator = engine.coordinator();
     coordinator.node_lost(&"c".into(), &[], engine.now_ms());
     assert_eq!(
-        (engine.in_flight(), coordinator.desks().len()),
+        (engine.in_flight(), grown(&engine)),
         (1, 0),
         "it waits for b alone"
     );
@@ -284,7 +294,7 @@ fn whatever_else_happens_happens_to_a_request_like_any_other() {
     let told = put(&engine, b"k", LONG_MS);
     let coordinator = engine.coordinator();
     coordinator.tick(engine.now_ms() + LONG_MS - 1_000);
-    assert!(coordinator.desks().is_empty());
+    assert_eq!(grown(&engine), 0);
     coordinator.tick(engine.now_ms() + LONG_MS);
     let error = told.try_recv().unwrap().unwrap_err();
     assert!(error.is_timeout() && error.was_maybe_applied(), "{error}");
@@ -306,85 +316,91 @@ fn get(engine: &Arc<Engine>, key: &[u8]) -> Got {
 
 /// As [`among_three`], when all of them hold the same for `k`; the object is what they hold.
 fn that_hold_the_same() -> (Arc<Engine>, u64, Object) {
-    let (engine, base) = among_three();
+    let (engine, number) = among_three();
     let told = put(&engine, b"k", LONG_MS);
-    says(&engine, base, "b", Answer::Stored);
-    says(&engine, base, "c", Answer::Stored);
+    says(&engine, number, "b", Answer::Stored);
+    says(&engine, number, "c", Answer::Stored);
     let stamp = told.try_recv().unwrap().unwrap().stamp;
     let held = Object::value(stamp, Bytes::from_static(b"v"));
-    let base = engine.coordinator().fresh_id().0 + (1 << ASK_BITS);
-    (engine, base, held)
+    let number = engine.coordinator().fresh_number() + 1;
+    (engine, number, held)
 }
 
-fn holds(engine: &Engine, base: u64, node: &str, held: &Object) {
-    says_with(engine, base, node, Answer::Found, held.encode().into());
+fn holds(engine: &Engine, number: u64, node: &str, held: &Object) {
+    says_with(engine, number, node, Answer::Found, held.encode().into());
 }
 
 #[test]
 fn a_get_is_told_by_two_that_hold_the_same() {
     // Lost without it: a get is told by one copy, or twice, or is never forgotten.
-    let (engine, base, held) = that_hold_the_same();
+    let (engine, number, held) = that_hold_the_same();
     let got = get(&engine, b"k");
     assert_eq!(got.try_recv(), Err(TryRecvError::Empty), "a alone");
-    holds(&engine, base, "b", &held);
-    holds(&engine, base, "b", &held);
+    holds(&engine, number, "b", &held);
+    holds(&engine, number, "b", &held);
     let outcome = got.try_recv().unwrap().unwrap();
     assert_eq!(outcome.object.as_ref(), Some(&held));
     assert_eq!((outcome.replicas.len(), engine.in_flight()), (2, 1));
-    holds(&engine, base, "c", &held);
+    holds(&engine, number, "c", &held);
     assert_eq!(got.try_recv(), Err(TryRecvError::Disconnected));
-    assert!(engine.in_flight() == 0 && engine.coordinator().desks().is_empty());
+    assert_eq!(engine.in_flight(), 0);
 
-    let (engine, base) = among_three();
+    let (engine, number) = among_three();
     let got = get(&engine, b"nowhere");
-    says(&engine, base, "c", Answer::NotFound);
+    says(&engine, number, "c", Answer::NotFound);
     assert_eq!(got.try_recv().unwrap().unwrap().object, None);
-    says(&engine, base, "b", Answer::NotFound);
+    says(&engine, number, "b", Answer::NotFound);
     assert_eq!(engine.in_flight(), 0);
 }
 
 #[test]
 fn a_get_whose_owners_differ_fail_or_are_lost_is_one_like_any_other() {
     // Lost without it: an older copy is told, or stays old; or a get whose owner fails or is lost is never told.
-    let (engine, base, held) = that_hold_the_same();
+    let (engine, number, held) = that_hold_the_same();
     let got = get(&engine, b"k");
-    says(&engine, base, "b", Answer::NotFound);
+    says(&engine, number, "b", Answer::NotFound);
     let outcome = got.try_recv().unwrap().unwrap();
     assert_eq!(outcome.object.as_ref(), Some(&held));
-    assert_eq!(engine.coordinator().desks().len(), 1, "it waits for c");
-    holds(&engine, base, "c", &held);
+    assert_eq!(grown(&engine), 1, "it waits for c");
+    holds(&engine, number, "c", &held);
     assert_eq!(engine.in_flight(), 0);
     assert_eq!(engine.figures().read_repairs, 1, "b is told");
 
-    let (engine, base, held) = that_hold_the_same();
+    let (engine, number, held) = that_hold_the_same();
     let got = get(&engine, b"k");
     let newer = engine
         .coordinator()
         .clock
         .after(&held.version().stamp().unwrap());
     let newer = Object::value(newer, Bytes::from_static(b"w"));
-    holds(&engine, base, "b", &newer);
+    holds(&engine, number, "b", &newer);
     let outcome = got.try_recv().unwrap().unwrap();
     assert_eq!(outcome.object.as_ref(), Some(&newer), "a is behind");
 
-    let (engine, base, held) = that_hold_the_same();
+    let (engine, number, held) = that_hold_the_same();
     let got = get(&engine, b"k");
-    says(&engine, base, "b", fails());
+    says(&engine, number, "b", fails());
     assert_eq!(got.try_recv(), Err(TryRecvError::Empty));
-    holds(&engine, base, "c", &held);
+    holds(&engine, number, "c", &held);
     assert_eq!(got.try_recv().unwrap().unwrap().object, Some(held));
 
-    let (engine, base, held) = that_hold_the_same();
+    let (engine, number, held) = that_hold_the_same();
     let got = get(&engine, b"k");
-    says_with(&engine, base, "b", Answer::Found, Bytes::from_static(b"?"));
-    holds(&engine, base, "c", &held);
+    says_with(
+        &engine,
+        number,
+        "b",
+        Answer::Found,
+        Bytes::from_static(b"?"),
+    );
+    holds(&engine, number, "c", &held);
     assert_eq!(got.try_recv().unwrap().unwrap().object, Some(held));
 
-    let (engine, base, held) = that_hold_the_same();
+    let (engine, number, held) = that_hold_the_same();
     let got = get(&engine, b"k");
     let coordinator = engine.coordinator();
     coordinator.node_lost(&"c".into(), &[], engine.now_ms());
-    holds(&engine, base, "b", &held);
+    holds(&engine, number, "b", &held);
     assert_eq!(got.try_recv().unwrap().unwrap().object, Some(held));
     assert_eq!(engine.in_flight(), 0);
 
@@ -399,30 +415,30 @@ fn a_get_whose_owners_differ_fail_or_are_lost_is_one_like_any_other() {
 /// What is done to a request at the same time by threads of their own, each when the request is known.
 type Deed = fn(&Engine, u64);
 
-fn b_stores(engine: &Engine, base: u64) {
-    says(engine, base, "b", Answer::Stored);
+fn b_stores(engine: &Engine, number: u64) {
+    says(engine, number, "b", Answer::Stored);
 }
 
-fn c_stores(engine: &Engine, base: u64) {
-    says(engine, base, "c", Answer::Stored);
+fn c_stores(engine: &Engine, number: u64) {
+    says(engine, number, "c", Answer::Stored);
 }
 
-fn b_holds_nothing(engine: &Engine, base: u64) {
-    says(engine, base, "b", Answer::NotFound);
+fn b_holds_nothing(engine: &Engine, number: u64) {
+    says(engine, number, "b", Answer::NotFound);
 }
 
-fn c_holds_nothing(engine: &Engine, base: u64) {
-    says(engine, base, "c", Answer::NotFound);
+fn c_holds_nothing(engine: &Engine, number: u64) {
+    says(engine, number, "c", Answer::NotFound);
 }
 
-fn c_holds_something(engine: &Engine, base: u64) {
+fn c_holds_something(engine: &Engine, number: u64) {
     let stamp = engine.coordinator().clock.now(1_700_000_000_000);
     let held = Object::value(stamp, Bytes::from_static(b"w"));
-    holds(engine, base, "c", &held);
+    holds(engine, number, "c", &held);
 }
 
-fn c_refuses(engine: &Engine, base: u64) {
-    says(engine, base, "c", fails());
+fn c_refuses(engine: &Engine, number: u64) {
+    says(engine, number, "c", fails());
 }
 
 fn c_is_lost(engine: &Engine, _: u64) {
@@ -438,7 +454,7 @@ fn it_is_late(engine: &Engine, _: u64) {
 fn meet<T>(meetings: &[&[Deed]], begin: impl Fn(&Arc<Engine>) -> Receiver<T>) {
     const ROUNDS: usize = 200;
     for deeds in meetings.iter().cycle().take(ROUNDS * meetings.len()) {
-        let (engine, base) = among_three();
+        let (engine, number) = among_three();
         let is_sent = AtomicBool::new(false);
         let told = std::thread::scope(|scope| {
             for deed in *deeds {
@@ -447,7 +463,7 @@ fn meet<T>(meetings: &[&[Deed]], begin: impl Fn(&Arc<Engine>) -> Receiver<T>) {
                     while engine.in_flight() == 0 && !is_sent.load(Ordering::Acquire) {
                         std::hint::spin_loop();
                     }
-                    deed(engine, base);
+                    deed(engine, number);
                 });
             }
             let told = begin(&engine);

@@ -8,6 +8,7 @@ use rkv_ring::{ClusterId, Epoch, Partition, Place};
 
 use super::*;
 use crate::clock::Stamp;
+use crate::roster::Refusal;
 
 fn ring(epoch: u64) -> RingId {
     RingId {
@@ -63,7 +64,7 @@ fn time_of(object: &Object) -> u64 {
 }
 
 struct Talk {
-    get: Get,
+    get: FullGet,
     now_ms: u64,
     asks: BTreeMap<NodeName, Ask>,
 }
@@ -84,7 +85,7 @@ fn outcome(decided: Result<GetOutcome, QuorumError>) -> String {
 
 impl Talk {
     fn of(policy: GetPolicy, places: &str, fallbacks: &str) -> Talk {
-        let get = Get::new(policy, &preflist(1, places, fallbacks));
+        let get = FullGet::new(policy, &preflist(1, places, fallbacks));
         Talk {
             get,
             now_ms: 5000,
@@ -358,7 +359,7 @@ fn a_newer_ring_re_routes_what_was_refused() {
 fn who_was_spared_is_asked_when_the_others_do_not_do() {
     let sparing = |turn| {
         let mut t = Talk::of(policy(3, 2, 0), "abc", "d");
-        t.get = t.get.sparing(&"b".into(), turn, |_| false);
+        t.get.spare(&"b".into(), turn, |_| false);
         t
     };
     for (turn, asked) in [(0, "a, b"), (1, "b, c"), (2, "a, b"), (3, "b, c")] {
@@ -389,10 +390,10 @@ fn who_was_spared_is_asked_when_the_others_do_not_do() {
         assert!(said.starts_with("7 ["), "{why}: {said}");
     }
     let mut strict = Talk::of(policy(3, 2, 3), "abc", "");
-    strict.get = strict.get.sparing(&"b".into(), 0, |_| false);
+    strict.get.spare(&"b".into(), 0, |_| false);
     assert_eq!(strict.begin(), "a, b, c", "all three are needed");
     let mut down = Talk::of(policy(3, 2, 0), "aBc", "");
-    down.get = down.get.sparing(&"b".into(), 0, |_| false);
+    down.get.spare(&"b".into(), 0, |_| false);
     assert_eq!(down.begin(), "a, c", "who is down is not counted on");
     let mut moved = sparing(0);
     moved.begin();
@@ -401,7 +402,7 @@ fn who_was_spared_is_asked_when_the_others_do_not_do() {
     for (slow, asked) in [("a", "b, c"), ("c", "a, b"), ("ac", "a, b, c")] {
         let mut t = Talk::of(policy(3, 2, 0), "abc", "");
         let is_slow = |node: &NodeName| slow.contains(node.as_str());
-        t.get = t.get.sparing(&"b".into(), 0, is_slow);
+        t.get.spare(&"b".into(), 0, is_slow);
         assert_eq!(t.begin(), asked, "{slow} is not relied on");
     }
 }
@@ -431,9 +432,9 @@ proptest! {
             text.chars().map(|c| if down(c) { c.to_ascii_uppercase() } else { c }).collect()
         };
         let policy = GetPolicy { notfound_ok, ..policy(3, r, pr) };
-        let mut get = Get::new(policy, &preflist(1, &alike(&places), &fallbacks));
+        let mut get = FullGet::new(policy, &preflist(1, &alike(&places), &fallbacks));
         if let Some(turn) = spares {
-            get = get.sparing(&"b".into(), turn, |node| node.as_str() == "c");
+            get.spare(&"b".into(), turn, |node| node.as_str() == "c");
         }
         let mut under_way: Vec<(NodeName, Role, Ask)> = Vec::new();
         let mut counted: BTreeSet<(NodeName, Role)> = BTreeSet::new();

@@ -1,0 +1,223 @@
+//! Compares the fast path with the full machines, step by step.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use rkv_ring::{ClusterId, Epoch, NodeName, Partition, Place, Preflist, RingId};
+
+use crate::get::full::FullGet;
+use crate::put::full::FullPut;
+use crate::{Ask, Clock, Draft, Get, GetPolicy, Object, Put, PutPolicy, Refusal, Stamp, get, put};
+
+/// Places as letters, a capital one being down.
+fn preflist(places: &str) -> Arc<Preflist> {
+    let place = |(replica, c): (u8, char)| Place {
+        replica,
+        node: c.to_ascii_lowercase().to_string().as_str().into(),
+        up: c.is_lowercase(),
+    };
+    Arc::new(Preflist {
+        partition: Partition(3),
+        ring: RingId {
+            cluster: ClusterId(1),
+            lineage: 0,
+            epoch: Epoch(1),
+        },
+        places: (0..).zip(places.chars()).map(place).collect(),
+        fallbacks: vec!["x".into()],
+    })
+}
+
+const STAMP: Stamp = Stamp {
+    time: 100,
+    boot: 9,
+    seq: 0,
+};
+
+const BEGUN_MS: u64 = 5_000;
+
+fn put_of(places: &str, n: u8, timeout_ms: u64) -> Put {
+    let policy = PutPolicy {
+        n,
+        w: 2,
+        pw: 2,
+        timeout_ms,
+    };
+    Put::new(
+        policy,
+        &preflist(places),
+        Draft::Tombstone,
+        STAMP,
+        "a".into(),
+    )
+}
+
+fn value() -> Object {
+    Object::value(STAMP, Bytes::from_static(b"x"))
+}
+
+#[test]
+fn a_request_begins_fast_when_all_who_take_part_are_up_and_there_is_time() {
+    // Lost without it: an owner that is down gets neither the write nor a hint, or a put that begins at its deadline is sent
+    // and never answered.
+    let is_fast = |places, n| put_of(places, n, 1).is_fast();
+    assert!(is_fast("abc", 3) && is_fast("abC", 2) && is_fast("aaa", 3));
+    assert!(!is_fast("abC", 3) && !is_fast("ab", 3));
+    assert!(!put_of("abc", 3, 0).is_fast());
+}
+
+#[test]
+fn who_has_stored_it_counts_once_and_under_its_own_ask() {
+    // Lost without it: an answer that came twice is two copies.
+    let (mut put, clock) = (put_of("aba", 3, 1_000), Clock::new(9, 500));
+    let mut effects = put::Effects::new();
+    put.step(BEGUN_MS, put::Event::Begin, &clock, &mut effects);
+    let mut stored = |node: &str, ask| {
+        let (node, ask, answer) = (node.into(), Ask(ask), put::Answer::Stored);
+        let event = put::Event::Answer { node, ask, answer };
+        put.step(BEGUN_MS, event, &clock, &mut effects)
+    };
+    assert_eq!(stored("a", 2), None, "that is b's");
+    assert_eq!(stored("c", 1), None, "that is a's");
+    assert_eq!(stored("a", 1), None, "two of one node");
+    assert_eq!(stored("a", 1), None, "it is known");
+    let outcome = stored("b", 2).expect("two nodes").unwrap();
+    assert_eq!((outcome.replicas.len(), outcome.stamp), (3, STAMP));
+    assert_eq!(effects.last(), Some(&put::Effect::Finished));
+    assert!(put.is_fast());
+}
+
+#[test]
+fn a_get_stays_fast_while_owners_hold_the_same() {
+    // Lost without it: a get is answered by one copy twice, or by whoever came first when copies differ.
+    let policy = GetPolicy {
+        n: 3,
+        r: 2,
+        pr: 2,
+        notfound_ok: true,
+        timeout_ms: 1_000,
+    };
+    let mut get = Get::new(policy, &preflist("abc"));
+    get.spare(&"a".into(), 1, |_| false);
+    get.step(BEGUN_MS, get::Event::Begin, &mut get::Effects::new());
+    assert_eq!(get.next_tick_ms(), Some(BEGUN_MS + get::HEDGE_MS));
+    let says = |get: &mut Get, node: &str, ask, answer| {
+        let (node, ask) = (node.into(), Ask(ask));
+        let event = get::Event::Answer { node, ask, answer };
+        get.step(BEGUN_MS, event, &mut get::Effects::new())
+    };
+    let found = || get::Answer::Found(value());
+    assert_eq!(says(&mut get, "b", 2, found()), None, "it was spared");
+    assert_eq!(says(&mut get, "a", 1, found()), None);
+    assert_eq!(says(&mut get, "a", 1, found()), None);
+    for (answer, is_fast) in [(found(), true), (get::Answer::NotFound, false)] {
+        let mut get = get.clone();
+        let outcome = says(&mut get, "c", 2, answer).unwrap().unwrap();
+        assert_eq!((outcome.object, get.is_fast()), (Some(value()), is_fast));
+    }
+}
+
+/// One of the asks that were sent; of a request that sent none, one that nobody awaits.
+fn pick(sent: &[(NodeName, Ask)], at: usize) -> (NodeName, Ask) {
+    let picked = sent.get(at % sent.len().max(1)).cloned();
+    picked.unwrap_or(("x".into(), Ask(1)))
+}
+
+fn next_ring() -> Preflist {
+    let mut next = Preflist::clone(&preflist("abdab"));
+    next.ring.epoch = Epoch(2);
+    next
+}
+
+proptest! {
+    /// Lost without it: the same put is acknowledged or not by whether something happens to it later.
+    #[test]
+    fn a_put_does_what_the_full_machine_does(
+        places in "[abc]{1,5}",
+        (w, pw) in (1..=5_u8, 0..=5_u8),
+        events in prop::collection::vec((0..9_usize, 0..15_u8), 0..10),
+    ) {
+        let (n, preflist) = (places.len() as u8, preflist(&places));
+        let policy = PutPolicy { n, w: w.min(n), pw: pw.min(n), timeout_ms: 1_000 };
+        let mut put = Put::new(policy, &preflist, Draft::Tombstone, STAMP, "a".into());
+        let mut full = FullPut::new(policy, &preflist, Draft::Tombstone, STAMP, "a".into());
+        let clocks = [Clock::new(9, 500), Clock::new(9, 500)];
+        let (mut now_ms, mut sent) = (BEGUN_MS, Vec::new());
+        for (at, what) in [(0, u8::MAX)].into_iter().chain(events) {
+            let (node, ask) = pick(&sent, at);
+            let event = match what {
+                u8::MAX => put::Event::Begin,
+                0 => {
+                    now_ms = full.next_tick_ms().unwrap_or(now_ms);
+                    put::Event::Tick
+                }
+                1 => put::Event::Preflist(next_ring()),
+                2 => put::Event::Unreachable { node, ask, sent: at % 2 == 0 },
+                3 => put::Event::Answer { node, ask, answer: put::Answer::Refused(Refusal::Busy) },
+                4 => put::Event::Answer { node, ask, answer: put::Answer::Newer(Stamp { seq: 1, ..STAMP }) },
+                _ => put::Event::Answer { node, ask, answer: put::Answer::Stored },
+            };
+            let (mut effects, mut expected) = (put::Effects::new(), put::Effects::new());
+            let decided = put.step(now_ms, event.clone(), &clocks[0], &mut effects);
+            prop_assert_eq!(decided, full.step(now_ms, event, &clocks[1], &mut expected));
+            prop_assert_eq!(&effects, &expected);
+            prop_assert_eq!((put.awaited(), put.next_tick_ms()), (full.awaited(), full.next_tick_ms()));
+            prop_assert_eq!(put.object(put::Extent::Draft), full.object(put::Extent::Draft));
+            for effect in effects {
+                if let put::Effect::Send { to, ask, .. } = effect {
+                    sent.push((to, ask));
+                }
+            }
+        }
+    }
+
+    /// Lost without it: what a get says depends on whether something happens to it later, or a copy that is behind is not
+    /// repaired.
+    #[test]
+    fn a_get_does_what_the_full_machine_does(
+        places in "[abc]{1,5}",
+        (r, pr) in (1..=5_u8, 0..=5_u8),
+        notfound_ok: bool,
+        turn in prop::option::of(0..9_usize),
+        slow in "[a-i]",
+        events in prop::collection::vec((0..9_usize, 0..18_u8), 0..10),
+    ) {
+        let (n, preflist) = (places.len() as u8, preflist(&places));
+        let policy = GetPolicy { n, r: r.min(n), pr: pr.min(n), notfound_ok, timeout_ms: 1_000 };
+        let (mut get, mut full) = (Get::new(policy, &preflist), FullGet::new(policy, &preflist));
+        if let Some(turn) = turn {
+            get.spare(&"a".into(), turn, |node| node.as_str() == slow);
+            full.spare(&"a".into(), turn, |node| node.as_str() == slow);
+        }
+        let gone = Object::tombstone(Stamp { seq: 1, ..STAMP });
+        let (mut now_ms, mut sent) = (BEGUN_MS, Vec::new());
+        for (at, what) in [(0, u8::MAX)].into_iter().chain(events) {
+            let (node, ask) = pick(&sent, at);
+            let event = match what {
+                u8::MAX => get::Event::Begin,
+                0 => {
+                    now_ms = full.next_tick_ms().unwrap_or(now_ms);
+                    get::Event::Tick
+                }
+                1 => get::Event::Preflist(next_ring()),
+                2 => get::Event::Unreachable { node, ask },
+                3 => get::Event::Answer { node, ask, answer: get::Answer::Refused(Refusal::Busy) },
+                4..=5 => get::Event::Answer { node, ask, answer: get::Answer::Found(gone.clone()) },
+                6..=9 => get::Event::Answer { node, ask, answer: get::Answer::NotFound },
+                _ => get::Event::Answer { node, ask, answer: get::Answer::Found(value()) },
+            };
+            let (mut effects, mut expected) = (get::Effects::new(), get::Effects::new());
+            let decided = get.step(now_ms, event.clone(), &mut effects);
+            prop_assert_eq!(decided, full.step(now_ms, event, &mut expected));
+            prop_assert_eq!(&effects, &expected);
+            prop_assert_eq!((get.awaited(), get.next_tick_ms()), (full.awaited(), full.next_tick_ms()));
+            prop_assert_eq!(get.is_sparing(), full.is_sparing());
+            for effect in effects {
+                if let get::Effect::Send { to, ask, .. } = effect {
+                    sent.push((to, ask));
+                }
+            }
+        }
+    }
+}
