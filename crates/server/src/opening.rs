@@ -37,8 +37,6 @@ use crate::world::RealWorld;
 const ANTI_ENTROPY_MS: u64 = 10_000;
 /// How long a request lasts at most, and twice as long as it usually may.
 const VOID_AFTER_MS: u64 = 10_000;
-/// Protocol versions that this program speaks.
-const PROTOCOL: (u16, u16) = (1, 1);
 /// How long a ring that is being written may take to land when a node ends.
 pub(crate) const KEEPER_ENDS: Duration = Duration::from_secs(2);
 
@@ -118,7 +116,7 @@ pub(crate) async fn open(
             role: Role::Peer,
             address: settings.addresses.peer.clone(),
             cluster: settings.cluster.clone(),
-            protocol: PROTOCOL,
+            protocol: (handshake::PROTOCOL_MIN, handshake::PROTOCOL_MAX),
         },
         secrets: Secrets::new(
             settings.secret.as_deref(),

@@ -162,7 +162,7 @@ fn carried_out(envelope: Envelope) -> String {
 }
 
 fn encoded(envelope: &Envelope) -> BytesMut {
-    let mut batch = Batch::new();
+    let mut batch = Batch::of_version(rkv_wire::handshake::PROTOCOL_MAX);
     batch.push(envelope).expect("within its limits");
     let mut bytes = BytesMut::new();
     batch.copy_to(&mut bytes);

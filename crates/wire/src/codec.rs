@@ -363,6 +363,8 @@ impl Decoder {
 /// buffer, large bodies beside it. It is used again for the next batch, so a message costs no allocation here.
 #[derive(Debug, Default)]
 pub struct Batch {
+    /// Of the protocol, as both ends speak it; 0: any.
+    version: u16,
     scratch: Vec<u8>,
     /// Large bodies, each with the place in `scratch` before which it goes.
     spliced: Vec<(usize, Bytes)>,
@@ -373,9 +375,17 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// An empty batch.
+    /// An empty batch whose frames every version reads.
     pub fn new() -> Batch {
         Batch::default()
+    }
+
+    /// An empty batch for a connection that speaks this version of the protocol.
+    pub fn of_version(version: u16) -> Batch {
+        Batch {
+            version,
+            ..Batch::default()
+        }
     }
 
     /// Adds a message. On an error the batch is as before.
@@ -384,7 +394,7 @@ impl Batch {
         let length = body.map_or(0, Bytes::len);
         let before = self.scratch.len();
         self.scratch.resize(before + PREFIX, 0);
-        let written = match compact::write(envelope, &mut self.scratch) {
+        let written = match compact::write(envelope, self.version, &mut self.scratch) {
             true => Ok(Kind::Plain),
             false => rmp_serde::encode::write_named(&mut self.scratch, envelope)
                 .map(|()| Kind::Message)

@@ -1,6 +1,7 @@
 //! A compact layout for the most frequent messages.
 //!
-//! These are a put or get of one key with its answer, between nodes and between a client and a node. The layout takes a
+//! These are a put or get of one key with its answer, between nodes and between a client and a node, and from version 2 of
+//! the protocol on a client's call of a service, which carries the commands of strong keyspaces. The layout takes a
 //! third of the time that MessagePack with its names does. A message with anything more to it (a hint, a refusal, a rare
 //! option) travels as MessagePack. The layout has no room for further fields: whoever adds one to these messages either
 //! says here when the message is plain, or gives it another tag.
@@ -13,8 +14,11 @@
 //! STORED FOUND NOT_FOUND      nothing
 //! ASK_PUT ASK_GET      within_ms u32 · has a cluster u8 · cluster u128 · n u64 · w or r u64 · key to the end
 //! WRITTEN GOT GOT_NONE      ring · has a stamp u8 · its time u64, boot u64, seq u32 · replicas to the end
+//! ASK_CUSTOM   within_ms u32 · has a cluster u8 · cluster u128 · name of the service · length of the key u32 · key · command to the end
+//! CUSTOM       ring · partition u16 · name of the node · answer to the end
+//! name         length u8 · UTF-8
 //! ring         cluster u128 · lineage u64 · epoch u64
-//! replica      partition u16 · replica u8 · role u8 · result u8 · length of its node's name u8 · the name
+//! replica      partition u16 · replica u8 · role u8 · result u8 · name of its node
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
@@ -36,21 +40,26 @@ const ASK_GET: u8 = 7;
 const WRITTEN: u8 = 8;
 const GOT: u8 = 9;
 const GOT_NONE: u8 = 10;
+const ASK_CUSTOM: u8 = 11;
+const CUSTOM: u8 = 12;
+
+/// The first version of the protocol that has [`ASK_CUSTOM`] and [`CUSTOM`].
+const WITH_CUSTOM: u16 = 2;
 
 /// In place of a number that is not given.
 const NONE: u64 = u64::MAX;
 
-/// Appends the header of a plain message; false: it is none, and `out` is as before.
-pub(crate) fn write(envelope: &Envelope, out: &mut Vec<u8>) -> bool {
+/// Appends the header of a plain message; false: it is none in this `version` of the protocol, and `out` is as before.
+pub(crate) fn write(envelope: &Envelope, version: u16, out: &mut Vec<u8>) -> bool {
     let before = out.len();
-    let is_plain = lay_out(envelope, out).is_some();
+    let is_plain = lay_out(envelope, version, out).is_some();
     if !is_plain {
         out.truncate(before);
     }
     is_plain
 }
 
-fn lay_out(envelope: &Envelope, out: &mut Vec<u8>) -> Option<()> {
+fn lay_out(envelope: &Envelope, version: u16, out: &mut Vec<u8>) -> Option<()> {
     let mut head = |tag: u8, id: &RequestId| {
         out.put_u8(tag);
         out.put_u64_le(envelope.clock);
@@ -118,12 +127,25 @@ fn lay_out(envelope: &Envelope, out: &mut Vec<u8>) -> Option<()> {
                     r,
                     pr: None,
                 } => (ASK_GET, key, n, r),
+                Request::Custom {
+                    service,
+                    key,
+                    command,
+                } if version >= WITH_CUSTOM => {
+                    head(ASK_CUSTOM, id);
+                    out.put_u32_le(*within_ms);
+                    put_cluster(*cluster, out);
+                    put_name(service, out)?;
+                    out.put_u32_le(u32::try_from(key.len()).ok()?);
+                    out.put_slice(key);
+                    out.put_slice(command);
+                    return Some(());
+                }
                 _ => return None,
             };
             head(tag, id);
             out.put_u32_le(*within_ms);
-            out.put_u8(u8::from(cluster.is_some()));
-            out.put_u128_le(cluster.map_or(0, |cluster| cluster.0));
+            put_cluster(*cluster, out);
             out.put_u64_le(n.map_or(NONE, u64::from));
             out.put_u64_le(quorum.map_or(NONE, u64::from));
             out.put_slice(key);
@@ -141,6 +163,18 @@ fn lay_out(envelope: &Envelope, out: &mut Vec<u8>) -> Option<()> {
                     context,
                     replicas,
                 } => (if *found { GOT } else { GOT_NONE }, *context, replicas),
+                Reply::Custom {
+                    node,
+                    partition,
+                    answer,
+                } if version >= WITH_CUSTOM => {
+                    head(CUSTOM, id);
+                    put_ring(ring, out);
+                    out.put_u16_le(partition.0);
+                    put_name(node.as_str(), out)?;
+                    out.put_slice(answer);
+                    return Some(());
+                }
                 _ => return None,
             };
             head(tag, id);
@@ -159,6 +193,11 @@ fn lay_out(envelope: &Envelope, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
+fn put_cluster(cluster: Option<ClusterId>, out: &mut Vec<u8>) {
+    out.put_u8(u8::from(cluster.is_some()));
+    out.put_u128_le(cluster.map_or(0, |cluster| cluster.0));
+}
+
 fn put_ring(ring: &RingId, out: &mut Vec<u8>) {
     out.put_u128_le(ring.cluster.0);
     out.put_u64_le(ring.lineage);
@@ -172,7 +211,6 @@ fn put_replica(replica: &ReplicaResult, out: &mut Vec<u8>) -> Option<()> {
         ResultWord::Stale => 2,
         ResultWord::Timeout | ResultWord::Busy | ResultWord::Error(_) => return None,
     };
-    let name = replica.node.as_str();
     out.put_u16_le(replica.partition.0);
     out.put_u8(replica.replica);
     out.put_u8(match replica.role {
@@ -180,12 +218,17 @@ fn put_replica(replica: &ReplicaResult, out: &mut Vec<u8>) -> Option<()> {
         tally::Role::Fallback => 1,
     });
     out.put_u8(result);
+    put_name(replica.node.as_str(), out)
+}
+
+fn put_name(name: &str, out: &mut Vec<u8>) -> Option<()> {
     out.put_u8(u8::try_from(name.len()).ok()?);
     out.put_slice(name.as_bytes());
     Some(())
 }
 
-/// The message of a header that [`write`] wrote, without its body; `None`: it is no such header. Its key is a slice of it.
+/// The message of a header that [`write`] wrote, without its body; `None`: it is no such header. The key of a put or get is a slice of it.
+/// What goes to a service or its caller is a copy: they may keep it, and would keep the whole receive buffer.
 pub(crate) fn read(header: &Bytes) -> Option<Envelope> {
     let mut rest = &header[..];
     let tag = rest.try_get_u8().ok()?;
@@ -232,8 +275,7 @@ pub(crate) fn read(header: &Bytes) -> Option<Envelope> {
         }
         ASK_PUT | ASK_GET => {
             let within_ms = rest.try_get_u32_le().ok()?;
-            let has_cluster = get_bool(&mut rest)?;
-            let cluster = ClusterId(rest.try_get_u128_le().ok()?);
+            let cluster = get_cluster(&mut rest)?;
             let n = get_number(&mut rest)?;
             let quorum = get_number(&mut rest)?;
             let key = header.slice_ref(std::mem::take(&mut rest));
@@ -257,8 +299,41 @@ pub(crate) fn read(header: &Bytes) -> Option<Envelope> {
             Message::Request {
                 id,
                 within_ms,
-                cluster: has_cluster.then_some(cluster),
+                cluster,
                 request,
+                body,
+            }
+        }
+        ASK_CUSTOM => {
+            let within_ms = rest.try_get_u32_le().ok()?;
+            let cluster = get_cluster(&mut rest)?;
+            let service = get_name(&mut rest)?.to_owned();
+            let length = rest.try_get_u32_le().ok()? as usize;
+            let (key, command) = std::mem::take(&mut rest).split_at_checked(length)?;
+            let request = Request::Custom {
+                service,
+                key: Bytes::copy_from_slice(key),
+                command: Bytes::copy_from_slice(command),
+            };
+            Message::Request {
+                id,
+                within_ms,
+                cluster,
+                request,
+                body,
+            }
+        }
+        CUSTOM => {
+            let ring = get_ring(&mut rest)?;
+            let reply = Box::new(Reply::Custom {
+                partition: Partition(rest.try_get_u16_le().ok()?),
+                node: get_name(&mut rest)?.into(),
+                answer: Bytes::copy_from_slice(std::mem::take(&mut rest)),
+            });
+            Message::Reply {
+                id,
+                ring,
+                reply,
                 body,
             }
         }
@@ -315,6 +390,19 @@ fn get_number(rest: &mut &[u8]) -> Option<Option<u32>> {
     }
 }
 
+/// A cluster that may be missing; the outer `None`: it is neither.
+fn get_cluster(rest: &mut &[u8]) -> Option<Option<ClusterId>> {
+    let has_cluster = get_bool(rest)?;
+    Some(has_cluster.then_some(ClusterId(rest.try_get_u128_le().ok()?)))
+}
+
+fn get_name<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
+    let length = usize::from(rest.try_get_u8().ok()?);
+    let name;
+    (name, *rest) = rest.split_at_checked(length)?;
+    std::str::from_utf8(name).ok()
+}
+
 fn get_ring(rest: &mut &[u8]) -> Option<RingId> {
     Some(RingId {
         cluster: ClusterId(rest.try_get_u128_le().ok()?),
@@ -336,11 +424,8 @@ fn get_replica(rest: &mut &[u8]) -> Option<ReplicaResult> {
         2 => ResultWord::Stale,
         _ => return None,
     };
-    let length = usize::from(rest.try_get_u8().ok()?);
-    let name;
-    (name, *rest) = rest.split_at_checked(length)?;
     Some(ReplicaResult {
-        node: std::str::from_utf8(name).ok()?.into(),
+        node: get_name(rest)?.into(),
         partition,
         replica,
         role,
@@ -475,11 +560,34 @@ mod tests {
         ]
     }
 
+    /// A call of the service of this name, and the reply of a node of this name.
+    fn custom(name: &str) -> [Message; 2] {
+        let call = Request::Custom {
+            service: name.to_owned(),
+            key: Bytes::from_static(b"key"),
+            command: Bytes::from_static(b"command"),
+        };
+        let answer = Reply::Custom {
+            node: name.into(),
+            partition: Partition(500),
+            answer: Bytes::from_static(b"answer"),
+        };
+        [request(call, Some(ClusterId(3))), reply(answer)]
+    }
+
+    /// Lost without it: an older node or client ends the connection at the first call of a service.
+    #[test]
+    fn version_1_gets_no_tag_that_came_later() {
+        let is_plain = |message| write(&Envelope { clock: 0, message }, 1, &mut Vec::new());
+        assert!(plain().into_iter().all(is_plain));
+        assert!(!custom("strong").into_iter().any(is_plain));
+    }
+
     fn header(message: Message) -> Option<(Envelope, Bytes)> {
         let clock = 1 << 61;
         let envelope = Envelope { clock, message };
         let mut header = vec![1, 2];
-        match write(&envelope, &mut header) {
+        match write(&envelope, WITH_CUSTOM, &mut header) {
             true => Some((envelope, Bytes::from(header.split_off(2)))),
             false => {
                 assert_eq!(header, [1, 2], "as before");
@@ -491,7 +599,7 @@ mod tests {
     /// Lost without it: a field that changes on its way, or a header cut short that is taken for a whole one.
     #[test]
     fn what_is_written_is_read() {
-        for message in plain() {
+        for message in plain().into_iter().chain(custom("strong")) {
             let (envelope, header) = header(message).expect("it is plain");
             assert_eq!(read(&header).as_ref(), Some(&envelope));
             // A shorter one is another key, or fewer replicas, or nothing; a longer one likewise.
@@ -528,6 +636,7 @@ mod tests {
         ] {
             assert_eq!(header(message.clone()), None, "{message:?}");
         }
+        assert_eq!(custom(&long).map(header), [None, None]);
     }
 
     /// Lost without it: a slot that no partition has, or a number that is none, from a peer that is broken.

@@ -36,8 +36,8 @@ use crate::seal::{End, Exchange, Keys};
 
 /// The oldest conversation that this build holds.
 pub const PROTOCOL_MIN: u16 = 1;
-/// The newest.
-pub const PROTOCOL_MAX: u16 = 1;
+/// The newest. Version 2 has the same messages as 1, two more of them in the compact layout.
+pub const PROTOCOL_MAX: u16 = 2;
 /// Longest name, cluster name or address in a Hello.
 pub const MAX_TEXT: usize = 255;
 
@@ -732,7 +732,7 @@ mod tests {
         assert_eq!(acceptor.name, "acceptor".into());
         assert_eq!(acceptor.incarnation, Incarnation(u128::MAX - 7));
         assert_eq!(acceptor.boot, 3);
-        assert_eq!(acceptor.version, 1);
+        assert_eq!(acceptor.version, PROTOCOL_MAX);
         let (dialler, purpose) = accepted.unwrap();
         assert_eq!(dialler.name, "dialler".into());
         assert_eq!(dialler.role, Role::Peer);

@@ -64,7 +64,7 @@ fn handshake() {
 #[ignore = "writes to the tree: the corpora's first inputs"]
 fn seeds() {
     for (name, message) in samples() {
-        let mut batch = Batch::new();
+        let mut batch = Batch::of_version(rkv_wire::handshake::PROTOCOL_MAX);
         batch
             .push(&Envelope {
                 clock: 1 << 40,
@@ -197,6 +197,33 @@ fn samples() -> Vec<(&'static str, Message)> {
                 reply: Box::new(Reply::Written {
                     context: stamp,
                     replicas: [stored("a", 0), stored("b", 1)].into_iter().collect(),
+                }),
+                body: Bytes::new(),
+            },
+        ),
+        (
+            "plain_call",
+            Message::Request {
+                id,
+                within_ms: 5000,
+                cluster: None,
+                request: Request::Custom {
+                    service: "ping".to_owned(),
+                    key: key.clone(),
+                    command: key.clone(),
+                },
+                body: Bytes::new(),
+            },
+        ),
+        (
+            "plain_called",
+            Message::Reply {
+                id,
+                ring: ring_id,
+                reply: Box::new(Reply::Custom {
+                    node: "a".into(),
+                    partition: Partition(1),
+                    answer: key.clone(),
                 }),
                 body: Bytes::new(),
             },

@@ -70,7 +70,6 @@ struct Signs {
 }
 
 /// The batch under way: kept apart from the task that writes it, so that an end in the middle leaves a record.
-#[derive(Default)]
 struct Outgoing {
     envelopes: Vec<Envelope>,
     batch: Batch,
@@ -91,7 +90,10 @@ impl Connection<'_> {
             keys,
             ..
         } = established;
-        let mut outgoing = Outgoing::default();
+        let mut outgoing = Outgoing {
+            envelopes: Vec::new(),
+            batch: Batch::of_version(peer.version),
+        };
         let ending = match (stream, keys) {
             (Stream::Plain(mut stream), None) => {
                 let (read, write) = stream.split();
