@@ -59,7 +59,7 @@ impl Loader {
         let count = self.plan.keys.count();
         let together = match self.plan.driver {
             Driver::Redis => REDIS_BATCH,
-            Driver::Native | Driver::Quorum => 1,
+            Driver::Native | Driver::Quorum | Driver::Strong => 1,
         };
         loop {
             let first = self.next.fetch_add(together, Ordering::Relaxed);

@@ -42,13 +42,20 @@ pub enum Driver {
     Native,
     /// Its `put_quorum` and `get_quorum`.
     Quorum,
+    /// Its `put` and `get` on the keyspace `strong`.
+    Strong,
     /// SET and GET over the Redis protocol.
     Redis,
 }
 
 impl Driver {
     /// All of them.
-    pub const ALL: [Driver; 3] = [Driver::Native, Driver::Redis, Driver::Quorum];
+    pub const ALL: [Driver; 4] = [
+        Driver::Native,
+        Driver::Redis,
+        Driver::Quorum,
+        Driver::Strong,
+    ];
 
     /// Its name.
     pub fn name(self) -> &'static str {
@@ -56,13 +63,14 @@ impl Driver {
             Driver::Native => "native",
             Driver::Redis => "redis",
             Driver::Quorum => "quorum",
+            Driver::Strong => "strong",
         }
     }
 
     /// Where a node listens for it unless configured otherwise.
     pub fn usual_target(self) -> &'static str {
         match self {
-            Driver::Native | Driver::Quorum => "127.0.0.1:7379",
+            Driver::Native | Driver::Quorum | Driver::Strong => "127.0.0.1:7379",
             Driver::Redis => "127.0.0.1:6379",
         }
     }
@@ -80,7 +88,7 @@ impl FromStr for Driver {
     fn from_str(text: &str) -> Result<Driver, String> {
         let mut all = Driver::ALL.into_iter();
         all.find(|driver| driver.name() == text)
-            .ok_or_else(|| format!("a driver is native, redis or quorum, not {text:?}"))
+            .ok_or_else(|| format!("a driver is native, redis, quorum or strong, not {text:?}"))
     }
 }
 
@@ -145,7 +153,7 @@ pub struct Quorum {
 pub struct Plan {
     /// How operations reach the target.
     pub driver: Driver,
-    /// `host:port` of peer listeners (native, quorum) or Redis listeners, among which workers are spread.
+    /// `host:port` of peer listeners (native, quorum, strong) or Redis listeners, among which workers are spread.
     pub targets: Vec<String>,
     /// A second target of the same kind, in alternate rounds.
     pub against: Option<String>,
@@ -385,7 +393,7 @@ mod tests {
             assert_eq!(driver.to_string().parse(), Ok(driver));
         }
         let error = "http".parse::<Driver>().unwrap_err();
-        assert!(error.contains("native, redis or quorum"), "{error}");
+        assert!(error.contains("native, redis, quorum or strong"), "{error}");
     }
 
     /// Lost without it: rounds would do more or fewer operations than was asked.

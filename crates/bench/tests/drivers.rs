@@ -110,7 +110,7 @@ fn check_files(folder: &Path, operations: &[&str], count: u64) {
 #[tokio::test]
 async fn the_rust_clients_drivers() {
     let cluster = TestCluster::start(3).await.unwrap();
-    for driver in [Driver::Native, Driver::Quorum] {
+    for driver in [Driver::Native, Driver::Quorum, Driver::Strong] {
         let folder = temporary();
         let plan = Plan {
             workers: 4,

@@ -56,7 +56,7 @@ impl Target {
     /// Finds it.
     pub(crate) async fn open(plan: &Plan, addresses: &[String]) -> Result<Target, BenchError> {
         match plan.driver {
-            Driver::Native | Driver::Quorum => {
+            Driver::Native | Driver::Quorum | Driver::Strong => {
                 Clients::open(plan, addresses).await.map(Target::Native)
             }
             Driver::Redis => Ok(Target::Redis(Doors::new(plan, addresses))),

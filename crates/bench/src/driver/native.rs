@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use rkv_client::builder::MAX_IN_FLIGHT;
-use rkv_client::{Client, Error};
+use rkv_client::{Client, Error, Strong};
 
 use super::{Answer, Call, Failed};
 use crate::plan::{BenchError, Driver, Plan, Quorum};
@@ -20,12 +21,14 @@ pub(crate) struct Clients {
 enum Asks {
     Plainly,
     Quorums(Quorum, Duration),
+    Strong,
 }
 
 /// One worker's handle.
 #[derive(Debug)]
 pub(crate) struct NativeConnection {
     client: Client,
+    strong: Strong<Bytes>,
     asks: Asks,
 }
 
@@ -45,14 +48,17 @@ impl Clients {
         }
         let asks = match plan.driver {
             Driver::Quorum => Asks::Quorums(plan.quorum, plan.timeout),
+            Driver::Strong => Asks::Strong,
             _ => Asks::Plainly,
         };
         Ok(Clients { clients, asks })
     }
 
     pub(crate) fn connection(&self, worker: usize) -> NativeConnection {
+        let client = self.clients[worker % self.clients.len()].clone();
         NativeConnection {
-            client: self.clients[worker % self.clients.len()].clone(),
+            strong: client.strong("strong"),
+            client,
             asks: self.asks,
         }
     }
@@ -79,6 +85,8 @@ impl NativeConnection {
                 let got = client.get_quorum(key, n, r, timeout).await;
                 got.map(|got| Answer::Got(got.value))
             }
+            (None, Asks::Strong) => self.strong.get(key).await.map(Answer::Got),
+            (Some(value), Asks::Strong) => self.strong.put(key, value).await.map(|()| Answer::Put),
             (Some(value), Asks::Plainly) => {
                 let put = client.put(key, value.clone()).await;
                 put.map(|()| Answer::Put)

@@ -45,10 +45,11 @@ Exit codes: 0 done, 1 an error with --shutdown-on-error, 2 usage, 3 the target c
 /// The flags of `rkv bench`.
 #[derive(Debug, Args)]
 pub(crate) struct Asked {
-    /// How to reach the target: native (the Rust client), quorum (its quorum calls), redis (SET and GET)
+    /// How to reach the target: native (the Rust client), quorum (its quorum calls), strong (its calls on the keyspace
+    /// `strong`), redis (SET and GET)
     #[arg(long, value_name = "D", default_value = "native")]
     driver: Driver,
-    /// Peer addresses (native, quorum) or Redis addresses; workers are spread over them [default: 127.0.0.1, 7379 or
+    /// Peer addresses (native, quorum, strong) or Redis addresses; workers are spread over them [default: 127.0.0.1, 7379 or
     /// 6379]
     #[arg(long, value_name = "ADDR", num_args = 1..)]
     target: Vec<String>,
@@ -360,7 +361,7 @@ mod tests {
     #[test]
     fn what_cannot_be_meant_is_told() {
         for (line, why) in [
-            ("--driver http", "native, redis or quorum"),
+            ("--driver http", "native, redis, quorum or strong"),
             ("--target nowhere", "host:port"),
             ("--mode fast", "rate:N"),
             ("--mode rate:0", "rate:N"),
