@@ -144,9 +144,7 @@ fn places(request: &Request, plot: &Plot<'_>) -> Vec<Bytes> {
         });
         last = key;
     }
-    if plot.store.is_volatile() {
-        plot.expect(&places);
-    }
+    plot.expect(&places);
     places
 }
 

@@ -4,6 +4,9 @@
 //! on three disks, and the rest would wait for two syncs each time. So while a wave is synced, what comes waits for the next one; that one begins
 //! when as many are there as were under way, or [`PATIENCE_MS`] after the sync. A single caller never waits. When waiting was in vain
 //! it is tried ever more rarely.
+//!
+//! A wave that takes the processors as long as a sync takes the disk is full, and waits for nothing: from there on it pays more to evaluate
+//! one wave while another is synced.
 
 use rkv_raft::RequestId;
 use rkv_storage::Backoff;
@@ -14,6 +17,8 @@ const PATIENCE_MS: u64 = 5;
 const LATE_PART: usize = 8;
 /// Below that a sync is not what takes the time, in milliseconds.
 const SHORT_SYNC: f64 = 0.5;
+/// So many commands take the processors about a millisecond, on their way from the callers to a majority and back.
+const COMMANDS_A_MS: f64 = 64.0;
 /// How much the last sync counts in what they usually take.
 const LAST: f64 = 1.0 / 16.0;
 
@@ -72,16 +77,20 @@ impl Wave {
         self.awaits.map(|(_, until)| until)
     }
 
+    fn is_full(&self) -> bool {
+        self.commands as f64 >= self.sync_ms.max(1.0) * COMMANDS_A_MS
+    }
+
     /// Those that go to the log now.
     pub(super) fn take(&mut self, now: u64) -> Vec<RequestId> {
         if let Some((awaited, until)) = self.awaits {
-            let is_whole = self.commands >= awaited;
+            let is_whole = self.commands >= awaited || self.is_full();
             if !is_whole && now < until {
                 return Vec::new();
             }
             self.awaits = None;
             self.backoff.tried(!is_whole);
-        } else if self.waits() {
+        } else if self.waits() && !self.is_full() {
             return Vec::new();
         }
         self.commands = 0;
@@ -121,6 +130,20 @@ mod tests {
         add(&mut wave, 16..56);
         assert_eq!(wave.take(1_003).len(), 56, "a few may be late");
         assert!(!wave.waits());
+    }
+
+    /// Lost without it: with hundreds of callers the processors are idle during each sync, and the disks between two.
+    #[test]
+    fn a_full_wave_waits_for_nothing() {
+        let mut wave = wave();
+        wave.leaves(1_000);
+        add(&mut wave, 0..100);
+        assert_eq!(wave.take(1_001), [], "a sync takes longer than they do");
+        add(&mut wave, 100..128);
+        assert_eq!(wave.take(1_001).len(), 128);
+        wave.has_landed(1_002, 512);
+        add(&mut wave, 128..256);
+        assert_eq!(wave.take(1_002).len(), 128);
     }
 
     /// Lost without it: a caller who is alone, or whose store is in memory, waits for nobody each time.
