@@ -62,10 +62,6 @@ const COUNT_AT_REST_MS: u64 = 5_000;
 
 /// What the thread needs of the node around it.
 pub trait Surroundings: Send + 'static {
-    /// As long as this lives, whoever is told something on this thread is not woken yet.
-    type Held;
-    /// Lets those wait who are told something, until all are.
-    fn hold(&self) -> Self::Held;
     /// Milliseconds by a clock that does not go back.
     fn now_ms(&self) -> u64;
     /// Sends a message, at most once; never blocks.
@@ -540,7 +536,6 @@ impl<S: Surroundings> Run<S> {
 
     /// Carries out what follows.
     fn settle(&mut self, now: u64) {
-        let _held = self.around.hold();
         let mut effects = Vec::new();
         for left in (0..IN_A_ROW).rev() {
             self.groups.settle(now, &mut effects);

@@ -12,7 +12,6 @@ use rkv_wire::transport::Handler;
 use rkv_wire::yielding;
 
 use crate::clients::Clients;
-use crate::coarse_clock;
 use crate::redis_peers::RedisPeers;
 use crate::strong::Strong;
 use crate::world::RealWorld;
@@ -97,7 +96,6 @@ impl Handler for Inbox {
     }
 
     fn messages(&self, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
-        let _held = coarse_clock::hold();
         let Some(engine) = self.engine.upgrade() else {
             return envelopes.clear();
         };

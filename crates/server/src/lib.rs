@@ -12,15 +12,12 @@
 //! what nodes publish · `twins` whether another process has that folder's identity · `comeback` what follows from that ·
 //! `hearing` events from gossip · `routine` periodic work · `membership` whether the cluster goes by this node · `seeds`
 //! which node it asks to join · `reached` whether addresses lead to members · `ring_disk` makes the ring's files fail on
-//! purpose · `world` sockets and clocks · [`coarse_clock`] one reading of the wall clock for a batch · [`deferred_wakes`] wake-ups at the
-//! end of a batch · `strong` the strong keyspaces, `asides` what is kept of theirs · `redis_peers` what Redis listeners tell each other · `inbox` messages that arrive ·
+//! purpose · `world` sockets and clocks · `strong` the strong keyspaces, `asides` what is kept of theirs · `redis_peers` what Redis listeners tell each other · `inbox` messages that arrive ·
 //! [`clients`] which requests of clients are accepted · `request` carries them out, `strong_request` those to strong keyspaces, [`plain_values`] gets and puts there, `keyspace_request` those about them, `siblings_request` those about values side by side.
 
 mod asides;
 pub mod clients;
-pub mod coarse_clock;
 mod comeback;
-pub mod deferred_wakes;
 pub mod files;
 pub mod gossip;
 mod hearing;

@@ -25,7 +25,6 @@ use rkv_wire::message::Message;
 use rkv_wire::trouble::Cause;
 
 use crate::asides;
-use crate::deferred_wakes;
 use crate::routine::TICK;
 use crate::services::led;
 use crate::world::RealWorld;
@@ -239,12 +238,6 @@ impl Strong {
 }
 
 impl Surroundings for Outside {
-    type Held = deferred_wakes::Held;
-
-    fn hold(&self) -> deferred_wakes::Held {
-        deferred_wakes::hold()
-    }
-
     fn now_ms(&self) -> u64 {
         let now = self.world.upgrade().map(|world| world.now_ms());
         let last = &self.last_ms;

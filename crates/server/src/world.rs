@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Instant, UNIX_EPOCH};
+use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use rkv_kv::{Done, Surroundings};
@@ -26,7 +26,6 @@ use crate::node::Ending;
 use crate::presence::Presence;
 use crate::strong::Strong;
 use crate::twins::Twins;
-use crate::{coarse_clock, deferred_wakes};
 
 /// Time does not begin at 0: one before the start must be expressible.
 const BEFORE_START_US: u64 = 10_000_000;
@@ -279,7 +278,7 @@ impl World for RealWorld {
     }
 
     fn wall_ms(&self) -> u64 {
-        let now = coarse_clock::wall().duration_since(UNIX_EPOCH);
+        let now = SystemTime::now().duration_since(UNIX_EPOCH);
         now.map_or(0, |since| since.as_millis() as u64)
     }
 
@@ -287,12 +286,6 @@ impl World for RealWorld {
         if let Some(peer) = self.peers.load().get(to) {
             self.transport.send(peer, self.envelope(message));
         }
-    }
-
-    fn together(&self, all: &mut dyn FnMut()) {
-        let _moment = coarse_clock::hold();
-        let _wakes = deferred_wakes::hold();
-        all();
     }
 }
 

@@ -18,8 +18,6 @@ use crate::request::{Replies, Request};
 struct Nobody(Instant);
 
 impl Surroundings for Nobody {
-    type Held = ();
-    fn hold(&self) {}
     fn now_ms(&self) -> u64 {
         1 + self.0.elapsed().as_millis() as u64
     }

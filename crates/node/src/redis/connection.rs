@@ -15,7 +15,6 @@ use bytes::BytesMut;
 use rkv_kv::{KvError, Located};
 use rkv_resp::command::{by_text, find};
 use rkv_resp::{Arguments, CommandError, Name, ProtocolError, Reply, Request, RequestParser};
-use rkv_server::coarse_clock;
 use rkv_wire::yielding;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -327,7 +326,6 @@ impl Connection {
     }
 
     fn take_turn(&mut self) -> Turn {
-        let _held = coarse_clock::hold();
         if !self.input.is_empty() || self.ahead.bytes() > 0 {
             self.pipeline.look_at_the_clock();
             self.session.look_at_keyspaces();

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use rkv_groups::Failure;
 use rkv_kv::KvError;
 use rkv_resp::Reply;
-use rkv_server::deferred_wakes;
 
 use super::lanes::Access;
 
@@ -67,7 +66,7 @@ impl Inbox {
         came.answers.push((ticket, answer));
         if let Some(waits) = came.waits.take() {
             drop(came);
-            deferred_wakes::wake(waits);
+            waits.wake();
         }
     }
 

@@ -72,14 +72,12 @@ impl Listener for Host {
     /// One copy after the other: each is locked once for all that landed of it, and answers are handed on when all copies have
     /// heard.
     fn landed(&self, mut ended: Vec<Ended>) {
-        self.world.together(&mut || {
-            ended.sort_by_key(|ended| ended.of);
-            let mut outbox = Outbox::default();
-            for of_one in ended.chunk_by_mut(|a, b| a.of == b.of) {
-                self.serve_landed(of_one, &mut outbox);
-            }
-            self.hand_on(outbox);
-        });
+        ended.sort_by_key(|ended| ended.of);
+        let mut outbox = Outbox::default();
+        for of_one in ended.chunk_by_mut(|a, b| a.of == b.of) {
+            self.serve_landed(of_one, &mut outbox);
+        }
+        self.hand_on(outbox);
     }
 }
 
