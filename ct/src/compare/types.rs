@@ -82,20 +82,17 @@ fn beside_redis<const N: usize>(
     let against = "redis-server, no log";
     let mut all = Vec::new();
     for (pipeline, goal) in [1, 16].into_iter().zip(goals) {
-        for side in [ours, theirs] {
-            fill(side)?;
-            rates(side, commands, pipeline, extent)?;
-        }
-        let pairs = in_turns(
-            extent.rounds,
-            || rates(ours, commands, pipeline, extent),
-            || rates(theirs, commands, pipeline, extent),
-        )?;
-        let figures = commands.map(|(alone, piped, _)| {
+        fill(ours)?;
+        fill(theirs)?;
+        // Command by command: the two rates of a ratio are taken within a second or two.
+        for (alone, piped, words) in commands {
+            let ask = |side| Ok([rate(side, words, pipeline, extent)?]);
+            // The first round warms both up.
+            let pairs = in_turns(extent.rounds + 1, || ask(ours), || ask(theirs))?;
             let what = if pipeline == 1 { alone } else { piped };
-            (what, against, "/s", Goal::AtLeast(goal))
-        });
-        all.extend(lines(case, figures, &pairs));
+            let figure = (what, against, "/s", Goal::AtLeast(goal));
+            all.extend(lines(case, [figure], &pairs[1..]));
+        }
     }
     Ok(all)
 }
@@ -110,21 +107,17 @@ fn fill((port, database): (u16, u8)) -> Result<()> {
     redis.call(&push).map(drop)
 }
 
-fn rates<const N: usize>(
+fn rate(
     (port, database): (u16, u8),
-    commands: [Named; N],
+    words: &[&str],
     pipeline: usize,
     extent: Extent,
-) -> Result<[f64; N]> {
+) -> Result<f64> {
     let asked = Asked {
         database,
         keys: KEYS,
         pipeline,
         requests: benchmark::requests(extent, pipeline) / 4,
     };
-    let mut rates = [0.0; N];
-    for (rate, (_, _, words)) in rates.iter_mut().zip(commands) {
-        *rate = benchmark::command(port, asked, words)?;
-    }
-    Ok(rates)
+    benchmark::command(port, asked, words)
 }
