@@ -274,6 +274,14 @@ fn all_die_at_once() -> Result<()> {
     cluster.join()?;
     let counted = count_while(&mut cluster, |cluster| {
         is_whole(cluster)?;
+        // Each client has one increment under way at most: any beyond those were acknowledged.
+        eventually("each counter has an acknowledged increment", || {
+            let read = |counter| -> Result<usize> {
+                let mut redis = strong(cluster.nodes[0].redis)?;
+                Ok(redis.call(&["GET", &name(counter)])?.text().parse()?)
+            };
+            (0..COUNTERS).all(|counter| read(counter).is_ok_and(|value| value > CLIENTS))
+        })?;
         cluster.nodes.iter_mut().try_for_each(Node::kill)
     })?;
     // All at once: none of them is ready alone.
