@@ -23,6 +23,8 @@ const PIECE_ENTRIES: usize = 21;
 const FIRST_ENTRIES: usize = 5;
 /// Pieces of a run at most.
 const MOST_PIECES: usize = 256;
+/// So many pieces are read around the place where a key is expected.
+const WINDOW: usize = 12;
 
 /// Entries whose keys begin alike, with neither another such key between them. There is at least one.
 pub(super) struct Run {
@@ -144,9 +146,7 @@ impl Run {
 
     /// The last piece that begins at or before the key; the first, if none does.
     fn piece_of(&self, key: &Sought<'_>) -> usize {
-        // By numbers alone the search has no branch to mispredict.
-        let upto = self.pieces.partition_point(|piece| piece.least <= key.head);
-        let at = upto.saturating_sub(1);
+        let at = self.pieces_upto(key.head).saturating_sub(1);
         if at == 0 || self.pieces[at].least < key.head {
             return at;
         }
@@ -156,6 +156,27 @@ impl Run {
             Ordering::Greater => false,
         };
         self.pieces.partition_point(begins_by).saturating_sub(1)
+    }
+
+    /// How many pieces begin at or before this head.
+    ///
+    /// Each step of a binary search waits for memory before the next can ask. Hashes, positions and most scores are spread evenly, so
+    /// the place is interpolated first, and the pieces around it are read at once.
+    #[inline]
+    fn pieces_upto(&self, head: u64) -> usize {
+        let pieces = &self.pieces[..];
+        let begins_by = |piece: &Piece| piece.least <= head;
+        if let Some(last) = pieces.last().filter(|_| pieces.len() > WINDOW) {
+            let share = head.saturating_sub(self.least) as f64 / (last.least - self.least) as f64;
+            let guess = (share * pieces.len() as f64) as usize;
+            let first = guess.saturating_sub(WINDOW / 2).min(pieces.len() - WINDOW);
+            let window = pieces[first..first + WINDOW].iter();
+            let within = window.filter(|piece| begins_by(piece)).count();
+            if (within > 0 || first == 0) && (within < WINDOW || first + WINDOW == pieces.len()) {
+                return first + within;
+            }
+        }
+        pieces.partition_point(begins_by)
     }
 
     /// The first entry of a piece is another one perhaps.
@@ -189,7 +210,7 @@ impl Run {
 
     /// The entries that the key is among, as far as numbers tell: none is looked into.
     pub(super) fn near(&self, key: &Sought<'_>) -> Near<'_> {
-        let behind = self.pieces.partition_point(|piece| piece.least <= key.head);
+        let behind = self.pieces_upto(key.head);
         let piece = self.pieces.get(behind.saturating_sub(1));
         Near {
             entries: piece.map_or(&[], |piece| &piece.entries),
@@ -402,6 +423,21 @@ mod tests {
         let room = room.sum::<usize>();
         assert!(room <= 10_000 * 5 / 4, "room for {room}");
         assert_eq!(room, run.pieces.len() * PIECE_ENTRIES);
+    }
+
+    /// Lost without it: a key is looked for in the wrong piece, where keys are not spread as evenly as the search expects.
+    #[test]
+    fn pieces_are_found_however_keys_are_spread() {
+        let bunched = (0..3_000).map(|n: u64| n << (n % 50));
+        let bunched = std::collections::BTreeSet::from_iter(bunched);
+        for run in [filled(mixed(3_000)), filled(100..3_000), filled(bunched)] {
+            let leasts = run.pieces.iter().map(|piece| piece.least);
+            let near = leasts.flat_map(|it| [it.saturating_sub(1), it, it.saturating_add(1)]);
+            for head in near.chain([0, u64::MAX]) {
+                let expected = run.pieces.partition_point(|piece| piece.least <= head);
+                assert_eq!(run.pieces_upto(head), expected, "{head}");
+            }
+        }
     }
 
     /// Lost without it: entries that are lost, doubled or out of order where pieces are made two, filled up and joined.
