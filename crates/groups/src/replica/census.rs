@@ -5,7 +5,10 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use rkv_ring::keyspace::Usage;
+use rkv_storage::Store;
+use rkv_storage::backend::covered;
 use rkv_types::{Place, Table as _};
 
 use super::Replica;
@@ -14,6 +17,8 @@ use crate::layout;
 
 /// So many entries are looked at at once.
 const PAGE: usize = 20_000;
+/// And so many bytes of one slot's parts.
+const PAGE_BYTES: usize = 16 << 20;
 
 /// What is counted.
 #[derive(Debug, Default)]
@@ -22,6 +27,8 @@ pub(super) struct Census {
     slots: BTreeMap<u16, (i64, u64)>,
     /// The slot that is looked at next; none: nothing is walked.
     next: Option<u16>,
+    /// Its parts before this store key are counted already, with so many bytes.
+    begun: Option<(Bytes, u64)>,
     /// Whether all slots were walked once.
     is_whole: bool,
     /// The last entry when the walk began.
@@ -58,6 +65,21 @@ impl Census {
     pub(super) fn keys_from(&self, at: u16) -> Option<i64> {
         let keys = self.slots.range(at..).map(|(_, (keys, _))| keys);
         self.is_whole.then(|| keys.sum())
+    }
+
+    /// Reads the next page of a slot's parts. With the last it returns how many entries that page had, and the bytes of all.
+    fn count_parts(&mut self, store: &dyn Store, from: &[u8], to: &[u8]) -> Option<(usize, u64)> {
+        let begun = self.begun.take();
+        let begun = begun.filter(|(next, _)| (from..to).contains(&&next[..]));
+        let (from, before) = begun
+            .as_ref()
+            .map_or((from, 0), |(next, bytes)| (&next[..], *bytes));
+        let page = store.page(from, to, PAGE, PAGE_BYTES).unwrap_or_default();
+        let bytes = page.iter().map(|(key, value)| key.len() + value.len());
+        let bytes = before + bytes.sum::<usize>() as u64;
+        let next = covered(&page, to, PAGE, PAGE_BYTES);
+        self.begun = (next != to).then_some((next, bytes));
+        self.begun.is_none().then_some((page.len(), bytes))
     }
 
     fn bytes(&self) -> Option<u64> {
@@ -120,17 +142,19 @@ impl Replica {
                 (census.next, census.is_whole) = (None, true);
                 return;
             };
-            let (from, to) = place.heads(slot, 0);
-            let heads = table.range(&from, &to, usize::MAX);
             // Parts are only counted as the store shows them.
-            let parts = plot.ground.plot_at(slot).map(|plot| {
+            let parts = plot.ground.plot_at(slot).map_or(Some((0, 0)), |plot| {
                 let [_, (from, to)] = layout::stretches(slot, plot);
-                plot_entries(&*self.state.store, &from, &to)
+                census.count_parts(&*self.state.store, &from, &to)
             });
-            let Ok(heads) = heads else {
+            let Some(parts) = parts else {
+                next = slot;
+                break;
+            };
+            let (from, to) = place.heads(slot, 0);
+            let Ok(heads) = table.range(&from, &to, usize::MAX) else {
                 return;
             };
-            let parts = parts.unwrap_or_default();
             looked += 1 + heads.len() + parts.0;
             let bytes = heads.iter().map(|(key, value)| key.len() + value.len());
             let bytes = bytes.sum::<usize>() as u64 + parts.1;
@@ -177,26 +201,45 @@ impl Replica {
     }
 }
 
-/// How many entries lie there, and their bytes.
-fn plot_entries(store: &dyn rkv_storage::Store, from: &[u8], to: &[u8]) -> (usize, u64) {
-    let page = store.page(from, to, usize::MAX, usize::MAX);
-    let page = page.unwrap_or_default();
-    let bytes = page.iter().map(|(key, value)| key.len() + value.len());
-    (page.len(), bytes.sum::<usize>() as u64)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Lost without it: a leader reads a hash of a million fields at once, and serves nobody meanwhile.
+    #[test]
+    fn the_parts_of_a_slot_are_counted_a_page_at_a_time() {
+        let memory = std::sync::Arc::new(rkv_storage::memory::Memory::new());
+        let store = rkv_storage::direct::Direct::new(memory, Default::default());
+        let [_, (from, to)] = layout::stretches(7, 1);
+        let mut batch = rkv_storage::Batch::default();
+        for part in 0..2 * PAGE as u64 + 5 {
+            let key = [&from[..], &[0; 9], &part.to_be_bytes()].concat();
+            batch.put(key.into(), "value".into());
+        }
+        store.apply(&batch).unwrap();
+        let mut census = Census::default();
+        let counted = [(); 3].map(|()| census.count_parts(&store, &from, &to));
+        assert_eq!(counted, [None, None, Some((5, batch.bytes() as u64))]);
+        assert_eq!(
+            census.count_parts(&store, &from, &to),
+            None,
+            "it begins anew"
+        );
+        let [_, (from, to)] = layout::stretches(7, 2);
+        assert_eq!(
+            census.count_parts(&store, &from, &to),
+            Some((0, 0)),
+            "flushed"
+        );
+    }
 
     /// Lost without it: a split gives all keys to one side, or counts keys that it does not have.
     #[test]
     fn keys_are_parted_in_the_middle() {
         let mut census = Census {
             slots: BTreeMap::from([(3, (10, 0)), (5, (10, 0)), (9, (1, 7)), (12, (9, 0))]),
-            next: None,
             is_whole: true,
-            index: 0,
+            ..Census::default()
         };
         assert_eq!((census.middle(), census.keys_from(5)), (Some(5), Some(20)));
         census.note(&[(12, 11), (5, -10)]);
