@@ -1,6 +1,6 @@
 //! Carries out the commands of a request over a table that it does not change.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use rkv_resp::acl::{Rules, User};
 use rkv_resp::command::by_text;
 use rkv_resp::{CommandError, Reply, integer};
@@ -123,28 +123,27 @@ const MANY: usize = 4;
 /// A first argument that is longer is a script, or no key worth it.
 const KEY_BYTES: usize = 128;
 
-/// Where the own entry of each command's first key lies, if it has one. What the engine holds there in memory is on its way then.
-fn places(request: &Request, plot: &Plot<'_>) -> Vec<Bytes> {
+/// Where the own entry of each command's first key lies; none where it is that of the command before. What the engine holds there in
+/// memory is on its way then.
+fn places(request: &Request, plot: &Plot<'_>) -> Vec<Option<Bytes>> {
     if request.commands.len() < MANY {
         return Vec::new();
     }
-    let keys = request.commands.iter().map(|args| {
-        let key = args.get(1);
-        key.filter(|key| key.len() <= KEY_BYTES)
-    });
-    let bytes = keys.clone().flatten().map(|key| Place::head_bytes(key));
-    let mut buffer = BytesMut::with_capacity(bytes.sum());
-    let mut places: Vec<Bytes> = Vec::with_capacity(request.commands.len());
     let mut last = None;
-    for key in keys {
-        places.push(match key {
-            None => Bytes::new(),
-            Some(_) if key == last => places.last().cloned().unwrap_or_default(),
-            Some(key) => Place::default().head_in(&mut buffer, key),
-        });
-        last = key;
+    let keys = request.commands.iter().map(|args| {
+        let key = args.get(1).filter(|key| key.len() <= KEY_BYTES);
+        key.filter(|_| std::mem::replace(&mut last, key) != key)
+    });
+    let keys = Vec::from_iter(keys);
+    let bytes = |key: &&Bytes| Place::head_bytes(key);
+    let mut buffer = Vec::with_capacity(keys.iter().flatten().map(bytes).sum());
+    for key in keys.iter().flatten() {
+        Place::default().put_head(&mut buffer, key);
     }
-    plot.expect(&places);
+    let mut buffer = Bytes::from(buffer);
+    let place = |key: &Option<&Bytes>| Some(buffer.split_to(bytes(key.as_ref()?)));
+    let places = Vec::from_iter(keys.iter().map(place));
+    plot.expect(places.iter().flatten());
     places
 }
 
@@ -177,13 +176,14 @@ pub(crate) fn evaluate_knowing(
     let mut places = places(request, plot).into_iter();
     let mut run = Run::new(&below, setting);
     run.on.knows_blocks(blocks);
+    run.on.expect_writes(request.commands.len());
     run.done.changed.reserve(request.commands.len());
-    let mut replies = Answers::default();
+    let mut replies = Answers::with_room_for(request.commands.len());
     let most = most_bytes(&setting.limits);
     let mut last = Reply::OK;
     for (at, args) in request.commands.iter().enumerate() {
         run.at = Some(at);
-        if let Some(place) = places.next() {
+        if let Some(Some(place)) = places.next() {
             run.on.expect(place);
         }
         last = match run.void {
@@ -344,6 +344,7 @@ impl<'a> Run<'a> {
         };
         if self.on.bytes() != before {
             match spec.keys {
+                Keys::First(1) if self.done.changed.last() == Some(&args[1]) => {}
                 // Of most commands, without a list of its own.
                 Keys::First(1) => self.done.changed.push(args[1].clone()),
                 _ => {

@@ -102,6 +102,12 @@ impl Journal {
         self.next.has_values |= has_values;
     }
 
+    /// The same of many, which are moved at once.
+    pub(crate) fn write_all(&mut self, mut ops: Vec<Op>, has_values: bool) {
+        self.next.ops.append(&mut ops);
+        self.next.has_values |= has_values;
+    }
+
     /// This follows when all that was written so far has landed.
     pub(crate) fn then(&mut self, after: After) {
         self.next.after.push(after);

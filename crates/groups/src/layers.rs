@@ -4,17 +4,21 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use rkv_storage::Store;
-use rkv_types::place::{order, replot, replot_in, replotted, slot_of};
-use rkv_types::{Entry, Nothing, Place, Table, Unreadable, Write, range_back_over, range_over};
+use rkv_types::place::{put_replotted, replot, replotted, slot_of};
+use rkv_types::{
+    Entry, Nothing, Place, Table, Unreadable, Write, WriteIndex, range_back_over, range_over,
+};
 
 use crate::ground::Ground;
 
 /// From so many runs on those of one length are put together.
 const MANY_RUNS: usize = 8;
+/// So many writes are searched one by one.
+const FEW_WRITES: usize = 8;
 
 /// Writes of entries of the log.
 #[derive(Debug, Clone, Default)]
@@ -32,33 +36,45 @@ struct Run {
     index: u64,
     /// Whether these are all that one entry makes.
     is_of_one: bool,
-    /// In the order of their keys, each once.
+    /// Of several for one key the last counts.
     writes: Vec<Write>,
+    /// Most runs go before anybody reads them, so the first reader makes these.
+    by_key: OnceLock<WriteIndex>,
+    /// The positions of the writes that count, in the order of their keys.
+    sorted: OnceLock<Vec<usize>>,
 }
 
 impl Run {
-    fn of(index: u64, mut writes: Vec<Write>) -> Run {
-        if !writes.is_sorted_by(|(one, _), (other, _)| order(one, other).is_lt()) {
-            // Of several for one key the last counts.
-            writes.reverse();
-            writes.sort_by(|(one, _), (other, _)| order(one, other));
-            writes.dedup_by(|(one, _), (other, _)| one == other);
-        }
+    fn of(index: u64, is_of_one: bool, writes: Vec<Write>) -> Run {
         Run {
             index,
-            is_of_one: true,
+            is_of_one,
             writes,
+            by_key: OnceLock::new(),
+            sorted: OnceLock::new(),
         }
     }
 
     fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
-        let found = self.writes.binary_search_by(|(other, _)| order(other, key));
-        found.ok().map(|at| &self.writes[at].1)
+        let writes = &self.writes;
+        let at = match writes.len() {
+            ..=FEW_WRITES => writes.iter().rposition(|(other, _)| other == key),
+            _ => (self.by_key.get_or_init(|| WriteIndex::of(writes))).find(writes, key),
+        };
+        Some(&writes[at?].1)
     }
 
-    fn range(&self, from: &[u8], to: &[u8]) -> &[Write] {
-        let behind = |bound: &[u8]| self.writes.partition_point(|(key, _)| **key < *bound);
-        &self.writes[behind(from)..behind(to)]
+    /// The writes that count from this key on, in order.
+    fn from<'a>(&'a self, from: &[u8]) -> impl Iterator<Item = &'a Write> + use<'a> {
+        let key = |at: &usize| &self.writes[*at].0;
+        let sorted = self.sorted.get_or_init(|| {
+            let mut sorted: Vec<usize> = (0..self.writes.len()).rev().collect();
+            sorted.sort_by_key(key);
+            sorted.dedup_by_key(|at| key(at));
+            sorted
+        });
+        let first = sorted.partition_point(|at| **key(at) < *from);
+        sorted[first..].iter().map(|at| &self.writes[*at])
     }
 }
 
@@ -68,15 +84,15 @@ impl Layer {
         if writes.is_empty() {
             return;
         }
-        let mut run = Run::of(index, writes);
+        let mut run = Run::of(index, true, writes);
         while self.runs.len() >= MANY_RUNS
             && let Some(before) = self.runs.back()
             && before.writes.len() <= 2 * run.writes.len()
             && let Some(before) = self.runs.pop_back()
         {
-            let before = Arc::unwrap_or_clone(before).writes;
-            run = Run::of(index, before.into_iter().chain(run.writes).collect());
-            run.is_of_one = false;
+            let mut writes = Arc::unwrap_or_clone(before).writes;
+            writes.append(&mut run.writes);
+            run = Run::of(index, false, writes);
         }
         self.runs.push_back(Arc::new(run));
     }
@@ -109,9 +125,8 @@ impl Layer {
     /// The slots from `at` on belong to another state now.
     pub(crate) fn cut(&mut self, at: u16) {
         for run in &mut self.runs {
-            let run = Arc::make_mut(run);
-            run.writes.retain(|(key, _)| slot_of(key).0 < at);
-            run.is_of_one = false;
+            let kept = run.writes.iter().filter(|(key, _)| slot_of(key).0 < at);
+            *run = Arc::new(Run::of(run.index, false, kept.cloned().collect()));
         }
     }
 
@@ -125,17 +140,17 @@ impl Layer {
         to: &[u8],
     ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)> + use<'a> {
         let mut found: Vec<(&Bytes, &Option<Bytes>)> = Vec::new();
-        let parts = self.runs.iter().rev().map(|run| run.range(from, to));
-        let mut parts = parts.filter(|part| !part.is_empty());
-        if let Some(latest) = parts.next() {
-            found.extend(latest.iter().map(|(key, value)| (key, value)));
-            let latest = found.len();
-            found.extend(parts.flatten().map(|(key, value)| (key, value)));
-            if found.len() > latest {
-                // It keeps the order of equal ones: the latest is first.
-                found.sort_by_key(|(key, _)| *key);
-                found.dedup_by_key(|(key, _)| *key);
-            }
+        let mut runs = 0;
+        for run in self.runs.iter().rev() {
+            let before = found.len();
+            let within = run.from(from).take_while(|(key, _)| **key < *to);
+            found.extend(within.map(|(key, value)| (key, value)));
+            runs += usize::from(found.len() > before);
+        }
+        if runs > 1 {
+            // It keeps the order of equal ones: the latest is first.
+            found.sort_by_key(|(key, _)| *key);
+            found.dedup_by_key(|(key, _)| *key);
         }
         found.into_iter()
     }
@@ -149,9 +164,7 @@ impl Layer {
     /// The first slot from this store key on that may have keys.
     fn first_slot(&self, from: &[u8]) -> Option<u16> {
         let first = |run: &Arc<Run>| {
-            let behind = run.writes.partition_point(|(key, _)| **key < *from);
-            let written = run.writes[behind..].iter();
-            let written = written.filter(|(_, value)| value.is_some());
+            let written = run.from(from).filter(|(_, value)| value.is_some());
             let mut slots = written.map(|(key, _)| slot_of(key));
             slots.find_map(|(slot, is_head)| is_head.then_some(slot))
         };
@@ -176,24 +189,16 @@ fn plain((key, value): Entry) -> Entry {
 
 impl Plot<'_> {
     /// Has the engine bring near what it holds of these keys in memory: that of one while that of another is on its way.
-    pub(crate) fn expect(&self, keys: &[Bytes]) {
-        let mut buffer = BytesMut::with_capacity(keys.iter().map(Bytes::len).sum());
-        let mut replotted = Vec::with_capacity(keys.len());
-        let mut last = std::ptr::null();
-        for key in keys.iter().filter(|key| !key.is_empty()) {
-            // Commands in a row on one key share its bytes.
-            if key.as_ptr() == last {
-                continue;
-            }
-            last = key.as_ptr();
-            if let Some(plot) = self.ground.plot_at(slot_of(key).0) {
-                replotted.push(replot_in(&mut buffer, key, plot));
-            }
+    pub(crate) fn expect<'k>(&self, keys: impl Iterator<Item = &'k Bytes> + Clone) {
+        let plot_of = |key: &Bytes| self.ground.plot_at(slot_of(key).0);
+        let mut buffer = Vec::with_capacity(keys.clone().map(Bytes::len).sum());
+        for key in keys.clone() {
+            // What is of another shard is looked for in vain.
+            put_replotted(&mut buffer, key, plot_of(key).unwrap_or(0));
         }
-        if replotted.len() > 1 {
-            self.store
-                .expect(&replotted.iter().collect::<Vec<&Bytes>>());
-        }
+        let mut rest = &buffer[..];
+        let replotted = keys.filter_map(|key| rest.split_off(..key.len()));
+        self.store.expect(&Vec::from_iter(replotted));
     }
 
     /// Where the store has what lies between these keys of one slot; none: nothing there is part of the state.
@@ -395,7 +400,7 @@ mod tests {
         /// Lost without it: a command reads what was overwritten meanwhile, or misses what was written last.
         #[test]
         fn the_latest_write_of_each_key_is_seen(
-            entries in prop::collection::vec((prop::collection::vec((0u8..40, any::<Option<u8>>()), 1..6), any::<bool>()), 0..60),
+            entries in prop::collection::vec((prop::collection::vec((0u8..40, any::<Option<u8>>()), 1..12), any::<bool>()), 0..60),
             from in 0u8..40, to in 0u8..40,
         ) {
             let key = |key: u8| Bytes::copy_from_slice(&[1, 2, 0, key, 0]);

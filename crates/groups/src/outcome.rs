@@ -3,8 +3,10 @@
 //! The leader evaluates, all replicas apply this. So nothing random, no clock and no difference between programs can make
 //! replicas differ.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use rkv_types::Write;
+
+use crate::request::{put, take};
 
 const EMPTIES: u8 = 1;
 const PUT: u8 = 1;
@@ -40,19 +42,19 @@ impl Outcome {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(self.bytes());
-        out.put_u8(if self.empties { EMPTIES } else { 0 });
-        out.put_i64(self.keys);
-        out.put_u64(self.last_id);
+        let mut out = Vec::with_capacity(self.bytes());
+        out.push(if self.empties { EMPTIES } else { 0 });
+        out.extend_from_slice(&self.keys.to_be_bytes());
+        out.extend_from_slice(&self.last_id.to_be_bytes());
         put(&mut out, &self.replies);
         for (key, value) in &self.writes {
-            out.put_u8(if value.is_some() { PUT } else { DELETE });
+            out.push(if value.is_some() { PUT } else { DELETE });
             put(&mut out, key);
             if let Some(value) = value {
                 put(&mut out, value);
             }
         }
-        out.freeze()
+        out.into()
     }
 
     /// Reads what [`Outcome::encode`] wrote; none: it is damaged, or a later program wrote it. Who has the writes still gives them.
@@ -85,19 +87,6 @@ impl Outcome {
         }
         Some(outcome)
     }
-}
-
-fn put(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32(u32::try_from(bytes.len()).expect("keys and values are bounded"));
-    out.put_slice(bytes);
-}
-
-fn take(bytes: &mut Bytes) -> Option<Bytes> {
-    if bytes.len() < 4 {
-        return None;
-    }
-    let length = bytes.get_u32() as usize;
-    (length <= bytes.len()).then(|| bytes.split_to(length))
 }
 
 #[cfg(test)]

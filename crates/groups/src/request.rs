@@ -11,6 +11,9 @@ use crate::own::{Deed, Own};
 /// Room for a pipeline of some short commands.
 const FIRST_BYTES: usize = 512;
 
+/// Room for a status or a number, with its length.
+const SHORT_REPLY_BYTES: usize = 16;
+
 const RESP3: u8 = 1;
 const WAITS: u8 = 2;
 
@@ -59,7 +62,7 @@ pub struct Parcel {
     /// See [`Request::encode`].
     pub(crate) body: Bytes,
     /// How many commands it has.
-    pub(crate) commands: usize,
+    pub commands: usize,
     /// Whether it may not be one request with those of other clients.
     pub(crate) is_alone: bool,
     pub(crate) waits_ms: Option<u64>,
@@ -81,7 +84,7 @@ impl Parcel {
         let arg = |arg: &Bytes| arg.len() + 4;
         let bytes = |args: &Vec<Bytes>| 4 + args.iter().map(arg).sum::<usize>();
         let bytes: usize = commands.clone().map(bytes).sum();
-        let mut body = BytesMut::with_capacity(9 + bytes);
+        let mut body = Vec::with_capacity(9 + bytes);
         let waits = if waits_ms.is_some() { WAITS } else { 0 };
         body.put_u8(u8::from(protocol == Protocol::Resp3) | waits);
         waits_ms.iter().for_each(|ms| body.put_u64(*ms));
@@ -94,7 +97,7 @@ impl Parcel {
             is_alone |= own.is_some_and(Own::stands_alone);
         }
         Parcel {
-            body: body.freeze(),
+            body: body.into(),
             commands: count,
             is_alone,
             waits_ms,
@@ -105,23 +108,25 @@ impl Parcel {
     }
 }
 
-/// Plain commands of one client that are asked together, encoded as they come.
+/// Plain commands and scripts of one client that are asked together, encoded as they come.
 #[derive(Debug)]
 pub struct Bundle {
-    body: BytesMut,
+    body: Vec<u8>,
     commands: usize,
     is_write: bool,
+    has_scripts: bool,
 }
 
 impl Bundle {
     /// One without commands, whose replies are to be in this protocol.
     pub fn new(protocol: Protocol) -> Bundle {
-        let mut body = BytesMut::with_capacity(FIRST_BYTES);
+        let mut body = Vec::with_capacity(FIRST_BYTES);
         body.put_u8(u8::from(protocol == Protocol::Resp3));
         Bundle {
             body,
             commands: 0,
             is_write: false,
+            has_scripts: false,
         }
     }
 
@@ -132,6 +137,14 @@ impl Bundle {
         self.is_write |= spec.writes;
     }
 
+    /// Adds an EVAL or an EVAL_RO.
+    pub fn add_script(&mut self, args: &[&[u8]]) {
+        put_command(&mut self.body, args);
+        self.commands += 1;
+        self.is_write |= !args[0].eq_ignore_ascii_case(b"eval_ro");
+        self.has_scripts = true;
+    }
+
     /// How many bytes it has.
     pub fn bytes(&self) -> usize {
         self.body.len()
@@ -140,12 +153,12 @@ impl Bundle {
     /// Takes its commands out, to be asked. None is added after that.
     pub fn finish(&mut self) -> Parcel {
         Parcel {
-            body: std::mem::take(&mut self.body).freeze(),
+            body: std::mem::take(&mut self.body).into(),
             commands: self.commands,
             is_alone: false,
             waits_ms: None,
             is_write: self.is_write,
-            is_long: false,
+            is_long: self.has_scripts,
             is_stale: false,
         }
     }
@@ -158,11 +171,9 @@ fn protocol_of(flags: u8) -> Protocol {
     }
 }
 
-fn put_command(body: &mut BytesMut, args: &[Bytes]) {
-    let bytes = args.iter().map(|arg| 4 + arg.len()).sum::<usize>();
-    body.reserve(4 + bytes);
-    body.put_u32(u32::try_from(args.len()).expect("arguments are bounded"));
-    args.iter().for_each(|arg| put(body, arg));
+fn put_command(body: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
+    put_length(body, args.len());
+    args.iter().for_each(|arg| put(body, arg.as_ref()));
 }
 
 impl Parcel {
@@ -170,6 +181,11 @@ impl Parcel {
     pub fn to_commands(&self) -> Vec<Vec<Bytes>> {
         let request = Request::decode(self.body.clone());
         request.map(|it| it.commands).unwrap_or_default()
+    }
+
+    /// Whether it has scripts, or else KEYS.
+    pub fn is_long(&self) -> bool {
+        self.is_long
     }
 
     /// Whether both may be one request.
@@ -231,16 +247,25 @@ pub struct Published {
     pub text: Bytes,
 }
 
-fn put(out: &mut BytesMut, bytes: &[u8]) {
-    out.put_u32(u32::try_from(bytes.len()).expect("arguments are bounded"));
-    out.put_slice(bytes);
+#[inline]
+fn put_length(out: &mut Vec<u8>, length: usize) {
+    let length = u32::try_from(length).expect("arguments and replies are bounded");
+    out.extend_from_slice(&length.to_be_bytes());
+}
+
+/// Appends bytes behind their length.
+#[inline]
+pub(crate) fn put(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_length(out, bytes.len());
+    out.extend_from_slice(bytes);
 }
 
 fn take_length(bytes: &mut Bytes) -> Option<usize> {
     (bytes.len() >= 4).then(|| bytes.get_u32() as usize)
 }
 
-fn take(bytes: &mut Bytes) -> Option<Bytes> {
+/// Takes off the front what [`put`] wrote.
+pub(crate) fn take(bytes: &mut Bytes) -> Option<Bytes> {
     let length = take_length(bytes)?;
     (length <= bytes.len()).then(|| bytes.split_to(length))
 }
@@ -258,10 +283,23 @@ impl Request {
             is_logged: self.waits_ms.is_some(),
             ..Nature::default()
         };
-        for args in &self.commands {
-            nature.add(args);
+        // A pipeline often repeats one command, whose name and arity say all.
+        let is_like = |one: &Vec<Bytes>, other: &Vec<Bytes>| {
+            (one.len(), one.first()) == (other.len(), other.first())
+        };
+        for alike in self.commands.chunk_by(is_like) {
+            nature.add(&alike[0]);
         }
         nature
+    }
+
+    /// Takes its commands out. One that waits keeps them too: it may be evaluated again.
+    pub(crate) fn for_a_job(&mut self) -> Request {
+        let commands = match self.waits_ms {
+            Some(_) => self.commands.clone(),
+            None => std::mem::take(&mut self.commands),
+        };
+        Request { commands, ..*self }
     }
 
     /// The texts of its scripts.
@@ -360,8 +398,11 @@ impl Request {
         let mut commands = Vec::with_capacity((bytes.len() / 32).clamp(1, 256));
         while !bytes.is_empty() {
             let count = take_length(&mut bytes)?;
-            let args = (0..count).map(|_| take(&mut bytes));
-            commands.push(args.collect::<Option<Vec<Bytes>>>()?);
+            let mut args = Vec::with_capacity(count.min(bytes.len() / 4));
+            for _ in 0..count {
+                args.push(take(&mut bytes)?);
+            }
+            commands.push(args);
         }
         Some(Request {
             protocol,
@@ -404,6 +445,11 @@ pub fn serves(args: &[Bytes], is_in_multi: bool) -> Result<bool, CommandError> {
 pub(crate) struct Answers(BytesMut);
 
 impl Answers {
+    /// None yet, of so many.
+    pub(crate) fn with_room_for(replies: usize) -> Answers {
+        Answers(BytesMut::with_capacity(replies * SHORT_REPLY_BYTES))
+    }
+
     /// How long they are so far.
     pub(crate) fn bytes(&self) -> usize {
         self.0.len()
@@ -426,8 +472,8 @@ impl Answers {
             self.0.put_u32(5);
             self.0.put_u8(u8::from(published.is_sharded));
             self.0.put_u32(command.unwrap_or(u32::MAX));
-            put(&mut self.0, &published.channel);
-            put(&mut self.0, &published.text);
+            let texts = Replies(vec![published.channel, published.text]);
+            self.0.put_slice(&texts.encode());
         }
     }
 
@@ -455,12 +501,21 @@ impl Replies {
         all.iter().filter_map(published).collect()
     }
 
+    /// The same of encoded ones, which stay as they are.
+    pub fn published(encoded: &Bytes, commands: usize) -> Vec<Published> {
+        if Replies::each(encoded).nth(commands).is_none() {
+            return Vec::new();
+        }
+        let mut all = Replies::decode(encoded.clone()).unwrap_or_default();
+        all.take_published(commands)
+    }
+
     /// As they travel and as they are logged.
     pub fn encode(&self) -> Bytes {
         let bytes: usize = self.0.iter().map(|reply| reply.len() + 4).sum();
-        let mut out = BytesMut::with_capacity(bytes);
+        let mut out = Vec::with_capacity(bytes);
         self.0.iter().for_each(|reply| put(&mut out, reply));
-        out.freeze()
+        out.into()
     }
 
     /// Encoded ones, each as it is sent. Behind a damaged one there are no more.

@@ -53,7 +53,7 @@ impl Engine {
 
     /// The same of store keys.
     pub fn expect_keys<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
-        let keys: SmallVec<[&Bytes; 32]> = keys.collect();
+        let keys: SmallVec<[&[u8]; 32]> = keys.map(|key| &key[..]).collect();
         if keys.len() > 1 {
             self.host().store().expect(&keys);
         }

@@ -108,7 +108,7 @@ pub trait Backend: Send + Sync + 'static {
 
     /// These keys are asked for in a moment: an engine may bring nearer to the processor what it holds of them in memory, that
     /// of one key while that of another is on its way. It changes nothing.
-    fn expect(&self, keys: &[&Bytes]) {
+    fn expect(&self, keys: &[&[u8]]) {
         let _ = keys;
     }
 

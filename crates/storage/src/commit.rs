@@ -290,7 +290,7 @@ impl Store for Writer {
         self.backend.page(start, end, entries, bytes)
     }
 
-    fn expect(&self, keys: &[&Bytes]) {
+    fn expect(&self, keys: &[&[u8]]) {
         self.backend.expect(keys);
     }
 

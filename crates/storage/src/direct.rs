@@ -34,7 +34,7 @@ impl Store for Direct {
         self.backend.look(key, see)
     }
 
-    fn expect(&self, keys: &[&Bytes]) {
+    fn expect(&self, keys: &[&[u8]]) {
         self.backend.expect(keys);
     }
 

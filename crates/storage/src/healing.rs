@@ -333,7 +333,7 @@ impl Backend for Healing {
         self.shared.watch(held, |engine| engine.get(key))
     }
 
-    fn expect(&self, keys: &[&Bytes]) {
+    fn expect(&self, keys: &[&[u8]]) {
         if let Ok(held) = self.shared.engine() {
             held.engine.expect(keys);
         }

@@ -31,9 +31,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex, RwLock};
 
-use crate::backend::{
-    Backend, Batch, Op, Scan, Stats, by_parts, covered, drop_by_pages, take_page,
-};
+use crate::backend::{Backend, Batch, Scan, Stats, by_parts, covered, drop_by_pages, take_page};
 use crate::error::Error;
 use crate::healing;
 use crate::memory::Memory;
@@ -345,7 +343,7 @@ impl<B: Backend> Logged<B> {
         let table = Arc::clone(&self.shared.tables.read().active);
         if batch.ops.len() > 1 {
             // A large group's places are all fetched before the first is needed.
-            let keys: Vec<&Bytes> = batch.ops.iter().map(Op::key).collect();
+            let keys: Vec<&[u8]> = batch.ops.iter().map(|op| &op.key()[..]).collect();
             table.expect(&keys);
         }
         let hold = |key: &[u8], held: &[u8]| table.put(key, held);
@@ -421,7 +419,7 @@ impl<B: Backend> Backend for Logged<B> {
     }
 
     /// Of the table that holds what was written last.
-    fn expect(&self, keys: &[&Bytes]) {
+    fn expect(&self, keys: &[&[u8]]) {
         self.shared.tables.read().active.expect(keys);
     }
 

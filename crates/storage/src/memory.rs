@@ -340,7 +340,7 @@ impl Backend for Memory {
     }
 
     /// Shards first, then their runs, the pieces, the entries: each pass reads what the one before has prefetched.
-    fn expect(&self, keys: &[&Bytes]) {
+    fn expect(&self, keys: &[&[u8]]) {
         for keys in keys.chunks(AHEAD) {
             for key in keys {
                 // A shard is longer than a cache line, and ends where the next begins.
@@ -378,16 +378,16 @@ impl Backend for Memory {
             return Ok(());
         }
         let ops = batch.ops.iter().enumerate();
-        let mut ops: Vec<(usize, usize)> = ops
-            .map(|(at, op)| (Memory::shard_of(op.key()), at))
-            .collect();
+        // Shard and position as one number, which sorts without a branch.
+        let numbered =
+            |(at, op): (usize, &Op)| (Memory::shard_of(op.key()) as u64) << 32 | at as u64;
+        let mut ops: Vec<u64> = ops.map(numbered).collect();
         ops.sort_unstable();
-        let by_shard = || ops.chunk_by(|(one, _), (other, _)| one == other);
-        let mut held: Vec<_> = by_shard()
-            .map(|ops| self.shards[ops[0].0].write())
-            .collect();
+        let by_shard = || ops.chunk_by(|one, other| one >> 32 == other >> 32);
+        let mut held = Vec::with_capacity(ops.len());
+        held.extend(by_shard().map(|ops| self.shards[(ops[0] >> 32) as usize].write()));
         for (shard, ops) in held.iter_mut().zip(by_shard()) {
-            shard.apply(ops.iter().map(|(_, at)| &batch.ops[*at]));
+            shard.apply(ops.iter().map(|op| &batch.ops[*op as u32 as usize]));
             self.note(shard);
         }
         Ok(())
@@ -594,7 +594,8 @@ mod tests {
             .collect();
         assert_eq!(all, keys);
         let long = Bytes::from(vec![7; 1_000]);
-        memory.expect(&keys.iter().chain([&long]).collect::<Vec<_>>());
+        let expected = keys.iter().chain([&long]).map(|key| &key[..]);
+        memory.expect(&Vec::from_iter(expected));
         let bytes: usize = keys.iter().map(|key| 2 * key.len()).sum();
         assert_eq!(memory.stats().bytes, bytes as u64);
         for key in &keys {

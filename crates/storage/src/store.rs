@@ -160,7 +160,7 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// See [`Backend::expect`].
-    fn expect(&self, keys: &[&Bytes]) {
+    fn expect(&self, keys: &[&[u8]]) {
         let _ = keys;
     }
 

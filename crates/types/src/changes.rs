@@ -2,13 +2,15 @@
 //!
 //! It is a table itself: the commands of one MULTI see each other's writes, and a leader can put one over another.
 
+use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::ordered::Ordered;
 use crate::place::slot_of;
-use crate::{Entry, Place, Table, Unreadable};
+use crate::table::between;
+use crate::{Entry, Place, Table, Unreadable, WriteIndex};
 
 /// Short keys and values share allocations of this size.
 const BUFFER_BYTES: usize = 1024;
@@ -26,10 +28,16 @@ pub fn apply(table: &mut BTreeMap<Bytes, Bytes>, writes: impl IntoIterator<Item 
     }
 }
 
+type Sorted = BTreeMap<Bytes, usize>;
+
 /// Writes over a table.
 pub struct Changes<'t> {
     table: &'t dyn Table,
-    writes: Ordered<Option<Bytes>>,
+    /// One for each key, in the order in which the keys were first written.
+    writes: Vec<Write>,
+    index: WriteIndex,
+    /// The positions of the first writes by key. Few commands read ranges, so it is completed only when one does.
+    sorted: RefCell<Sorted>,
     bytes: usize,
     /// Room for the next keys and values: see [`Changes::join`].
     buffer: BytesMut,
@@ -40,7 +48,9 @@ impl<'t> Changes<'t> {
     pub fn new(table: &'t dyn Table) -> Changes<'t> {
         Changes {
             table,
-            writes: Ordered::default(),
+            writes: Vec::new(),
+            index: WriteIndex::default(),
+            sorted: RefCell::default(),
             bytes: 0,
             buffer: BytesMut::new(),
         }
@@ -50,30 +60,80 @@ impl<'t> Changes<'t> {
     #[inline]
     pub(crate) fn join(&mut self, pieces: &[&[u8]]) -> Bytes {
         let bytes = pieces.iter().map(|piece| piece.len()).sum();
+        self.make(bytes, |buffer| {
+            for piece in pieces {
+                buffer.extend_from_slice(piece);
+            }
+        })
+    }
+
+    /// The same of so many bytes that `fill` appends.
+    #[inline]
+    pub(crate) fn make(&mut self, bytes: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
         if self.buffer.capacity() < bytes {
             self.buffer = BytesMut::with_capacity(BUFFER_BYTES.max(bytes));
         }
-        for piece in pieces {
-            self.buffer.extend_from_slice(piece);
-        }
+        fill(&mut self.buffer);
         self.buffer.split().freeze()
+    }
+
+    /// Makes room for so many writes.
+    pub(crate) fn reserve(&mut self, writes: usize) {
+        self.writes.reserve(writes);
+        self.index.reserve(writes);
     }
 
     /// `key` holds `value` from now on.
     pub fn put(&mut self, key: Bytes, value: Bytes) {
-        self.bytes += key.len() + value.len();
-        self.writes.insert(key, Some(value));
+        self.bytes += value.len();
+        self.write(key, Some(value));
     }
 
     /// `key` holds nothing from now on.
     pub fn delete(&mut self, key: Bytes) {
-        self.bytes += key.len();
-        self.writes.insert(key, None);
+        self.write(key, None);
     }
 
-    /// All writes, one for each key, in the order of the keys.
+    #[inline]
+    fn write(&mut self, key: Bytes, value: Option<Bytes>) {
+        self.bytes += key.len();
+        let new = self.writes.len();
+        let at = *self.index.position_or(&self.writes, &key, new);
+        match self.writes.get_mut(at) {
+            Some((_, held)) => *held = value,
+            None => self.writes.push((key, value)),
+        }
+    }
+
+    /// What was written to a key.
+    fn written(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+        let at = self.index.find(&self.writes, key)?;
+        Some(&self.writes[at].1)
+    }
+
+    /// The positions of all writes by key.
+    fn sorted(&self) -> Ref<'_, Sorted> {
+        let mut sorted = self.sorted.borrow_mut();
+        for (at, (key, _)) in self.writes.iter().enumerate().skip(sorted.len()) {
+            sorted.insert(key.clone(), at);
+        }
+        drop(sorted);
+        self.sorted.borrow()
+    }
+
+    /// The writes within these bounds, in the order of their keys.
+    fn within<'a>(
+        &'a self,
+        sorted: &'a Sorted,
+        bounds: (Bound<&[u8]>, Bound<&[u8]>),
+    ) -> impl DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)> + use<'a, 't> {
+        let found = sorted.range::<[u8], _>(bounds);
+        found.map(|(key, at)| (key, &self.writes[*at].1))
+    }
+
+    /// All writes, one for each key.
     pub fn into_writes(self) -> Vec<Write> {
-        self.writes.into_iter().collect()
+        self.writes
     }
 
     /// Bytes of all keys and values that were written so far, also of those that others have replaced since.
@@ -84,14 +144,14 @@ impl<'t> Changes<'t> {
 
 impl Table for Changes<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
-        match self.writes.get(key) {
+        match self.written(key) {
             Some(written) => Ok(written.clone()),
             None => self.table.get(key),
         }
     }
 
     fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Unreadable> {
-        match self.writes.get(key) {
+        match self.written(key) {
             Some(written) => see(written.as_deref()),
             None => return self.table.see(key, see),
         }
@@ -99,19 +159,22 @@ impl Table for Changes<'_> {
     }
 
     fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
-        let written = |from: &[u8], to: &[u8]| self.writes.range(from, to);
+        let sorted = self.sorted();
+        let written = |from: &[u8], to: &[u8]| self.within(&sorted, between(from, to));
         range_over(self.table, written, (from, to), most)
     }
 
     fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
-        let written = |from: &[u8], to: &[u8]| self.writes.range(from, to);
+        let sorted = self.sorted();
+        let written = |from: &[u8], to: &[u8]| self.within(&sorted, between(from, to));
         range_back_over(self.table, written, (from, to), most)
     }
 
     fn next_slot(&self, place: Place, slot: u16) -> Result<Option<u16>, Unreadable> {
         let below = self.table.next_slot(place, slot)?;
         let (from, _) = place.heads(slot, 0);
-        let written = self.writes.from(&from);
+        let sorted = self.sorted();
+        let written = self.within(&sorted, (Bound::Included(&from), Bound::Unbounded));
         let mut written = written.filter(|(_, value)| value.is_some());
         let own = written.find_map(|(key, _)| Some(slot_of(key)).filter(|(_, is_head)| *is_head));
         Ok(below.into_iter().chain(own.map(|(slot, _)| slot)).min())
@@ -231,6 +294,10 @@ mod tests {
             write(&mut lower, bytes(&first));
             apply(&mut expected, bytes(&first));
             let mut upper = Changes::new(&lower);
+            // Some are written behind a range that was read.
+            let early = bytes(&second).into_iter().step_by(2).map(|(key, _)| (key, None));
+            write(&mut upper, early.collect());
+            upper.range(&[], &[255], 1).unwrap();
             write(&mut upper, bytes(&second));
             apply(&mut expected, bytes(&second));
             let (from, to) = (key(from), key(to));

@@ -152,6 +152,11 @@ impl<'t> Evaluation<'t> {
         self.expected = Some(place);
     }
 
+    /// About so many writes are to come.
+    pub fn expect_writes(&mut self, writes: usize) {
+        self.changes.reserve(writes);
+    }
+
     /// These blocks are as the table has them.
     pub fn knows_blocks(&mut self, blocks: KnownBlocks) {
         *self.blocks.get_mut() = blocks;
@@ -356,7 +361,10 @@ impl<'t> Evaluation<'t> {
         }) = self.looked.take()
         {
             match held {
-                Held::Head(head) => self.changes.put(place, head.encode()),
+                Held::Head(head) => {
+                    let bytes = self.changes.make(head.bytes(), |it| head.encode_into(it));
+                    self.changes.put(place, bytes);
+                }
                 Held::Bytes(bytes) => self.changes.put(place, bytes),
                 Held::Unknown => self.changes.delete(place),
             }

@@ -130,7 +130,8 @@ impl Head {
         2 + deadline + body
     }
 
-    pub(crate) fn encode(&self) -> Bytes {
+    /// Appends its [`Head::bytes`].
+    pub(crate) fn encode_into(&self, bytes: &mut BytesMut) {
         let mut flags = match &self.body {
             Body::Whole(_) => 0,
             Body::Split(_) => IS_SPLIT,
@@ -145,17 +146,14 @@ impl Head {
         if self.deadline_ms.is_some() {
             flags |= HAS_DEADLINE;
         }
-        // A buffer that is filled to its end costs one allocation less.
-        let mut bytes = BytesMut::with_capacity(self.bytes());
         bytes.put_slice(&[FORMAT, self.kind as u8 | flags]);
         if let Some(deadline) = self.deadline_ms {
             bytes.put_u64(deadline);
         }
         match &self.body {
             Body::Whole(whole) => bytes.put_slice(whole),
-            Body::Split(split) => split.encode(&mut bytes),
+            Body::Split(split) => split.encode(bytes),
         }
-        bytes.freeze()
     }
 
     /// Whether an entry holds a value or a small collection that does not end: whoever replaces it needs to know no more.
@@ -304,6 +302,14 @@ impl Split {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    impl Head {
+        fn encode(&self) -> Bytes {
+            let mut bytes = BytesMut::new();
+            self.encode_into(&mut bytes);
+            bytes.freeze()
+        }
+    }
 
     fn heads() -> Vec<Head> {
         let split = |kind, ends| Head {

@@ -18,7 +18,7 @@
 //! # Ok::<(), rkv_types::Unreadable>(())
 //! ```
 //!
-//! In reading order: [`table`] what is read · [`changes`] what was written so far, over it · [`place`] where entries lie ·
+//! In reading order: [`table`] what is read · [`changes`] what was written so far, over it, `index` finds a write · [`place`] where entries lie ·
 //! [`evaluation`] one entry of the log, a command or several · [`command`] finds a command's row · `head` a key's own
 //! entry · `members` fields of a hash, members of a set ·
 //! `sorted_set`, `ranking`, `blocks`, `known_blocks` those with scores · `list` elements in a row · `stream` entries with ids, `consumers` who reads them together · `hyperloglog` counts in strings, `geo` places in sorted sets · `commands/` one file for each family of commands · `events` what subscribers hear of them · [`sweep`] what large collections leave.
@@ -34,10 +34,10 @@ mod events;
 mod geo;
 mod head;
 mod hyperloglog;
+mod index;
 mod known_blocks;
 mod list;
 mod members;
-mod ordered;
 mod pack;
 pub mod place;
 mod ranking;
@@ -53,6 +53,7 @@ pub use command::Spec;
 pub use commands::walk::{Ended, scan_from, scan_slot};
 pub use evaluation::{Context, Evaluation, Limits, Outcome};
 pub use events::{EventClasses, KeyEvent};
+pub use index::WriteIndex;
 pub use known_blocks::KnownBlocks;
 pub use place::Place;
 pub use sweep::{ended, notes, sweep};

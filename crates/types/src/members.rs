@@ -22,7 +22,7 @@ const NEIGHBOURS: usize = 64;
 /// What a collection of named parts holds; empty where the key is not there.
 #[derive(Debug)]
 pub(crate) struct Members {
-    key: Bytes,
+    pub(crate) key: Bytes,
     kind: Type,
     deadline_ms: Option<u64>,
     pub(crate) parts: Parts,
@@ -288,14 +288,6 @@ impl Members {
             }
         }
         Ok(picked)
-    }
-
-    /// Between which entries a large collection lies.
-    pub(crate) fn ends(&self) -> Option<&Ends> {
-        match &self.parts {
-            Parts::Packed(_) => None,
-            Parts::Split(split) => Some(&split.ends),
-        }
     }
 
     /// The head is to be written, whatever else has changed.

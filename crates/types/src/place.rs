@@ -4,8 +4,6 @@
 //! lie in the same slot under the plot's number with its top bit set: a part can never be taken for a key, whatever its
 //! bytes are, and who walks the keys does not step over parts. All numbers are big-endian.
 
-use std::cmp::Ordering;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_ring::Slot;
 use smallvec::SmallVec;
@@ -93,21 +91,17 @@ pub(crate) enum Tag {
 impl Place {
     /// The store key of a key's head.
     pub fn head(self, key: &[u8]) -> Bytes {
-        let mut bytes = BytesMut::with_capacity(Place::head_bytes(key));
+        let mut bytes = Vec::with_capacity(Place::head_bytes(key));
         self.put_head(&mut bytes, key);
-        bytes.freeze()
+        bytes.into()
     }
 
-    /// [`Place::head`] into a buffer that many share.
-    pub fn head_in(self, buffer: &mut BytesMut, key: &[u8]) -> Bytes {
-        self.put_head(buffer, key);
-        buffer.split().freeze()
-    }
-
-    fn put_head(self, bytes: &mut BytesMut, key: &[u8]) {
-        self.put_prefix(bytes, Slot::of(key).0, 0);
-        bytes.put_slice(&hash(key));
-        bytes.put_slice(key);
+    /// Appends [`Place::head`] to a buffer that many share.
+    #[inline]
+    pub fn put_head(self, buffer: &mut Vec<u8>, key: &[u8]) {
+        buffer.extend_from_slice(&self.first_bytes(Slot::of(key).0, 0));
+        buffer.extend_from_slice(&hash(key));
+        buffer.extend_from_slice(key);
     }
 
     /// How long the store key of a key's head is.
@@ -136,9 +130,7 @@ impl Place {
     /// The same as [`Place::parts`], for many keys.
     pub(crate) fn stem(self, slot: u16, id: u64, tag: Tag) -> Stem {
         let mut stem = [tag as u8; ID.end + 1];
-        let [high, low] = slot.to_be_bytes();
-        let [a, b, c, d] = (self.plot | PARTS).to_be_bytes();
-        stem[..ID.start].copy_from_slice(&[self.space, self.service, high, low, a, b, c, d]);
+        stem[..ID.start].copy_from_slice(&self.first_bytes(slot, PARTS));
         stem[ID].copy_from_slice(&id.to_be_bytes());
         stem
     }
@@ -147,10 +139,10 @@ impl Place {
     pub(crate) fn part(self, slot: u16, id: u64, tag: Tag, name: &[&[u8]]) -> Bytes {
         let more = name.iter().map(|piece| piece.len()).sum::<usize>();
         let stem = self.stem(slot, id, tag);
-        let mut bytes = BytesMut::with_capacity(stem.len() + more);
-        bytes.put_slice(&stem);
-        name.iter().for_each(|piece| bytes.put_slice(piece));
-        bytes.freeze()
+        let mut bytes = Vec::with_capacity(stem.len() + more);
+        bytes.extend_from_slice(&stem);
+        name.iter().for_each(|piece| bytes.extend_from_slice(piece));
+        bytes.into()
     }
 
     /// What the store keys of all parts of a collection begin with.
@@ -162,19 +154,21 @@ impl Place {
 
     fn prefix(self, slot: u16, mark: u32, more: usize) -> BytesMut {
         let mut bytes = BytesMut::with_capacity(PLOT.end + more);
-        self.put_prefix(&mut bytes, slot, mark);
+        bytes.put_slice(&self.first_bytes(slot, mark));
         bytes
     }
 
-    fn put_prefix(self, bytes: &mut BytesMut, slot: u16, mark: u32) {
+    /// Space, service, slot and plot.
+    fn first_bytes(self, slot: u16, mark: u32) -> [u8; PLOT.end] {
         debug_assert!(self.plot < PARTS, "plots are numbered below 2^31");
         let [high, low] = slot.to_be_bytes();
         let [a, b, c, d] = (self.plot | mark).to_be_bytes();
-        bytes.put_slice(&[self.space, self.service, high, low, a, b, c, d]);
+        [self.space, self.service, high, low, a, b, c, d]
     }
 }
 
 /// The slot of a store key, and whether it is a head's.
+#[inline]
 pub fn slot_of(key: &[u8]) -> (u16, bool) {
     match key {
         [_, _, high, low, mark, ..] => (u16::from_be_bytes([*high, *low]), mark & 0x80 == 0),
@@ -185,20 +179,6 @@ pub fn slot_of(key: &[u8]) -> (u16, bool) {
 /// Whether it is the store key of a collection's part of this kind.
 pub(crate) fn is_part(key: &[u8], tag: Tag) -> bool {
     !slot_of(key).1 && key.get(ID.end) == Some(&(tag as u8))
-}
-
-/// How two store keys lie to each other. Parts of their bytes are compared as numbers, at once: most tell it in the first or second.
-pub fn order(one: &[u8], other: &[u8]) -> Ordering {
-    let (ones, _) = one.as_chunks::<16>();
-    let (others, _) = other.as_chunks::<16>();
-    for (one, other) in ones.iter().zip(others) {
-        let order = u128::from_be_bytes(*one).cmp(&u128::from_be_bytes(*other));
-        if order != Ordering::Equal {
-            return order;
-        }
-    }
-    let like = 16 * ones.len().min(others.len());
-    one[like..].cmp(&other[like..])
 }
 
 /// Whether a head's store key is that of this key.
@@ -215,7 +195,9 @@ pub fn key_of(head: &Bytes) -> (Bytes, u64) {
 
 /// The store key of the same entry under another plot: that of the replica which applies what another evaluated.
 pub fn replot(key: &[u8], plot: u32) -> Bytes {
-    replot_in(&mut BytesMut::with_capacity(key.len()), key, plot)
+    let mut bytes = Vec::with_capacity(key.len());
+    put_replotted(&mut bytes, key, plot);
+    bytes.into()
 }
 
 /// [`replot`] for a look, without keeping it.
@@ -231,14 +213,15 @@ pub fn replotted<T>(key: &[u8], plot: u32, look: impl FnOnce(&[u8]) -> T) -> T {
     }
 }
 
-/// [`replot`] into a buffer that many share.
-pub fn replot_in(buffer: &mut BytesMut, key: &[u8], plot: u32) -> Bytes {
-    buffer.put_slice(key);
-    let mut bytes = buffer.split();
-    set_plot(&mut bytes, plot);
-    bytes.freeze()
+/// Appends what [`replot`] returns to a buffer that many share.
+#[inline]
+pub fn put_replotted(buffer: &mut Vec<u8>, key: &[u8], plot: u32) {
+    let begin = buffer.len();
+    buffer.extend_from_slice(key);
+    set_plot(&mut buffer[begin..], plot);
 }
 
+#[inline]
 fn set_plot(key: &mut [u8], plot: u32) {
     if let Some(number) = key.get_mut(PLOT) {
         let mark = number[0] & 0x80;
@@ -269,19 +252,6 @@ mod tests {
             1, 1, 0x2f, 0x96, 0, 0, 0, 7, 0xab, 0x6e, 0x5f, 0x64, 0x07, 0x7e, b'f', b'o', b'o',
         ];
         assert_eq!(place.head(b"foo")[..], expected);
-    }
-
-    proptest::proptest! {
-        /// Lost without it: a leader does not find what it has just written.
-        #[test]
-        fn store_keys_are_ordered_as_bytes_are(
-            same in proptest::collection::vec(0u8..3, 0..40),
-            one in proptest::collection::vec(0u8..3, 0..20),
-            other in proptest::collection::vec(0u8..3, 0..20),
-        ) {
-            let (one, other) = ([&same[..], &one].concat(), [&same[..], &other].concat());
-            proptest::prop_assert_eq!(order(&one, &other), one.cmp(&other));
-        }
     }
 
     /// Lost without it: a follower writes into the leader's plot, which may be another group's on its store.

@@ -256,6 +256,12 @@ fn ends(split: &Split) -> (&Bytes, &Bytes) {
     }
 }
 
+/// Whether the head names this rank key.
+pub(crate) fn is_at_an_end(split: &Split, rank: &[u8]) -> bool {
+    let (lowest, highest) = ends(split);
+    lowest == rank || highest == rank
+}
+
 /// A store key of this stem.
 pub(crate) fn under(stem: &Stem, rank: &[u8]) -> Bytes {
     let mut key = Vec::with_capacity(stem.len() + rank.len());

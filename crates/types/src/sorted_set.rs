@@ -7,7 +7,7 @@ use bytes::{Buf, BufMut, Bytes};
 use crate::head::{Ends, Split, Type};
 use crate::members::{Members, Parts};
 use crate::place::joined;
-use crate::ranking::{Ranking, Window};
+use crate::ranking::{Ranking, Window, is_at_an_end};
 use crate::refusal::Result;
 use crate::score::{decode, encode};
 use crate::{Entry, Evaluation};
@@ -17,38 +17,24 @@ pub(crate) type Scored = (Bytes, f64);
 
 /// What a key of this type holds; empty where it is not there.
 pub(crate) struct SortedSet {
-    key: Bytes,
     pub(crate) members: Members,
-    /// As the head has them.
-    ends: Option<Ends>,
 }
 
 impl SortedSet {
     pub(crate) fn open(on: &mut Evaluation<'_>, key: &Bytes) -> Result<SortedSet> {
         let members = Members::open(on, key, Type::SortedSet)?;
-        Ok(SortedSet {
-            key: key.clone(),
-            ends: members.ends().cloned(),
-            members,
-        })
+        Ok(SortedSet { members })
     }
 
     /// One that is begun, whatever the key held before.
     pub(crate) fn replacing(on: &mut Evaluation<'_>, key: &Bytes) -> Result<SortedSet> {
         let members = Members::replacing(on, key, Type::SortedSet)?;
-        Ok(SortedSet {
-            key: key.clone(),
-            ends: None,
-            members,
-        })
+        Ok(SortedSet { members })
     }
 
     pub(crate) fn save(mut self, on: &mut Evaluation<'_>) -> Result<()> {
         self.members.split_if_large(on);
         self.begin_ranking(on)?;
-        if self.members.ends() != self.ends.as_ref() {
-            self.members.note_change();
-        }
         self.members.save(on);
         Ok(())
     }
@@ -82,12 +68,20 @@ impl SortedSet {
         let Some((ranking, split)) = self.ranking(on) else {
             return Ok(());
         };
+        let mut moves_an_end = false;
         if let Some(before) = before {
+            let rank = joined(&[&before, member]);
+            moves_an_end = is_at_an_end(split, &rank);
             split.count -= 1;
-            ranking.remove(on, split, &joined(&[&before, member]))?;
+            ranking.remove(on, split, &rank)?;
             split.count += 1;
         }
-        ranking.insert(on, split, &joined(&[&value, member]))
+        let rank = joined(&[&value, member]);
+        ranking.insert(on, split, &rank)?;
+        if moves_an_end || is_at_an_end(split, &rank) {
+            self.members.note_change();
+        }
+        Ok(())
     }
 
     /// Whether the member was there.
@@ -110,7 +104,7 @@ impl SortedSet {
     ) -> Result<Vec<Scored>> {
         let ranks = match &self.members.parts {
             Parts::Split(split) => {
-                Ranking::new(on, &self.key, split.id).read(on, split, range, window)?
+                Ranking::new(on, &self.members.key, split.id).read(on, split, range, window)?
             }
             Parts::Packed(parts) => {
                 let mut ranks = sorted(parts);
@@ -127,7 +121,9 @@ impl SortedSet {
     /// How many members lie below a rank key.
     pub(crate) fn below(&self, on: &Evaluation<'_>, rank: &[u8]) -> Result<u64> {
         match &self.members.parts {
-            Parts::Split(split) => Ranking::new(on, &self.key, split.id).below(on, split, rank),
+            Parts::Split(split) => {
+                Ranking::new(on, &self.members.key, split.id).below(on, split, rank)
+            }
             Parts::Packed(parts) => {
                 let ranks = sorted(parts);
                 Ok(ranks.partition_point(|other| &other[..] < rank) as u64)
@@ -139,7 +135,7 @@ impl SortedSet {
     pub(crate) fn at(&self, on: &Evaluation<'_>, place: u64, most: u64) -> Result<Vec<Scored>> {
         let ranks = match &self.members.parts {
             Parts::Split(split) => {
-                Ranking::new(on, &self.key, split.id).at(on, split, place, most)?
+                Ranking::new(on, &self.members.key, split.id).at(on, split, place, most)?
             }
             Parts::Packed(parts) => cut(sorted(parts), place, most),
         };
@@ -149,7 +145,7 @@ impl SortedSet {
     /// The ranking of a large set.
     fn ranking(&mut self, on: &Evaluation<'_>) -> Option<(Ranking, &mut Split)> {
         match &mut self.members.parts {
-            Parts::Split(split) => Some((Ranking::new(on, &self.key, split.id), split)),
+            Parts::Split(split) => Some((Ranking::new(on, &self.members.key, split.id), split)),
             Parts::Packed(_) => None,
         }
     }
@@ -164,6 +160,7 @@ impl SortedSet {
         if let Some((ranking, split)) = self.ranking(on) {
             ranking.begin(on, split, ranks);
         }
+        self.members.note_change();
         Ok(true)
     }
 }

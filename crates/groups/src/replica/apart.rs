@@ -7,6 +7,7 @@ use rkv_wire::groups::GroupAnswer;
 
 use super::{Around, Replica};
 use crate::job::{Job, Worked};
+use crate::request::Request;
 
 /// So many requests go together at most.
 const TOGETHER: usize = 256;
@@ -67,8 +68,8 @@ impl Replica {
         let (mut ids, mut requests) = (Vec::new(), Vec::new());
         let mut next = Some(first);
         while let Some(id) = next.take() {
-            let request = self.asked.get(&id).and_then(|asked| asked.request.clone());
-            if let Some(mut request) = request {
+            let request = self.asked.get_mut(&id).and_then(|it| it.request.as_mut());
+            if let Some(mut request) = request.map(Request::for_a_job) {
                 self.judge(&mut request, setting.now_ms);
                 ids.push(id);
                 requests.push(request);

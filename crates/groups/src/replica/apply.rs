@@ -1,9 +1,9 @@
 //! Makes the writes of committed entries in the state.
 
-use bytes::BytesMut;
+use bytes::Bytes;
 use rkv_raft::{Content, Entry, Proposal, RequestId};
 use rkv_storage::{Batch, Op};
-use rkv_types::place::{replot_in, slot_of};
+use rkv_types::place::{put_replotted, slot_of};
 
 use super::{Around, Replica};
 use crate::journal::After;
@@ -70,7 +70,7 @@ impl Replica {
         self.has_carried_out(index);
         match self.state.is_in_memory() {
             true => self.has_logged(0, around),
-            false => self.journal.write(batch.ops, true),
+            false => self.journal.write_all(batch.ops.into_vec(), true),
         }
         let asked = request.and_then(|request| self.asked.remove(&request));
         if let Some(asked) = asked {
@@ -95,21 +95,24 @@ impl Replica {
             ahead.above.layer.shown_upto(index);
         }
         let bytes = outcome.writes.iter().map(|(key, _)| key.len()).sum();
-        let mut keys = BytesMut::with_capacity(bytes);
-        batch.ops.reserve(outcome.writes.len());
+        let mut keys = Vec::with_capacity(bytes);
         let mut writes = outcome.writes;
-        writes.retain(|(key, value)| {
+        writes.retain(|(key, _)| {
             let Some(plot) = state.ground.plot_at(slot_of(key).0) else {
                 tracing::error!(group = self.of.number, "a write to slots of another group");
                 return false;
             };
-            let place = replot_in(&mut keys, key, plot);
-            batch.ops.push(match value {
-                Some(value) => Op::Put(place, value.clone()),
-                None => Op::Delete(place),
-            });
+            put_replotted(&mut keys, key, plot);
             true
         });
+        let mut keys = Bytes::from(keys);
+        batch.ops.extend(writes.iter().map(|(key, value)| {
+            let place = keys.split_to(key.len());
+            match value {
+                Some(value) => Op::Put(place, value.clone()),
+                None => Op::Delete(place),
+            }
+        }));
         state.fresh.write(index, writes);
     }
 

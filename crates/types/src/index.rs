@@ -1,0 +1,48 @@
+//! Finds a write by its store key, in a list that has them in the order in which they were made.
+
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::Write;
+
+/// Positions in one list of writes, by the hashes of their keys. It is never iterated, so its order shows nowhere.
+#[derive(Debug, Clone, Default)]
+pub struct WriteIndex(HashTable<(u64, usize)>);
+
+impl WriteIndex {
+    /// The index of these writes. Of several for one key it finds the last.
+    pub fn of(writes: &[Write]) -> WriteIndex {
+        let mut index = WriteIndex::default();
+        index.reserve(writes.len());
+        for (at, (key, _)) in writes.iter().enumerate() {
+            *index.position_or(writes, key, at) = at;
+        }
+        index
+    }
+
+    /// The position of the write to this key.
+    #[inline]
+    pub fn find(&self, writes: &[Write], key: &[u8]) -> Option<usize> {
+        if self.0.is_empty() {
+            return None;
+        }
+        let found = self.0.find(xxh3_64(key), |(_, at)| writes[*at].0 == key);
+        found.map(|(_, at)| *at)
+    }
+
+    /// The same; a key that has no position gets `new`.
+    #[inline]
+    pub(crate) fn position_or(&mut self, writes: &[Write], key: &[u8], new: usize) -> &mut usize {
+        let hash = xxh3_64(key);
+        let is_key = |(_, at): &(u64, usize)| writes[*at].0 == key;
+        match self.0.entry(hash, is_key, |(hash, _)| *hash) {
+            Entry::Occupied(known) => &mut known.into_mut().1,
+            Entry::Vacant(free) => &mut free.insert((hash, new)).into_mut().1,
+        }
+    }
+
+    pub(crate) fn reserve(&mut self, more: usize) {
+        self.0.reserve(more, |(hash, _)| *hash);
+    }
+}
