@@ -131,7 +131,7 @@ impl Bundle {
     }
 
     /// Adds a command, whose row [`is_plain`](Spec::is_plain).
-    pub fn add(&mut self, spec: &Spec, args: &[Bytes]) {
+    pub fn add(&mut self, spec: &Spec, args: &[&[u8]]) {
         put_command(&mut self.body, args);
         self.commands += 1;
         self.is_write |= spec.writes;

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use rkv_resp::answer::ReplyError;
 use rkv_resp::describe::ListFilter;
 use rkv_resp::expire::GetEx;
-use rkv_resp::frame::{Limits, Request, RequestParser, write_request};
+use rkv_resp::frame::{Limits, PEEKED_ARGS, Request, RequestParser, write_request};
 use rkv_resp::glob::matches_ignoring_case;
 use rkv_resp::kill::Kill;
 use rkv_resp::own::Options;
@@ -64,7 +64,17 @@ fn parse_requests(
     for piece in stream.chunks(piece.max(1)) {
         buffer.extend_from_slice(piece);
         loop {
-            match parser.next(&mut buffer) {
+            let mut args = [&[][..]; PEEKED_ARGS];
+            let peeked = parser.peek(&buffer, &mut args).map(|(count, bytes)| {
+                let args = args[..count].iter().map(|arg| Bytes::copy_from_slice(arg));
+                let args = args.collect();
+                (Ok(Some(Request { args })), buffer.len() - bytes)
+            });
+            let next = parser.next(&mut buffer);
+            if let Some(peeked) = peeked {
+                assert_eq!(peeked, (next.clone(), buffer.len()), "a peek shows another");
+            }
+            match next {
                 Ok(Some(request)) => requests.push(request),
                 Ok(None) => break,
                 Err(error) => return (requests, Some(error)),

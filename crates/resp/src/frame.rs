@@ -17,6 +17,9 @@ use crate::{inline, integer};
 /// The arguments of a request, the command's name first. Five fit without the heap: `SET key value EX 10`.
 pub type Args = SmallVec<[Bytes; 5]>;
 
+/// [`RequestParser::peek`] shows requests of so many arguments at most.
+pub const PEEKED_ARGS: usize = 8;
+
 /// One request as it came, with at least one argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
@@ -180,6 +183,34 @@ impl RequestParser {
         let result = self.advance(buffer);
         self.failed = result.as_ref().err().copied();
         result
+    }
+
+    /// Shows the next request where it lies, if it is short and has wholly come, and says how many arguments and bytes it has. The
+    /// caller takes the bytes off the buffer, or leaves the request to [`RequestParser::next`], which also knows all other cases.
+    #[inline]
+    pub fn peek<'a>(
+        &self,
+        buffer: &'a [u8],
+        args: &mut [&'a [u8]; PEEKED_ARGS],
+    ) -> Option<(usize, usize)> {
+        let is_between = matches!(self.state, State::Start) && self.searched == 0;
+        if !is_between || self.failed.is_some() {
+            return None;
+        }
+        let length = |kind: u8, line: &'a [u8]| {
+            let (number, bytes) = short_line(line).filter(|_| line[0] == kind)?;
+            Some((number as usize, &line[bytes..]))
+        };
+        let (count, mut rest) = length(b'*', buffer)?;
+        for arg in args.get_mut(..count)? {
+            let (length, behind) = length(b'$', rest)?;
+            (*arg, rest) = behind.split_at_checked(length)?;
+            rest = rest.strip_prefix(b"\r\n")?;
+        }
+        let (bytes, limits) = (buffer.len() - rest.len(), &self.limits);
+        let is_within = (1..=limits.max_args).contains(&count)
+            && bytes <= limits.max_bulk.min(limits.max_request_bytes);
+        is_within.then_some((count, bytes))
     }
 
     /// Goes on behind a request that was dropped.

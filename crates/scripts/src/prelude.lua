@@ -131,6 +131,8 @@ setmetatable(base, {
   end,
 })
 for name in next, globals do rawset(globals, name, nil) end
+-- Their places are made here, where no limit of memory holds.
+globals.KEYS, globals.ARGV = {}, {}
 setmetatable(globals, { __index = base, __newindex = refuse, __metatable = false })
 
 local function raised(reason)
@@ -146,6 +148,8 @@ local function raised(reason)
 end
 
 -- Runs a script: whether it came to its end, and what it returned or raised.
-return function(script)
+return function(script, keys, argv)
+  rawset(globals, 'KEYS', keys)
+  rawset(globals, 'ARGV', argv)
   return rawxpcall(script, raised)
 end

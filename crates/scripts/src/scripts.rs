@@ -263,17 +263,17 @@ impl Kept {
         } = &self.state;
         is_resp3.set(false);
         random.set(Random::new(script.seed as i32));
-        at_once(lua, || {
-            for (name, items) in [("KEYS", script.keys), ("ARGV", script.args)] {
-                let table = lua.create_table_with_capacity(items.len(), 0)?;
-                for (at, item) in items.iter().enumerate() {
-                    table.raw_set(at + 1, lua.create_string(item)?)?;
-                }
-                lua.globals().raw_set(name, table)?;
+        let list = |items: &[Bytes]| {
+            let table = lua.create_table_with_capacity(items.len(), 0)?;
+            for (at, item) in items.iter().enumerate() {
+                table.raw_set(at + 1, lua.create_string(item)?)?;
             }
-            Ok(())
+            Ok::<_, Error>(table)
+        };
+        let given = at_once(lua, || {
+            Ok((function, list(script.keys)?, list(script.args)?))
         })?;
-        let (is_done, value): (bool, Value) = CALL.set(Calling(call), || run.call(function))?;
+        let (is_done, value): (bool, Value) = CALL.set(Calling(call), || run.call(given))?;
         match value {
             Value::Table(raised) if !is_done => failure(&raised, script.source),
             // Out of memory: nothing could be said of where.

@@ -16,6 +16,45 @@ pub(super) fn strong(port: u16) -> Result<Redis> {
     Ok(redis)
 }
 
+/// Lost without it: scripts of a pipeline overtake its other commands, what they publish is lost or taken for a reply, or statistics
+/// name another command than the client has sent.
+#[test]
+fn scripts_keep_their_place_in_a_pipeline() -> Result<()> {
+    let cluster = Processes::start(1, "memory", "batch")?;
+    let port = cluster.nodes[0].redis;
+    let (mut redis, mut listener) = (strong(port)?, strong(port)?);
+    listener.call(&["SUBSCRIBE", "news"])?;
+    let script = "local n = redis.call('INCR', 'n') redis.call('PUBLISH', 'news', n) return n";
+    let digest = redis.call(&["SCRIPT", "LOAD", script])?.text();
+    let unknown = "0".repeat(40);
+    redis.call(&["CONFIG", "SET", "slowlog-log-slower-than", "0"])?;
+    let commands: [&[&str]; 7] = [
+        &["INCR", "n"],
+        &["EVALSHA", &digest, "0"],
+        &["EVAL", script, "0"],
+        &["EVALSHA", &unknown, "0"],
+        &["EVALSHA_RO", &digest, "0"],
+        &["EVALSHA", &digest, "0"],
+        &["GET", "n"],
+    ];
+    let commands = commands.map(|args| args.iter().map(|&arg| arg.to_owned()).collect());
+    let replies = Vec::from_iter(redis.pipeline(&commands)?.iter().map(Reply::text));
+    let expected = ["1", "2", "3", "NOSCRIPT", "read-only", "4", "4"];
+    let is_right = |(reply, expected): (&String, &str)| reply.contains(expected);
+    ensure!(replies.iter().zip(expected).all(is_right), "{replies:?}");
+    for number in ["2", "3", "4"] {
+        ensure!(texts(&listener.reply()?) == ["message", "news", number]);
+    }
+    let counted = redis.call(&["INFO", "commandstats"])?.text();
+    ensure!(counted.contains("cmdstat_evalsha:calls=3,"), "{counted}");
+    let Reply::Array(slow) = redis.call(&["SLOWLOG", "GET", "20"])? else {
+        anyhow::bail!("SLOWLOG GET answers no array");
+    };
+    let names_digest = |entry: &&Reply| matches!(entry, Reply::Array(parts) if texts(&parts[3]).get(1) == Some(&digest));
+    ensure!(slow.iter().filter(names_digest).count() == 3, "{slow:?}");
+    Ok(())
+}
+
 /// Lost without it: whoever is connected to another node than the publisher hears nothing, or before what was written with the
 /// message can be read.
 #[test]

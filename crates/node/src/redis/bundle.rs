@@ -1,17 +1,69 @@
-//! Plain commands for a strong keyspace that a client has sent one behind the other: they are asked together, and their replies leave
-//! together. So each of a pipeline costs little more than itself.
+//! Plain commands and scripts for a strong keyspace that a client has sent one behind the other: they are asked together, and their
+//! replies leave together. So each of a pipeline costs little more than itself.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use bytes::{Bytes, BytesMut};
 use rkv_groups::{Bundle, Parcel, Replies};
+use rkv_resp::names::Names;
 use rkv_resp::{Label, Reply};
+use rkv_scripts::sha1_hex;
 use rkv_types::Spec;
+use smallvec::SmallVec;
 
 use super::slots::Manner;
 use super::stats::Counted;
-use super::strong::{is_unanswered, plain};
+use super::strong::is_unanswered;
+
+/// A command that may be bundled.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Row {
+    pub(super) kind: Kind,
+    /// What it is counted as.
+    label: Label,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Kind {
+    /// See [`Spec::is_plain`].
+    Plain(&'static Spec),
+    /// EVAL or EVAL_RO.
+    Script,
+    /// The same by digest. It is bundled as the command of this name, with the script's text.
+    Digest(&'static str),
+}
+
+static ROWS: LazyLock<Names<Row>> = LazyLock::new(|| {
+    let plain = rkv_types::command::all().filter(|spec| spec.is_plain());
+    let plain = plain.map(|spec| (spec.name, Kind::Plain(spec)));
+    let scripts = [
+        ("eval", Kind::Script),
+        ("eval_ro", Kind::Script),
+        ("evalsha", Kind::Digest("eval")),
+        ("evalsha_ro", Kind::Digest("eval_ro")),
+    ];
+    Names::new(plain.chain(scripts).filter_map(|(name, kind)| {
+        let label = Label::of(&[Bytes::from_static(name.as_bytes())])?;
+        Some((name, Row { kind, label }))
+    }))
+});
+
+impl Row {
+    /// That of a command; none: it is not bundled, or has a wrong number of arguments.
+    #[inline]
+    pub(super) fn of(args: &[&[u8]]) -> Option<Row> {
+        ROWS.find(args.first()?).filter(|row| match row.kind {
+            Kind::Plain(spec) => spec.takes(args.len()),
+            Kind::Script | Kind::Digest(_) => args.len() >= 3,
+        })
+    }
+}
+
+/// The arguments of a command, wherever they lie.
+pub(super) fn slices(args: &[Bytes]) -> SmallVec<[&[u8]; 8]> {
+    args.iter().map(|arg| &arg[..]).collect()
+}
 
 /// Some of them.
 #[derive(Debug)]
@@ -23,7 +75,7 @@ pub(super) struct Together {
     pub(super) manner: Manner,
     /// When the first was read.
     pub(super) began: Instant,
-    labels: Vec<Label>,
+    labels: SmallVec<[Label; 16]>,
     bundle: Bundle,
     /// Others of this slot come behind them: they were refused together.
     goes_on: bool,
@@ -44,15 +96,18 @@ impl Together {
             slot,
             manner,
             began,
-            labels: Vec::new(),
+            labels: SmallVec::new(),
             bundle: Bundle::new(manner.protocol),
             goes_on: false,
         }
     }
 
-    pub(super) fn add(&mut self, (spec, label): (&Spec, Label), args: &[Bytes]) {
-        self.bundle.add(spec, args);
-        self.labels.push(label);
+    pub(super) fn add(&mut self, row: Row, args: &[&[u8]]) {
+        match row.kind {
+            Kind::Plain(spec) => self.bundle.add(spec, args),
+            Kind::Script | Kind::Digest(_) => self.bundle.add_script(args),
+        }
+        self.labels.push(row.label);
     }
 
     /// How many there are.
@@ -74,19 +129,31 @@ impl UnderWay {
     /// Both halves, to be asked one after the other: what refuses them together is no reason to refuse each.
     pub(super) fn halves(self) -> [Together; 2] {
         let UnderWay { of, parcel } = self;
-        let commands = parcel.to_commands();
+        let commands = Vec::from_iter(parcel.to_commands().into_iter().zip(&of.labels));
         let (first, second) = commands.split_at(commands.len() / 2);
-        let half = |commands: &[Vec<Bytes>], goes_on| {
+        let half = |commands: &[(Vec<Bytes>, &Label)], goes_on| {
             let mut half = Together::new(of.keyspace.clone(), of.slot, of.manner, of.began);
             half.goes_on = goes_on;
-            for args in commands {
-                if let Some(row) = plain(args) {
-                    half.add(row, args);
+            for &(ref args, &label) in commands {
+                let args = slices(args);
+                if let Some(row) = Row::of(&args) {
+                    half.add(Row { label, ..row }, &args);
                 }
             }
             half
         };
         [half(first, true), half(second, of.goes_on)]
+    }
+
+    /// The commands as their client has sent them.
+    pub(super) fn as_sent(&self) -> Vec<Vec<Bytes>> {
+        let mut commands = self.parcel.to_commands();
+        for (args, label) in commands.iter_mut().zip(&self.of.labels) {
+            if label.text().starts_with("evalsha") {
+                (args[0], args[1]) = (label.text().into(), sha1_hex(&args[1]).into());
+            }
+        }
+        commands
     }
 
     /// What their slot gets: their replies behind those `before` them, or one error for all. None: others come behind them. `us`: how

@@ -27,7 +27,7 @@ use super::prefetch::{Ahead, Known};
 use super::server::{Admitted, FREE_BYTES};
 use super::session::Session;
 use super::slots::Manner;
-use super::socket::Socket;
+use super::socket::{self, Socket};
 use super::strong::Watches;
 use super::threads::{self, Habit, Habits, Moving};
 use super::transaction::Transaction;
@@ -353,6 +353,9 @@ impl Connection {
         if self.closing.is_some() {
             return false;
         }
+        if self.bundle_from_input() {
+            return true;
+        }
         match self.next_request() {
             Ok(Some(known)) => self.carry_out(known),
             Ok(None) => return false,
@@ -547,7 +550,7 @@ impl Connection {
     /// waits for a request keeps no buffer: most connections of most nodes wait.
     fn room(&mut self) -> usize {
         if self.input.is_empty() {
-            self.input = BytesMut::new();
+            socket::give_back(&mut self.input, *READ_BYTES.start());
         }
         let missing = self.parser.missing(&self.input);
         let most = self.input.len().max(*READ_BYTES.end());

@@ -39,7 +39,7 @@ pub(super) enum Answer {
     Counts(Result<bool, KvError>),
     /// One key of MGET.
     Part(Result<Option<Bytes>, KvError>),
-    /// Plain commands on a strong keyspace that were asked together: their replies, encoded.
+    /// Commands on a strong keyspace that were bundled: their replies, encoded.
     Bundle(Result<Bytes, Failure>),
     /// What was written at once has landed; false: it is lost.
     Landed(bool),

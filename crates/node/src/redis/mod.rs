@@ -7,7 +7,7 @@
 //! In the order in which a request passes: [`listener`] takes the connection · [`threads`] where it runs · [`connection`] drives
 //! it · [`socket`] the bytes that come and go, [`secure`] over TLS · [`prefetch`] which requests are known before their turn · [`session`] what is known of its client ([`credentials`] who it
 //! is) · [`commands`] what each command does · [`operation`] what is asked of one key, [`many`] of several · [`transaction`] what waits for EXEC · [`pipeline`] what is under way: [`lanes`] in which order
-//! it takes effect, [`inbox`] where answers come in, [`slots`] in which order they go out · [`output`] the bytes on their way; [`strong`] requests to strong keyspaces, [`bundle`] of plain commands, [`scripts`] what EVALSHA finds; [`messages`] who listens to what, [`subscription`] one of them, [`events`] what they hear of keys; [`peers`] the listeners of other nodes;
+//! it takes effect, [`inbox`] where answers come in, [`slots`] in which order they go out · [`output`] the bytes on their way; [`strong`] requests to strong keyspaces, [`bundle`] of plain commands and scripts, [`scripts`] what EVALSHA finds; [`messages`] who listens to what, [`subscription`] one of them, [`events`] what they hear of keys; [`peers`] the listeners of other nodes;
 //! [`pace`] how slow a client may be. Beside it: [`server`] what all connections share: [`client`] who they are, [`stats`] and
 //! [`command_stats`] what was counted, [`slow_log`] what was slow, [`acl_log`] what was refused; [`info`], [`settings`] and [`metrics`] what
 //! it tells of itself.

@@ -12,10 +12,9 @@ use rkv_groups::{AskId, Failure};
 use rkv_kv::{Landing, Located, Write};
 use rkv_quorum::Object;
 use rkv_resp::{Args, Label, Name, Reply};
-use rkv_types::Spec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bundle::Together;
+use super::bundle::{Kind, Row, Together};
 use super::client::Client;
 use super::inbox::{Answer, Inbox, Promise, Ticket};
 use super::lanes::{Access, Lanes};
@@ -378,13 +377,14 @@ impl Pipeline {
         self.together.push(ticket, asked);
     }
 
-    /// The same of a plain command, with its row. False: it is to be asked by itself.
+    /// The same of a plain command or a script, which is bundled with its neighbours. False: it is to be asked by itself.
+    #[inline]
     pub(super) fn ask_bundled(
         &mut self,
         manner: Manner,
         keyspace: &Arc<str>,
-        row: (&Spec, Label),
-        args: &Args,
+        row: Row,
+        args: &[&[u8]],
     ) -> bool {
         if self.together.is_empty() {
             self.has_shards = self.server.has_shards(keyspace);
@@ -392,6 +392,24 @@ impl Pipeline {
         if self.has_shards {
             return false;
         }
+        match row.kind {
+            Kind::Plain(_) => {}
+            Kind::Script => self.server.scripts.note(args[1]),
+            Kind::Digest(name) => {
+                // Another node may know it.
+                let Some(text) = self.server.scripts.find(args[1]) else {
+                    return false;
+                };
+                let args = [&[name.as_bytes(), &text], &args[2..]].concat();
+                self.bundle(manner, keyspace, row, &args);
+                return true;
+            }
+        }
+        self.bundle(manner, keyspace, row, args);
+        true
+    }
+
+    fn bundle(&mut self, manner: Manner, keyspace: &Arc<str>, row: Row, args: &[&[u8]]) {
         self.in_flight += 1;
         let most_bytes = strong::most_bytes(self.is_in_memory());
         // Its reply leaves with that of the command before it.
@@ -399,17 +417,16 @@ impl Pipeline {
             && let of = (keyspace, slot, manner)
             && self.together.joins(of, row, args, most_bytes)
         {
-            return true;
+            return;
         }
         let slot = self.slots.open(manner);
         self.notes.push_back(Note::nothing(self.now));
         let mut together = Together::new(keyspace.clone(), slot, manner, self.now);
         together.add(row, args);
         self.together.push_bundle(together);
-        true
     }
 
-    /// Plain commands that were asked together have ended.
+    /// A bundle has ended.
     fn bundle_ended(&mut self, answer: Answer) {
         let Some(ended) = self.together.take_bundled() else {
             return;
@@ -426,7 +443,7 @@ impl Pipeline {
         self.in_flight -= ended.of.len();
         let us = micros(ended.of.began.elapsed());
         if self.server.slow_log.is_slow(us) {
-            for args in ended.parcel.to_commands() {
+            for args in ended.as_sent() {
                 let first = &args[..args.len().min(slow_log::ARGS)];
                 self.log_slow(us, first, args.len());
             }

@@ -32,9 +32,13 @@ pub(super) struct Known {
 }
 
 impl Ahead {
+    pub(super) fn is_empty(&self) -> bool {
+        self.requests.is_empty()
+    }
+
     /// What is held of the connection's input.
     pub(super) fn bytes(&self) -> usize {
-        match self.requests.is_empty() {
+        match self.is_empty() {
             true => 0,
             false => self.bytes,
         }

@@ -26,14 +26,14 @@ struct Known {
 
 impl Library {
     /// Keeps a script that was run.
-    pub(super) fn note(&self, source: &Bytes) {
+    pub(super) fn note(&self, source: &[u8]) {
         if self.0.lock().hashes.insert(xxh3_64(source)) {
             self.keep(source);
         }
     }
 
     /// Keeps a script, and returns its digest.
-    pub(super) fn keep(&self, source: &Bytes) -> String {
+    pub(super) fn keep(&self, source: &[u8]) -> String {
         let digest = sha1_hex(source);
         let mut known = self.0.lock();
         if !known.by_digest.contains_key(&digest) {

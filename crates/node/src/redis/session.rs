@@ -146,10 +146,16 @@ impl Session {
 
     /// In which manner the reply to the next request is sent; one that is skipped is skipped now.
     pub(super) fn next_manner(&mut self) -> Manner {
-        let skips = std::mem::take(&mut self.skips_next);
+        let manner = self.manner();
+        self.skips_next = false;
+        manner
+    }
+
+    /// What [`Session::next_manner`] will return.
+    pub(super) fn manner(&self) -> Manner {
         Manner {
             protocol: self.protocol,
-            is_silent: self.is_silent || skips,
+            is_silent: self.is_silent || self.skips_next,
             lands: false,
         }
     }

@@ -9,7 +9,7 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -18,20 +18,18 @@ use rkv_groups::{
 };
 use rkv_resp::acl::Rules;
 use rkv_resp::frame::detach;
-use rkv_resp::names::Names;
 use rkv_resp::reply::write_length;
-use rkv_resp::{Label, Protocol, Reply};
-use rkv_types::Spec;
+use rkv_resp::{Protocol, Reply};
 use rkv_types::command::waits_ms;
 
-use super::bundle::{Together, UnderWay};
+use super::bundle::{Row, Together, UnderWay};
 use super::inbox::{Answer, Promise, Ticket};
 use super::server::Server;
 use super::slots::Manner;
 
 /// Marks the tickets of such requests, which stand in no lane.
 pub(super) const PART: u32 = u32::MAX;
-/// The same of many plain commands that have one answer.
+/// The same of a bundle, whose commands have one answer.
 pub(super) const BUNDLE: u32 = u32::MAX - 1;
 /// So much is asked together; a single command may be larger.
 const MOST_BYTES: usize = 1 << 20;
@@ -195,9 +193,9 @@ pub(super) struct Queue {
     waiting: VecDeque<Waiting>,
     /// How many are under way.
     under_way: usize,
-    /// Of those, plain commands.
+    /// Of those, a bundle.
     bundled: Option<UnderWay>,
-    /// Plain commands that wait.
+    /// Bundled commands that wait.
     unasked: usize,
 }
 
@@ -218,18 +216,18 @@ impl Queue {
         self.waiting.push_back(Waiting::Asked(ticket, asked));
     }
 
-    /// Adds a plain command to those of this slot, if they take it.
+    /// Adds a command to the bundle of this slot, if that takes it.
     pub(super) fn joins(
         &mut self,
         (keyspace, slot, manner): (&Arc<str>, u64, Manner),
-        row: (&Spec, Label),
-        args: &[Bytes],
+        row: Row,
+        args: &[&[u8]],
         most_bytes: usize,
     ) -> bool {
         let Some(Waiting::Together(last)) = self.waiting.back_mut() else {
             return false;
         };
-        let bytes = last.bytes() + args.iter().map(Bytes::len).sum::<usize>();
+        let bytes = last.bytes() + args.iter().map(|arg| arg.len()).sum::<usize>();
         let joins = (last.slot, last.manner) == (slot, manner)
             && last.keyspace == *keyspace
             && last.len() < MOST_COMMANDS
@@ -241,13 +239,13 @@ impl Queue {
         joins
     }
 
-    /// Plain commands behind all others.
+    /// A bundle behind all others.
     pub(super) fn push_bundle(&mut self, together: Together) {
         self.unasked += together.len();
         self.waiting.push_back(Waiting::Together(together));
     }
 
-    /// Plain commands that nobody was asked for yet.
+    /// Bundled commands that nobody was asked for yet.
     pub(super) fn unasked(&self) -> usize {
         self.unasked
     }
@@ -256,7 +254,7 @@ impl Queue {
         self.under_way -= 1;
     }
 
-    /// The plain commands under way have ended.
+    /// The bundle under way has ended.
     pub(super) fn take_bundled(&mut self) -> Option<UnderWay> {
         self.ended();
         self.bundled.take()
@@ -323,28 +321,19 @@ pub(super) fn most_bytes(is_in_memory: bool) -> usize {
     }
 }
 
-/// The rows of plain commands, which are most of those that clients send, with what they are counted as.
-static PLAIN: LazyLock<Names<(&'static Spec, Label)>> = LazyLock::new(|| {
-    let label = |spec: &'static Spec| {
-        let name = Bytes::from_static(spec.name.as_bytes());
-        Some((spec.name, (spec, Label::of(&[name])?)))
-    };
-    let plain = rkv_types::command::all().filter(|spec| spec.is_plain());
-    Names::new(plain.filter_map(label))
-});
-
-/// The row of a plain command, and what it is counted as; none: it is another one, or has a wrong number of arguments.
-pub(super) fn plain(args: &[Bytes]) -> Option<(&'static Spec, Label)> {
-    let found = PLAIN.find(args.first()?);
-    found.filter(|(spec, _)| spec.takes(args.len()))
-}
-
-/// Asks the keyspace for plain commands, and keeps the promise.
-pub(super) fn begin_bundle(server: &Server, keyspace: &str, parcel: Parcel, promise: Promise) {
+/// Asks the keyspace for a bundle, and keeps the promise.
+pub(super) fn begin_bundle(server: &Arc<Server>, keyspace: &str, parcel: Parcel, promise: Promise) {
     let Some(strong) = &server.config.strong else {
         return promise.reply(Reply::error(text_of(&not_served())));
     };
+    let commands = parcel.commands;
+    let publisher = parcel.is_long().then(|| server.clone());
     strong.ask(keyspace, parcel, until_ms(server), move |result| {
+        if let (Some(server), Ok(replies)) = (publisher, &result) {
+            for message in Replies::published(replies, commands) {
+                server.publish(message.is_sharded, &[message.channel, message.text], drop);
+            }
+        }
         promise.keep(Answer::Bundle(result));
     });
 }

@@ -2,17 +2,18 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use rkv_groups::serves;
 use rkv_kv::KvError;
 use rkv_resp::command::find;
-use rkv_resp::frame::detach;
+use rkv_resp::frame::{PEEKED_ARGS, detach};
 use rkv_resp::{Args, CommandError, Label, Name, Reply, Request};
 use smallvec::SmallVec;
 
+use super::super::bundle::{Kind, Row, slices};
 use super::super::commands::{self, Function};
 use super::super::slots::Manner;
-use super::super::strong::{Asked, Form, Watches, plain};
+use super::super::strong::{Asked, Form, Watches};
 use super::super::transaction::MOST_BYTES;
 use super::Connection;
 
@@ -26,6 +27,49 @@ pub(super) struct Queued {
 }
 
 impl Connection {
+    /// Bundles the next request straight from the input, if it is short, may be bundled, and nothing keeps this client from it. False:
+    /// nothing was done.
+    #[inline]
+    pub(super) fn bundle_from_input(&mut self) -> bool {
+        let session = &self.session;
+        let Some(keyspace) = &session.scope().strong else {
+            return false;
+        };
+        let is_free =
+            session.is_authenticated() && session.rules().is_none() && !session.only_listens();
+        if !is_free || self.queued.is_some() || !self.ahead.is_empty() {
+            return false;
+        }
+        let mut args = [&[][..]; PEEKED_ARGS];
+        let Some((count, bytes)) = self.parser.peek(&self.input, &mut args) else {
+            return false;
+        };
+        let args = &args[..count];
+        let fits = bytes <= self.admitted.server.engine.bounds().value_bytes;
+        let bundles = |row| {
+            fits && self
+                .pipeline
+                .ask_bundled(session.manner(), keyspace, row, args)
+        };
+        if !Row::of(args).is_some_and(bundles) {
+            return false;
+        }
+        self.session.next_manner();
+        self.pipeline.counted.commands += 1;
+        self.input.advance(bytes);
+        true
+    }
+
+    /// The same of a request that was parsed, and that its client's rules allow.
+    fn bundle(&mut self, manner: Manner, keyspace: &Arc<str>, request: &Request) -> bool {
+        let args = slices(&request.args);
+        // A script takes the rules along.
+        let is_free =
+            |row: &Row| matches!(row.kind, Kind::Plain(_)) || self.session.rules().is_none();
+        let row = Row::of(&args).filter(is_free);
+        row.is_some_and(|row| self.pipeline.ask_bundled(manner, keyspace, row, &args))
+    }
+
     /// Carries out a request on the keyspace; false: it is about the connection or the node.
     pub(super) fn on_strong(
         &mut self,
@@ -34,14 +78,8 @@ impl Connection {
         request: &mut Request,
     ) -> bool {
         let too_large = self.too_large(request);
-        if self.queued.is_none()
-            && too_large.is_none()
-            && let Some(row) = plain(&request.args)
-        {
-            let args = &mut request.args;
-            if self.pipeline.ask_bundled(manner, keyspace, row, args) {
-                return true;
-            }
+        if self.queued.is_none() && too_large.is_none() && self.bundle(manner, keyspace, request) {
+            return true;
         }
         let name = request.args.first().into_iter().flatten();
         let name: SmallVec<[u8; 16]> = name.map(u8::to_ascii_lowercase).collect();
