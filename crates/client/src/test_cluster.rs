@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::{KeyspaceChange, NodeName, Refusal, Status, keyspace};
-use rkv_server::{Node, Services, Settings, Switches};
+use rkv_server::{Node, Services, Settings, Switches, seen_by_groups};
 use rkv_storage::BackendKind;
 use rkv_wire::message::CopyState;
 use tempfile::TempDir;
@@ -313,6 +313,10 @@ impl TestCluster {
     /// Whether a group of a strong keyspace has no leader, or lacks a replica that it could have.
     fn moves_groups(&self) -> bool {
         let running = self.nodes.iter().filter_map(|place| place.running.as_ref());
+        let listed = running.clone().map(|running| {
+            let groups = seen_by_groups(&running.node.engine().view()).groups;
+            groups.iter().filter(|group| !group.is_expected).count()
+        });
         let figures: Vec<_> = running
             .map(|running| running.node.strong().figures())
             .collect();
@@ -320,8 +324,10 @@ impl TestCluster {
         let voters: usize = figures.iter().map(|it| it.voters).sum();
         let leaders: usize = figures.iter().map(|it| it.leaders).sum();
         let wanted = leaders * REPLICAS.min(self.nodes.len());
-        let is_whole = replicas >= wanted || figures.len() < self.nodes.len();
-        replicas > 0 && (leaders == 0 || voters < replicas || !is_whole)
+        // Figures are up to a quarter of a second old: only the ring knows of a group that has just begun.
+        let is_whole = replicas >= wanted && Some(leaders) >= listed.max();
+        let all_run = figures.len() == self.nodes.len();
+        all_run && !is_whole || replicas > 0 && (leaders == 0 || voters < replicas)
     }
 
     async fn run(&mut self, i: usize) -> Result<()> {
