@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use rkv_ct::disk::BadDisk;
-use rkv_ct::processes::{Node, Processes, Redis, Reply, Shape, eventually};
+use rkv_ct::processes::{Node, PATIENCE, Processes, Redis, Reply, Shape, eventually};
 
 const WRITERS: usize = 32;
 const VALUE_BYTES: usize = 16_000;
@@ -68,7 +68,7 @@ fn logged(node: &Node, text: &str) -> Result<usize> {
     Ok(log.lines().filter(|line| line.contains(text)).count())
 }
 
-/// Writes for so long to a node whose tables take `slow_ms` longer each; says what memory it had at most.
+/// Writes for so long at least to a node whose tables take `slow_ms` longer each; says what memory it had at most.
 fn write_to_a_slow_disk(slow_ms: u64, span: Duration) -> Result<u64> {
     let disk = BadDisk::new()?;
     let cluster = start(1, "fjall", &disk)?;
@@ -101,7 +101,9 @@ fn write_to_a_slow_disk(slow_ms: u64, span: Duration) -> Result<u64> {
                 })
             })
             .collect();
-        while begun.elapsed() < span {
+        // On a busy machine it takes longer to write so much that the disk falls behind.
+        let is_behind = || logged(node, "the disk is slow").is_ok_and(|lines| lines > 0);
+        while begun.elapsed() < span || !is_behind() && begun.elapsed() < span + PATIENCE {
             most = most.max(node.resident_bytes()?);
             std::thread::park_timeout(Duration::from_millis(50));
         }
