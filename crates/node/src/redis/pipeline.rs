@@ -396,8 +396,8 @@ impl Pipeline {
             Kind::Plain(_) => {}
             Kind::Script => self.server.scripts.note(args[1]),
             Kind::Digest(name) => {
-                // Another node may know it.
-                let Some(text) = self.server.scripts.find(args[1]) else {
+                // Else another node may know it, or the calls that wait are to share its text.
+                let Some(text) = self.server.scripts.find_short(args[1]) else {
                     return false;
                 };
                 let args = [&[name.as_bytes(), &text], &args[2..]].concat();

@@ -10,6 +10,9 @@ use xxhash_rust::xxh3::xxh3_64;
 /// All scripts together take so much; beyond, the oldest are forgotten. Clients send those again.
 const MOST_BYTES: usize = 64 << 20;
 
+/// A script is short up to here.
+const SHORT_BYTES: usize = 2 << 10;
+
 /// The scripts that a node knows.
 #[derive(Default)]
 pub(super) struct Library(Mutex<Known>);
@@ -59,6 +62,12 @@ impl Library {
         self.0.lock().by_digest.get(&digest).cloned()
     }
 
+    /// The same of one that may be copied for each call of it that waits in a pipeline.
+    #[inline(never)]
+    pub(super) fn find_short(&self, digest: &[u8]) -> Option<Bytes> {
+        self.find(digest).filter(|text| text.len() <= SHORT_BYTES)
+    }
+
     pub(super) fn flush(&self) {
         *self.0.lock() = Known::default();
     }
@@ -78,6 +87,9 @@ mod tests {
             library.find(first.to_uppercase().as_bytes()),
             Some(script(1))
         );
+        assert_eq!(library.find_short(first.as_bytes()), Some(script(1)));
+        let long = library.keep(&script(SHORT_BYTES));
+        assert_eq!(library.find_short(long.as_bytes()), None);
         library.note(&script(2));
         assert_eq!(
             library.find(sha1_hex(&script(2)).as_bytes()),
