@@ -18,11 +18,11 @@ use rkv_ring::keyspace::DEFAULT_NAME;
 use rkv_ring::plan::Refusal;
 use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId, boot};
 use rkv_vnode::{Fault, Host, Router, Upward, View, World};
-use rkv_wire::message::{Answer, CopyId, Envelope, Message, Report, RequestId, ServiceId};
+use rkv_wire::message::{Answer, CopyId, Envelope, Message, Report, RequestId};
 use rkv_wire::trouble::Cause;
 
 use crate::asked::Asked;
-use crate::coordinate::{Coordinator, Now, Reply};
+use crate::coordinate::{Coordinator, Now};
 use crate::error::KvError;
 use crate::figures::Figures;
 use crate::flush::Flush;
@@ -108,8 +108,6 @@ pub struct Engine {
     joining: Mutex<Joining>,
     /// Members that were asked for their report.
     reports: Gatherer<Report>,
-    /// Commands that no owner took yet.
-    errands: Mutex<Vec<Errand>>,
     /// What is tried again at the next tick.
     later: Mutex<Vec<Later>>,
     /// Flushes that wait.
@@ -167,19 +165,6 @@ pub enum Heard {
     Not,
 }
 
-/// One command on its way to whoever owns a key.
-pub(crate) struct Errand {
-    pub(crate) service: ServiceId,
-    pub(crate) key: Bytes,
-    pub(crate) command: Bytes,
-    pub(crate) until_ms: u64,
-    /// Owners that would not now.
-    pub(crate) refused_by: Vec<NodeName>,
-    /// What the last of them said.
-    pub(crate) refusal: Option<(Partition, Reply)>,
-    pub(crate) done: Done<Option<(Partition, Reply)>>,
-}
-
 impl Engine {
     /// Puts a node together and starts its vnodes.
     pub fn start(
@@ -205,7 +190,6 @@ impl Engine {
             asked: Asked::default(),
             joining: Mutex::default(),
             reports: Gatherer::default(),
-            errands: Mutex::new(Vec::new()),
             later: Mutex::new(Vec::new()),
             flushes: Mutex::new(Vec::new()),
             counting: Mutex::default(),
@@ -638,9 +622,6 @@ impl Engine {
             self.suspect(&node, false);
         }
         self.coordinator.tick(now_ms);
-        for errand in std::mem::take(&mut *self.errands.lock()) {
-            self.run_errand(errand);
-        }
         let later = std::mem::take(&mut *self.later.lock());
         later.into_iter().for_each(|run| run(self));
         self.host.clock_fits(self.drift().1);
@@ -671,11 +652,6 @@ impl Engine {
 
     pub(crate) fn counting(&self) -> MutexGuard<'_, Counting> {
         self.counting.lock()
-    }
-
-    /// The ring is changing: the errand is tried again at the next tick.
-    pub(crate) fn run_errand_later(&self, errand: Errand) {
-        self.errands.lock().push(errand);
     }
 
     /// Has this done at the next tick.

@@ -3,7 +3,8 @@
 //! **Invariant:** each request ends exactly once, at the latest at its deadline; "not applied" is said only of a write that
 //! is on no disk and in no message.
 //!
-//! In reading order: [`store`] put, get and delete · `at_once` requests that are answered within the call · [`keyspace`]
+//! In reading order: [`store`] put, get and delete · `at_once` requests that are answered within the call · `errand` a command of any
+//! service · `inspect` what each replica holds · [`keyspace`]
 //! where a key lies · [`parts`] hashes, sets, sorted sets and counted numbers · [`coordinate`] carries out a request · [`deadline`] EXPIRE and PERSIST · [`replica`] the vnode of the
 //! store · [`flush`] FLUSHALL · [`key_count`] counts keys, [`scan`] walks them · [`repair`] how copies compare · `gather` what several
 //! members answer · [`engine`] connects a node's
@@ -17,10 +18,12 @@ mod at_once;
 pub mod coordinate;
 pub mod deadline;
 pub mod engine;
+mod errand;
 pub mod error;
 pub mod figures;
 pub mod flush;
 mod gather;
+mod inspect;
 pub mod key_count;
 pub mod keyspace;
 pub mod parts;
@@ -36,7 +39,8 @@ pub use at_once::{Landing, Located};
 pub use deadline::{Ended, Ending, When};
 pub use engine::{Bounds, Done, Engine, Heard, Surroundings};
 pub use error::KvError;
+pub use inspect::ReplicaView;
 pub use keyspace::{Keyspace, KeyspaceTable, Strings};
 pub use per_thread::PerThread;
 pub use replica::KvService;
-pub use store::{ReplicaView, Write};
+pub use store::Write;

@@ -1,27 +1,23 @@
-//! Put, get and delete with quorums, and commands to any service.
+//! Put, get and delete with quorums.
 //!
 //! Each call returns at once; the caller is called back once, perhaps before the call returns.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use rkv_quorum::Get;
 use rkv_quorum::clock::Stamp;
-use rkv_quorum::object::{Kind, Version};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome};
 use rkv_quorum::policy::{GetOptions, GetPolicy, PutOptions, PutPolicy};
 use rkv_quorum::put::Draft;
-use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Partition, Preflist, Slot};
+use rkv_ring::{DEFAULT_KEYSPACE, Preflist, Slot};
 use rkv_vnode::{Fault, View};
-use rkv_wire::message::{Answer, Command, CopyState, ServiceId};
 
-use crate::coordinate::{Now, Place, Question, Reply, Times};
-use crate::engine::{Done, Engine, Errand};
+use crate::coordinate::{Now, Place, Times};
+use crate::engine::{Done, Engine};
 use crate::error::KvError;
 use crate::figures::{End, Op};
 use crate::keyspace::{Keyspace, NOWHERE, Strings};
-use crate::replica::KV;
 
 /// What is to be written.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,23 +45,6 @@ impl Write {
             Write::Delete => Op::Delete,
         }
     }
-}
-
-/// What one replica holds now.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReplicaView {
-    /// Who.
-    pub node: NodeName,
-    /// For which partition.
-    pub partition: Partition,
-    /// Which place of the row.
-    pub replica: u8,
-    /// What it holds, in a word: value, tombstone, missing, filling, unreachable.
-    pub state: &'static str,
-    /// The version held.
-    pub version: String,
-    /// A hash of the value held.
-    pub digest: String,
 }
 
 impl Engine {
@@ -257,123 +236,6 @@ impl Engine {
         (slot, view.preflist(partition).clone())
     }
 
-    /// What each replica of `key` holds now: asked one by one, nothing is repaired.
-    pub fn replicas(
-        &self,
-        keyspace: &Keyspace,
-        key: &[u8],
-        timeout_ms: u64,
-        done: Done<Result<Vec<ReplicaView>, KvError>>,
-    ) {
-        let view = self.view();
-        if let Err(error) = self.may_read(&view, keyspace, key) {
-            return done(Err(error));
-        }
-        let (slot, key) = keyspace.locate(key);
-        let preflist = view.preflist(view.ring().partition_of(slot)).clone();
-        let wall_ms = self.wall_ms();
-        let count = preflist.places.len();
-        let gathering = Arc::new(Mutex::new(Some(Gathering {
-            views: vec![None; count],
-            done,
-        })));
-        for (at, place) in preflist.places.iter().enumerate() {
-            let (partition, replica) = (preflist.partition, place.replica);
-            let gathering = gathering.clone();
-            let node = place.node.clone();
-            let tell = move |reply: Option<Reply>| {
-                let view = replica_view(node, partition, replica, wall_ms, reply);
-                gather(&gathering, at, view);
-            };
-            if !place.up {
-                tell(None);
-                continue;
-            }
-            let question = Question {
-                service: KV,
-                slot,
-                ring: preflist.ring,
-                command: Command::Inspect { key: key.clone() },
-                body: Bytes::new(),
-                timeout_ms,
-            };
-            self.coordinator()
-                .ask(&place.node, question, self.now(), Box::new(tell));
-        }
-    }
-
-    /// Sends one command to the first live owner's vnode of a service, with `key` as its body; `None`: no answer. Who has done nothing, being
-    /// busy or no owner any more, is passed over for the next, as long as there is time.
-    pub fn ask(
-        self: &Arc<Self>,
-        service: ServiceId,
-        key: &[u8],
-        command: Bytes,
-        timeout_ms: u64,
-        done: Done<Option<(Partition, Reply)>>,
-    ) {
-        self.run_errand(Errand {
-            service,
-            key: Bytes::copy_from_slice(key),
-            command,
-            until_ms: self.now_ms() + timeout_ms,
-            refused_by: Vec::new(),
-            refusal: None,
-            done,
-        });
-    }
-
-    pub(crate) fn run_errand(self: &Arc<Self>, mut errand: Errand) {
-        let (slot, preflist) = self.preflist(&errand.key);
-        let timeout_ms = errand.until_ms.saturating_sub(self.now_ms());
-        if timeout_ms == 0 {
-            return (errand.done)(errand.refusal);
-        }
-        let view = self.view();
-        let mut places = preflist.places.iter();
-        let place = places.find(|place| {
-            let has_refused = errand.refused_by.contains(&place.node);
-            place.up && !has_refused && view.offers(&place.node, errand.service)
-        });
-        let Some(place) = place else {
-            if errand.refused_by.is_empty() {
-                return (errand.done)(None);
-            }
-            errand.refused_by.clear();
-            return self.run_errand_later(errand);
-        };
-        let question = Question {
-            service: errand.service,
-            slot,
-            ring: preflist.ring,
-            command: Command::Custom(errand.command.clone()),
-            body: errand.key.clone(),
-            timeout_ms,
-        };
-        let partition = preflist.partition;
-        let engine = Arc::downgrade(self);
-        let tell = Box::new(move |reply: Option<Reply>| match reply {
-            Some(reply) if matches!(reply.answer, Answer::NotOwner(_) | Answer::Behind(_)) => {
-                errand.refusal = Some((partition, reply));
-                match engine.upgrade() {
-                    Some(engine) => engine.run_errand_later(errand),
-                    None => (errand.done)(errand.refusal),
-                }
-            }
-            Some(reply) if matches!(reply.answer, Answer::Busy) => {
-                errand.refused_by.push(reply.node.clone());
-                errand.refusal = Some((partition, reply));
-                match engine.upgrade() {
-                    Some(engine) => engine.run_errand(errand),
-                    None => (errand.done)(errand.refusal),
-                }
-            }
-            reply => (errand.done)(reply.map(|reply| (partition, reply))),
-        });
-        self.coordinator()
-            .ask(&place.node, question, self.now(), tell);
-    }
-
     pub(crate) fn may_read(
         &self,
         view: &View,
@@ -461,67 +323,4 @@ pub(crate) fn is_there(view: &View, keyspace: &Keyspace) -> Result<(), KvError> 
         true => Err(KvError::Keyspace(keyspace.name.clone())),
         false => Ok(()),
     }
-}
-
-/// Replicas' views that are being gathered.
-struct Gathering {
-    views: Vec<Option<ReplicaView>>,
-    done: Done<Result<Vec<ReplicaView>, KvError>>,
-}
-
-fn gather(gathering: &Mutex<Option<Gathering>>, at: usize, view: ReplicaView) {
-    let mut slot = gathering.lock();
-    let Some(all) = slot.as_mut() else {
-        return;
-    };
-    all.views[at] = Some(view);
-    if all.views.iter().any(Option::is_none) {
-        return;
-    }
-    if let Some(all) = slot.take() {
-        drop(slot);
-        (all.done)(Ok(all.views.into_iter().flatten().collect()));
-    }
-}
-
-fn replica_view(
-    node: NodeName,
-    partition: Partition,
-    replica: u8,
-    wall_ms: u64,
-    reply: Option<Reply>,
-) -> ReplicaView {
-    let mut view = ReplicaView {
-        node,
-        partition,
-        replica,
-        state: "unreachable",
-        version: String::new(),
-        digest: String::new(),
-    };
-    let Some(Reply {
-        answer: Answer::Held(state),
-        body,
-        ..
-    }) = reply
-    else {
-        return view;
-    };
-    let version = Version::peek(&body).ok();
-    view.state = match version {
-        Some(version) if version.is_live(wall_ms) => "value",
-        Some(version) if version.collection_at(wall_ms).is_some() => "value",
-        Some(version) if version.kind() == Some(Kind::Value) => "tombstone",
-        Some(version) if version.kind().is_some() => "tombstone",
-        _ if matches!(state, CopyState::CatchingUp | CopyState::Receiving) => "filling",
-        _ => "missing",
-    };
-    if let Some(version) = version {
-        view.version = version.to_string();
-        view.digest = match rkv_quorum::Object::decode(body) {
-            Ok(object) => format!("{:016x}", xxhash_rust::xxh3::xxh3_64(object.body())),
-            Err(_) => String::new(),
-        };
-    }
-    view
 }

@@ -504,3 +504,55 @@ fn threads_that_meet_at_one_get_tell_it_once() {
     ];
     meet(&meetings, |engine| get(engine, b"k"));
 }
+
+#[test]
+fn a_command_waits_tick_after_tick_for_an_owner_that_is_busy() {
+    // Lost without it: a node whose own copy is busy twice in a row hangs in its tick, and no deadline ends there any more.
+    let disk = Arc::new(SlowDisk::default());
+    let engine = engine_over(&ring(), disk.clone());
+    let fill = |number| put(&engine, format!("{{k}}{number}").as_bytes(), LONG_MS);
+    let _puts: Vec<Told> = (0..rkv_vnode::holding::MAILBOX).map(fill).collect();
+    let (tell, told) = mpsc::channel();
+    let done = Box::new(move |reply: Option<(_, Reply)>| {
+        let answer = reply.map(|(_, reply)| reply.answer);
+        tell.send(answer).expect("somebody waits");
+    });
+    engine.ask(KV, b"k", Bytes::new(), LONG_MS, done);
+    engine.tick();
+    assert_eq!(told.try_recv(), Err(TryRecvError::Empty));
+    disk.land(&Ok(()));
+    engine.tick();
+    let answer = told.try_recv().unwrap();
+    assert!(matches!(answer, Some(Answer::Failed { .. })), "{answer:?}");
+}
+
+#[test]
+fn a_replica_that_has_a_later_ring_is_asked_again() {
+    // Lost without it: whenever a ring is adopted, RKV.REPLICAS calls nodes unreachable that only had it a moment sooner.
+    let mut ring = of_three();
+    let engine = engine(&ring);
+    let coordinator = engine.coordinator();
+    // The three questions of a round have the three numbers after `before`; this node's own is answered at once.
+    let answer = |before: u64, b: Answer, c: Answer| {
+        for (number, node, answer) in [(before + 2, "b", b), (before + 3, "c", c)] {
+            let id = wire_id(number, ONLY_ASK);
+            coordinator.answered(id, &node.into(), answer, Bytes::new(), engine.now());
+        }
+    };
+    let held = || Answer::Held(rkv_wire::message::CopyState::Serving);
+    let (tell, told) = mpsc::channel();
+    let done = Box::new(move |views: Result<Vec<crate::ReplicaView>, _>| {
+        let states: Vec<_> = views.unwrap().iter().map(|view| view.state).collect();
+        tell.send(states).expect("somebody waits");
+    });
+    let before = coordinator.fresh_number();
+    engine.replicas(engine.default_keyspace(), b"k", LONG_MS, done);
+    ring.epoch = Epoch(2);
+    answer(before, Answer::NotOwner(ring.id()), held());
+    assert_eq!(told.try_recv(), Err(TryRecvError::Empty));
+    engine.adopt(Arc::new(ring));
+    let before = coordinator.fresh_number();
+    engine.tick();
+    answer(before, held(), held());
+    assert_eq!(told.try_recv(), Ok(vec!["missing"; 3]));
+}

@@ -1,0 +1,170 @@
+//! Asks each replica of a key what it holds, and repairs nothing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_quorum::object::{Kind, Version};
+use rkv_ring::{NodeName, Partition};
+use rkv_wire::message::{Answer, Command, CopyState};
+
+use crate::coordinate::{Place, Question, Reply};
+use crate::engine::{Done, Engine};
+use crate::error::KvError;
+use crate::keyspace::Keyspace;
+use crate::replica::KV;
+
+/// What one replica holds now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplicaView {
+    /// Who.
+    pub node: NodeName,
+    /// For which partition.
+    pub partition: Partition,
+    /// Which place of the row.
+    pub replica: u8,
+    /// What it holds, in a word: value, tombstone, missing, filling, unreachable.
+    pub state: &'static str,
+    /// The version held.
+    pub version: String,
+    /// A hash of the value held.
+    pub digest: String,
+}
+
+/// One key whose replicas are asked.
+struct Inspection {
+    place: Place,
+    until_ms: u64,
+    done: Done<Result<Vec<ReplicaView>, KvError>>,
+}
+
+/// The answers of one round.
+struct Round {
+    inspection: Inspection,
+    views: Vec<Option<ReplicaView>>,
+    /// A replica goes by another ring than this node did.
+    is_outdated: bool,
+}
+
+impl Engine {
+    /// What each replica of `key` holds now. If the ring changes meanwhile, its owners by the new one are asked.
+    pub fn replicas(
+        &self,
+        keyspace: &Keyspace,
+        key: &[u8],
+        timeout_ms: u64,
+        done: Done<Result<Vec<ReplicaView>, KvError>>,
+    ) {
+        if let Err(error) = self.may_read(&self.view(), keyspace, key) {
+            return done(Err(error));
+        }
+        let (slot, key) = keyspace.locate(key);
+        self.inspect(Inspection {
+            place: Place { slot, key },
+            until_ms: self.now_ms().saturating_add(timeout_ms),
+            done,
+        });
+    }
+
+    fn inspect(&self, inspection: Inspection) {
+        let (view, wall_ms) = (self.view(), self.wall_ms());
+        let Place { slot, key } = inspection.place.clone();
+        let timeout_ms = inspection.until_ms.saturating_sub(self.now_ms());
+        let preflist = view.preflist(view.ring().partition_of(slot));
+        let round = Arc::new(Mutex::new(Some(Round {
+            inspection,
+            views: vec![None; preflist.places.len()],
+            is_outdated: false,
+        })));
+        for (at, place) in preflist.places.iter().enumerate() {
+            let (node, partition, replica) =
+                (place.node.clone(), preflist.partition, place.replica);
+            let (round, engine) = (round.clone(), self.myself().clone());
+            let tell = move |reply: Option<Reply>| {
+                let answer = reply.as_ref().map(|reply| &reply.answer);
+                let is_outdated = matches!(answer, Some(Answer::NotOwner(_) | Answer::Behind(_)));
+                let view = replica_view(node, partition, replica, wall_ms, reply);
+                let whole = round.lock().take_if(|it| it.add(at, view, is_outdated));
+                if let Some(round) = whole {
+                    round.end(engine.upgrade().as_deref());
+                }
+            };
+            if !place.up {
+                tell(None);
+                continue;
+            }
+            let question = Question {
+                service: KV,
+                slot,
+                ring: preflist.ring,
+                command: Command::Inspect { key: key.clone() },
+                body: Bytes::new(),
+                timeout_ms,
+            };
+            self.coordinator()
+                .ask(&place.node, question, self.now(), Box::new(tell));
+        }
+    }
+}
+
+impl Round {
+    /// Notes an answer; true if it was the last.
+    fn add(&mut self, at: usize, view: ReplicaView, is_outdated: bool) -> bool {
+        self.views[at] = Some(view);
+        self.is_outdated |= is_outdated;
+        self.views.iter().all(Option::is_some)
+    }
+
+    /// Answers the caller, or asks again at the next tick.
+    fn end(self, engine: Option<&Engine>) {
+        let inspection = self.inspection;
+        match engine {
+            Some(engine) if self.is_outdated && engine.now_ms() < inspection.until_ms => {
+                engine.later(Box::new(move |engine| engine.inspect(inspection)));
+            }
+            _ => (inspection.done)(Ok(self.views.into_iter().flatten().collect())),
+        }
+    }
+}
+
+fn replica_view(
+    node: NodeName,
+    partition: Partition,
+    replica: u8,
+    wall_ms: u64,
+    reply: Option<Reply>,
+) -> ReplicaView {
+    let mut view = ReplicaView {
+        node,
+        partition,
+        replica,
+        state: "unreachable",
+        version: String::new(),
+        digest: String::new(),
+    };
+    let Some(Reply {
+        answer: Answer::Held(state),
+        body,
+        ..
+    }) = reply
+    else {
+        return view;
+    };
+    let version = Version::peek(&body).ok();
+    view.state = match version {
+        Some(version) if version.is_live(wall_ms) => "value",
+        Some(version) if version.collection_at(wall_ms).is_some() => "value",
+        Some(version) if version.kind() == Some(Kind::Value) => "tombstone",
+        Some(version) if version.kind().is_some() => "tombstone",
+        _ if matches!(state, CopyState::CatchingUp | CopyState::Receiving) => "filling",
+        _ => "missing",
+    };
+    if let Some(version) = version {
+        view.version = version.to_string();
+        view.digest = match rkv_quorum::Object::decode(body) {
+            Ok(object) => format!("{:016x}", xxhash_rust::xxh3::xxh3_64(object.body())),
+            Err(_) => String::new(),
+        };
+    }
+    view
+}
