@@ -4,12 +4,11 @@
 //! is on no disk and in no message.
 //!
 //! In reading order: [`store`] put, get and delete · `at_once` requests that are answered within the call · `errand` a command of any
-//! service · `inspect` what each replica holds · [`keyspace`]
-//! where a key lies · [`parts`] hashes, sets, sorted sets and counted numbers · [`coordinate`] carries out a request · [`deadline`] EXPIRE and PERSIST · [`replica`] the vnode of the
-//! store · [`flush`] FLUSHALL · [`key_count`] counts keys, [`scan`] walks them · [`repair`] how copies compare · `gather` what several
-//! members answer · [`engine`] connects a node's
-//! state machines · `untried` members that were not heard yet · `vitals` what is wrong between this node and the others ·
-//! [`figures`] and [`per_thread`] counters for metrics · [`error`].
+//! service · `inspect` what each replica holds · [`keyspace`] where a key lies · [`parts`] hashes, sets, sorted sets and counted numbers ·
+//! [`coordinate`] carries out a request · [`deadline`] EXPIRE and PERSIST · [`replica`] the vnode of the store · [`flush`] FLUSHALL ·
+//! [`key_count`] counts keys, [`scan`] walks them · [`repair`] how copies compare · `gather` what several members answer · [`engine`]
+//! connects a node's state machines · `untried` members that were not heard yet · `vitals` what is wrong between this node and the
+//! others · [`figures`] and [`per_thread`] counters for metrics · [`error`].
 
 #[cfg(test)]
 mod alone;
