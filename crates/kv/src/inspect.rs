@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rkv_quorum::object::{Kind, Version};
+use rkv_quorum::object::Version;
 use rkv_ring::{NodeName, Partition};
 use rkv_wire::message::{Answer, Command, CopyState};
 
@@ -115,15 +115,24 @@ impl Round {
         self.views.iter().all(Option::is_some)
     }
 
-    /// Answers the caller, or asks again at the next tick.
+    /// Answers the caller, or leaves an outdated round to the next tick.
     fn end(self, engine: Option<&Engine>) {
-        let inspection = self.inspection;
         match engine {
-            Some(engine) if self.is_outdated && engine.now_ms() < inspection.until_ms => {
-                engine.later(Box::new(move |engine| engine.inspect(inspection)));
-            }
-            _ => (inspection.done)(Ok(self.views.into_iter().flatten().collect())),
+            Some(engine) if self.is_outdated => engine.later(Box::new(|it| self.repeat(it))),
+            _ => self.answer(),
         }
+    }
+
+    /// Asks all again if there is time; otherwise the answers of this round stand.
+    fn repeat(self, engine: &Engine) {
+        match engine.now_ms() < self.inspection.until_ms {
+            true => engine.inspect(self.inspection),
+            false => self.answer(),
+        }
+    }
+
+    fn answer(self) {
+        (self.inspection.done)(Ok(self.views.into_iter().flatten().collect()));
     }
 }
 
@@ -154,7 +163,6 @@ fn replica_view(
     view.state = match version {
         Some(version) if version.is_live(wall_ms) => "value",
         Some(version) if version.collection_at(wall_ms).is_some() => "value",
-        Some(version) if version.kind() == Some(Kind::Value) => "tombstone",
         Some(version) if version.kind().is_some() => "tombstone",
         _ if matches!(state, CopyState::CatchingUp | CopyState::Receiving) => "filling",
         _ => "missing",

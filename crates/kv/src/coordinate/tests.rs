@@ -526,33 +526,57 @@ fn a_command_waits_tick_after_tick_for_an_owner_that_is_busy() {
     assert!(matches!(answer, Some(Answer::Failed { .. })), "{answer:?}");
 }
 
+/// Asks what the replicas of a key hold; their states are told.
+fn replicas(engine: &Engine, timeout_ms: u64) -> Receiver<Vec<&'static str>> {
+    let (tell, told) = mpsc::channel();
+    let done = Box::new(move |views: Result<Vec<crate::ReplicaView>, _>| {
+        let states = views.unwrap().iter().map(|view| view.state).collect();
+        tell.send(states).expect("somebody waits");
+    });
+    engine.replicas(engine.default_keyspace(), b"k", timeout_ms, done);
+    told
+}
+
+const HELD: Answer = Answer::Held(rkv_wire::message::CopyState::Serving);
+
+/// Answers the round that began last: `b` as given, `c` with what it holds. This node's own copy has answered at once.
+fn answer_round(engine: &Engine, b: Answer) {
+    let coordinator = engine.coordinator();
+    let next = coordinator.fresh_number();
+    for (number, node, answer) in [(next - 2, "b", b), (next - 1, "c", HELD)] {
+        let id = wire_id(number, ONLY_ASK);
+        coordinator.answered(id, &node.into(), answer, Bytes::new(), engine.now());
+    }
+}
+
 #[test]
 fn a_replica_that_has_a_later_ring_is_asked_again() {
     // Lost without it: whenever a ring is adopted, RKV.REPLICAS calls nodes unreachable that only had it a moment sooner.
     let mut ring = of_three();
     let engine = engine(&ring);
-    let coordinator = engine.coordinator();
-    // The three questions of a round have the three numbers after `before`; this node's own is answered at once.
-    let answer = |before: u64, b: Answer, c: Answer| {
-        for (number, node, answer) in [(before + 2, "b", b), (before + 3, "c", c)] {
-            let id = wire_id(number, ONLY_ASK);
-            coordinator.answered(id, &node.into(), answer, Bytes::new(), engine.now());
-        }
-    };
-    let held = || Answer::Held(rkv_wire::message::CopyState::Serving);
-    let (tell, told) = mpsc::channel();
-    let done = Box::new(move |views: Result<Vec<crate::ReplicaView>, _>| {
-        let states: Vec<_> = views.unwrap().iter().map(|view| view.state).collect();
-        tell.send(states).expect("somebody waits");
-    });
-    let before = coordinator.fresh_number();
-    engine.replicas(engine.default_keyspace(), b"k", LONG_MS, done);
+    let told = replicas(&engine, LONG_MS);
     ring.epoch = Epoch(2);
-    answer(before, Answer::NotOwner(ring.id()), held());
+    answer_round(&engine, Answer::NotOwner(ring.id()));
     assert_eq!(told.try_recv(), Err(TryRecvError::Empty));
     engine.adopt(Arc::new(ring));
-    let before = coordinator.fresh_number();
     engine.tick();
-    answer(before, held(), held());
+    answer_round(&engine, HELD);
     assert_eq!(told.try_recv(), Ok(vec!["missing"; 3]));
+}
+
+#[test]
+fn answers_of_replicas_stand_when_no_time_is_left_to_ask_again() {
+    // Lost without it: a WAIT that ends while a ring is adopted ends late, and counts none of those that have answered.
+    let mut ring = of_three();
+    let engine = engine(&ring);
+    let told = replicas(&engine, 20);
+    let until_ms = engine.now_ms() + 20;
+    ring.epoch = Epoch(2);
+    answer_round(&engine, Answer::NotOwner(ring.id()));
+    while engine.now_ms() < until_ms {
+        std::thread::yield_now();
+    }
+    engine.tick();
+    let states = vec!["missing", "unreachable", "missing"];
+    assert_eq!(told.try_recv(), Ok(states));
 }
