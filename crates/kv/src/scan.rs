@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_quorum::policy::{GetOptions, majority};
+use rkv_quorum::policy::majority;
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Slot};
 use rkv_storage::order::{HASH_BYTES, HEADER_BYTES, after};
@@ -23,6 +23,7 @@ use crate::engine::{Done, Engine};
 use crate::error::KvError;
 use crate::key_count::{MOST_KEYS, PAGE_MS, behind};
 use crate::keyspace::Keyspace;
+use crate::parts::{Held, Wanted, What};
 use crate::replica::KV;
 
 /// Bits of a key's hash in a position.
@@ -216,20 +217,13 @@ impl Engine {
         };
         let engine = self.clone();
         let (of, name) = (keyspace.clone(), key.clone());
-        let looked = Box::new(
-            move |got: Result<rkv_quorum::outcome::GetOutcome, KvError>| {
-                let wall_ms = engine.wall_ms();
-                let is_gone = got.is_ok_and(|got| {
-                    let object = got.object.as_ref();
-                    object.is_none_or(|object| object.read(wall_ms).is_none())
-                });
-                if !is_gone {
-                    page.keys.push(name);
-                }
-                engine.look(of, page, doubtful, done);
-            },
-        );
-        self.get(&keyspace, &key, &GetOptions::default(), looked);
+        let looked = Box::new(move |held: Result<Held, KvError>| {
+            if !held.is_ok_and(|held| held.what == What::Nothing) {
+                page.keys.push(name);
+            }
+            engine.look(of, page, doubtful, done);
+        });
+        self.parts(&keyspace, &key, Wanted::Any, looked);
     }
 }
 
@@ -249,20 +243,22 @@ impl Walk {
         else {
             return None;
         };
-        let mut keys: Vec<Bytes> = Vec::new();
-        for (key, _) in read_items(body).ok()? {
-            if StoreKey::keyspace_of(&key) != Some(self.keyspace.id) {
-                // Those of another keyspace are passed over.
-                let end = behind(&key, self.keyspace.id);
-                return Some(List { keys, end });
-            }
-            keys.push(key);
-        }
-        let is_cut = keys.len() < live as usize;
-        let end = match keys.last().filter(|_| is_cut) {
-            Some(last) => after(last),
+        let items = read_items(body).ok()?;
+        let is_cut = items.len() < live as usize;
+        let end = match items.last().filter(|_| is_cut) {
+            Some((last, _)) => after(last),
             None => next.unwrap_or_else(|| self.end()),
         };
+        // Replicas list all keyspaces, and may stop anywhere. A position says nothing of others than this one.
+        let id = self.keyspace.id;
+        let is_ours =
+            |key: &Bytes| StoreKey::keyspace_of(key) == Some(id) && !StoreKey::is_part(key);
+        let end = match is_ours(&end) {
+            true => end,
+            false => behind(&end, id),
+        };
+        let keys = items.into_iter().map(|(key, _)| key);
+        let keys = keys.filter(is_ours).collect();
         Some(List { keys, end })
     }
 }
@@ -273,8 +269,11 @@ mod tests {
     use std::sync::mpsc;
     use std::time::Duration;
 
+    use rkv_quorum::object::Collection;
+
     use super::*;
     use crate::alone::{engine, ring};
+    use crate::parts::Change;
     use crate::{Keyspace, Write};
 
     fn walk(engine: &Arc<Engine>, keyspace: &Keyspace, most: u32) -> (BTreeSet<Bytes>, usize) {
@@ -295,24 +294,104 @@ mod tests {
         }
     }
 
+    fn write(engine: &Arc<Engine>, keyspace: &Keyspace, name: &str, write: Write) {
+        let (tell, told) = mpsc::channel();
+        let done = Box::new(move |put: Result<_, KvError>| tell.send(put.map(drop)).unwrap());
+        engine.put(keyspace, name.as_bytes(), write, &Default::default(), done);
+        told.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+    }
+
+    fn value() -> Write {
+        let body = Bytes::from_static(b"x");
+        Write::Value { body, at_ms: None }
+    }
+
+    /// A node with `default` and one more keyspace, which may hold collections.
+    fn two_keyspaces() -> (Arc<Engine>, [Keyspace; 2]) {
+        let mut ring = ring();
+        let mut other = rkv_ring::keyspace::Keyspace {
+            name: "other".to_owned(),
+            ..Default::default()
+        };
+        other.properties.collections = true;
+        ring.keyspaces.0.insert(7, other);
+        let engine = engine(&ring);
+        let both =
+            ["default", "other"].map(|name| Keyspace::clone(&engine.keyspace(Some(name)).unwrap()));
+        (engine, both)
+    }
+
+    /// Lost without it: SCAN and backups miss keys where a replica stops listing amid what was deleted of another keyspace.
+    #[test]
+    fn tombstones_of_another_keyspace_hide_no_key() {
+        let (engine, [first, second]) = two_keyspaces();
+        let name = |number: u32| format!("{{one slot}}{number}");
+        for number in 0..5_000 {
+            write(&engine, &first, &name(number), value());
+            write(&engine, &first, &name(number), Write::Delete);
+        }
+        (0..100).for_each(|number| write(&engine, &second, &name(number), value()));
+        assert_eq!(walk(&engine, &second, 1_000).0.len(), 100);
+    }
+
+    /// Lost without it: SCAN and backups miss a hash that one of the replicas has not got yet.
+    #[test]
+    fn a_collection_that_only_some_name_is_told() {
+        let (engine, [_, keyspace]) = two_keyspaces();
+        write(&engine, &keyspace, "string", value());
+        let (tell, told) = mpsc::channel();
+        let done = Box::new(move |changed: Result<_, _>| tell.send(changed.map(drop)).unwrap());
+        let change = Change {
+            of: Collection::Hash,
+            parts: vec![(Bytes::from("field"), Some(Bytes::from("x")))],
+        };
+        let options = Default::default();
+        engine.change_parts(
+            &keyspace,
+            b"hash",
+            (change, Held::default()),
+            &options,
+            done,
+        );
+        told.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+
+        let (tell, told) = mpsc::channel();
+        let done = Box::new(move |page| tell.send(page).unwrap());
+        let doubtful = ["string", "nothing", "hash"].map(Bytes::from).to_vec();
+        engine.look(keyspace, Page::default(), doubtful, done);
+        let page = told.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+        assert_eq!(page.keys, ["hash", "string"]);
+    }
+
+    /// Lost without it: beside another keyspace a backup asks for a whole page in each of 16,384 slots.
+    #[test]
+    fn keys_of_another_keyspace_end_no_page() {
+        let (engine, both) = two_keyspaces();
+        let names = |of: &Keyspace| -> Vec<String> {
+            (0..500).map(|it| format!("{}{it}", of.name)).collect()
+        };
+        for keyspace in &both {
+            for name in names(keyspace) {
+                write(&engine, keyspace, &name, value());
+            }
+        }
+        for keyspace in &both {
+            let expected: BTreeSet<Bytes> = names(keyspace).into_iter().map(Bytes::from).collect();
+            for most in [1, 7, 10_000] {
+                assert_eq!(walk(&engine, keyspace, most).0, expected);
+            }
+            assert!(walk(&engine, keyspace, 10_000).1 < 100, "whole pages");
+        }
+    }
+
     /// Lost without it: whoever copies a keyspace by SCAN misses keys, or gets deleted ones.
     #[test]
     fn each_key_comes_once() {
         let engine = engine(&ring());
         let keyspace = engine.default_keyspace().clone();
-        let write = |name: String, write: Write| {
-            let (tell, told) = mpsc::channel();
-            let done = Box::new(move |put: Result<_, KvError>| tell.send(put.is_ok()).unwrap());
-            let options = Default::default();
-            engine.put(&keyspace, name.as_bytes(), write, &options, done);
-            assert!(told.recv_timeout(Duration::from_secs(30)).unwrap());
-        };
         let name = |number: u32| format!("key{number}");
-        for number in 0..500 {
-            let body = Bytes::from_static(b"x");
-            write(name(number), Write::Value { body, at_ms: None });
-        }
-        (0..100).for_each(|number| write(name(number), Write::Delete));
+        (0..500).for_each(|number| write(&engine, &keyspace, &name(number), value()));
+        (0..100).for_each(|number| write(&engine, &keyspace, &name(number), Write::Delete));
         let expected: BTreeSet<Bytes> = (100..500).map(|it| name(it).into()).collect();
         let (all, pages) = walk(&engine, &keyspace, 7);
         assert_eq!(all, expected);
