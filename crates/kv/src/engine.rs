@@ -185,7 +185,7 @@ impl Engine {
             host,
             world,
             clock,
-            may_stamp: AtomicBool::new(drift.may_coordinate()),
+            may_stamp: AtomicBool::new(drift.may_stamp()),
             drift: Mutex::new(drift),
             asked: Asked::default(),
             joining: Mutex::default(),
@@ -362,7 +362,7 @@ impl Engine {
         self.clock.now(self.world.wall_ms())
     }
 
-    /// How far the peers' clocks are ahead, and whether this node may stamp writes.
+    /// How far the peers' clocks are ahead, and whether this node's agrees with them.
     pub fn drift(&self) -> (i64, bool) {
         let drift = self.drift.lock();
         (drift.median_ms(), drift.may_coordinate())
@@ -381,8 +381,7 @@ impl Engine {
     fn drifts<T>(&self, how: impl FnOnce(&mut Drift) -> T) -> T {
         let mut drift = self.drift.lock();
         let told = how(&mut drift);
-        self.may_stamp
-            .store(drift.may_coordinate(), Ordering::Release);
+        self.may_stamp.store(drift.may_stamp(), Ordering::Release);
         self.host.correct_clock(drift.correction_ms());
         told
     }
