@@ -212,9 +212,11 @@ impl Processes {
 impl Node {
     /// Starts it, and waits until it is ready.
     pub fn start(&mut self) -> Result<()> {
-        let stdout = self.launch()?;
+        let mut stdout = BufReader::new(self.launch()?);
         let mut line = String::new();
-        BufReader::new(stdout).read_line(&mut line)?;
+        stdout.read_line(&mut line)?;
+        // A program of one's own may print more, and `println!` panics at a closed pipe.
+        std::thread::spawn(move || std::io::copy(&mut stdout, &mut std::io::sink()));
         if !line.starts_with("ready ") {
             let log = std::fs::read_to_string(self.log())?;
             let last = log.lines().last().unwrap_or_default();
