@@ -106,11 +106,12 @@ fn torn_behind(path: &Path) -> io::Result<Option<u64>> {
     }
     let mut rest = journal.file.into_inner();
     rest.seek(SeekFrom::Start(whole))?;
-    let mut piece = vec![0; PIECE_BYTES];
+    // A journal is made at its full size, so there are tens of megabytes to compare.
+    let (mut piece, zeros) = (vec![0; PIECE_BYTES], vec![0; PIECE_BYTES]);
     loop {
         match rest.read(&mut piece)? {
             0 => return Ok(None),
-            read if piece[..read].iter().any(|byte| *byte != 0) => return Ok(Some(whole)),
+            read if piece[..read] != zeros[..read] => return Ok(Some(whole)),
             _ => {}
         }
     }
