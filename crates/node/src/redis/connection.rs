@@ -27,7 +27,7 @@ use super::prefetch::{Ahead, Known};
 use super::server::{Admitted, FREE_BYTES};
 use super::session::Session;
 use super::slots::Manner;
-use super::socket::{self, Socket};
+use super::socket::Socket;
 use super::strong::Watches;
 use super::threads::{self, Habit, Habits, Moving};
 use super::transaction::Transaction;
@@ -550,7 +550,7 @@ impl Connection {
     /// waits for a request keeps no buffer: most connections of most nodes wait.
     fn room(&mut self) -> usize {
         if self.input.is_empty() {
-            socket::give_back(&mut self.input, *READ_BYTES.start());
+            self.input = BytesMut::new();
         }
         let missing = self.parser.missing(&self.input);
         let most = self.input.len().max(*READ_BYTES.end());

@@ -2,7 +2,6 @@
 //!
 //! A connection is compiled once for each, so that TLS costs a plain one nothing.
 
-use std::cell::Cell;
 use std::io::{self, IoSlice};
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
@@ -12,19 +11,6 @@ use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use super::secure;
-
-thread_local! {
-    /// The buffer that this thread read into last: it is still in the processor's cache.
-    static SPARE: Cell<BytesMut> = Cell::default();
-}
-
-/// Takes an empty buffer from its connection. The thread's next read gets it, if it has about these `bytes` and nobody holds a part.
-pub(super) fn give_back(input: &mut BytesMut, bytes: usize) {
-    let mut buffer = std::mem::take(input);
-    if buffer.try_reclaim(bytes) && !buffer.try_reclaim(4 * bytes + 1) {
-        SPARE.set(buffer);
-    }
-}
 
 /// The socket of a connection.
 pub(super) trait Socket: Sized + Send {
@@ -59,9 +45,6 @@ impl Socket for TcpStream {
         room: usize,
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_read_ready(cx))?;
-        if input.capacity() == 0 {
-            *input = SPARE.take();
-        }
         input.reserve(room);
         // Not `try_read`: this one knows that a socket which gave less than there was room for is empty, and does not ask again.
         let read = pin!(self.read_buf(input)).poll(cx);
