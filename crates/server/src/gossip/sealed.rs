@@ -8,14 +8,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use chacha20poly1305::aead::{Aead, KeyInit, Payload};
-use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};
 use chitchat::{ChitchatMessage, Deserializable};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
 use super::sockets::Sockets;
 use super::swim::Packet;
 
-const NONCE: usize = 12;
 /// The largest that UDP carries.
 pub(super) const MAX_DATAGRAM: usize = 65_507;
 
@@ -122,7 +120,7 @@ fn read((form, plain): (Form, Vec<u8>)) -> Option<Arrived> {
 
 /// The cluster's key.
 pub(super) struct Seal {
-    cipher: ChaCha20Poly1305,
+    cipher: LessSafeKey,
     /// `cluster.name`: chitchat's messages have it inside, SWIM's do not open under another.
     cluster: String,
 }
@@ -131,29 +129,31 @@ impl Seal {
     pub(super) fn new(secret: Option<&str>, cluster: &str) -> Seal {
         let secret = secret.unwrap_or_default();
         let key = blake3::derive_key("rkv 2026 gossip datagrams", secret.as_bytes());
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &key).expect("a key of 32 bytes");
         Seal {
-            cipher: ChaCha20Poly1305::new(&Key::from(key)),
+            cipher: LessSafeKey::new(key),
             cluster: cluster.to_owned(),
         }
     }
 
-    fn payload<'a>(&'a self, form: Form, msg: &'a [u8]) -> Payload<'a, 'a> {
-        let aad = match form {
+    /// What is not sent, and yet must be the same at both ends.
+    fn associated(&self, form: Form) -> Aad<&[u8]> {
+        Aad::from(match form {
             Form::Chitchat => &[],
             Form::Swim => self.cluster.as_bytes(),
-        };
-        Payload { msg, aad }
+        })
     }
 
     fn close(&self, form: Form, plain: &[u8]) -> Option<Vec<u8>> {
-        let mut nonce = [0u8; NONCE];
+        let mut nonce = [0u8; NONCE_LEN];
         getrandom::fill(&mut nonce).ok()?;
-        let payload = self.payload(form, plain);
-        let sealed = self.cipher.encrypt(&Nonce::from(nonce), payload).ok()?;
-        let mut datagram = Vec::with_capacity(1 + NONCE + sealed.len());
-        datagram.push(form as u8);
-        datagram.extend_from_slice(&nonce);
-        datagram.extend_from_slice(&sealed);
+        let mut datagram = [&[form as u8][..], &nonce, plain].concat();
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let (associated, body) = (self.associated(form), &mut datagram[1 + NONCE_LEN..]);
+        let tag = self
+            .cipher
+            .seal_in_place_separate_tag(nonce, associated, body);
+        datagram.extend_from_slice(tag.ok()?.as_ref());
         (datagram.len() <= MAX_DATAGRAM).then_some(datagram)
     }
 
@@ -161,10 +161,14 @@ impl Seal {
         let (form, rest) = datagram.split_first()?;
         let forms = [Form::Chitchat, Form::Swim];
         let form = forms.into_iter().find(|it| *it as u8 == *form)?;
-        let (nonce, sealed) = rest.split_first_chunk::<NONCE>()?;
-        let payload = self.payload(form, sealed);
-        let plain = self.cipher.decrypt(&Nonce::from(*nonce), payload).ok()?;
-        Some((form, plain))
+        let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
+        let (nonce, mut body) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+        let plain = self
+            .cipher
+            .open_in_place(nonce, self.associated(form), &mut body);
+        let length = plain.ok()?.len();
+        body.truncate(length);
+        Some((form, body))
     }
 }
 
@@ -186,6 +190,19 @@ mod tests {
                 assert_eq!(open(&bent), None, "byte {at}");
                 assert_eq!(open(&datagram[..at]), None);
             }
+        }
+    }
+
+    /// Lost without it: nodes of two versions would not hear each other. The bytes are OpenSSL's.
+    #[test]
+    fn the_format_is_that_of_released_nodes() {
+        let chitchat = b"\x01twelve bytes\x76\xd1\x04\xe6\xba\
+            \x47\xfe\x7a\x7e\xb8\xf3\x90\x75\xe0\xfd\x97\xc9\x9d\xec\x34\xf7";
+        let swim = b"\x02twelve bytes\x76\xd1\x04\xe6\xba\
+            \x21\xe8\x41\xee\x3f\x36\xbd\xa7\x65\xb1\xcf\x5c\xb0\x92\x6e\xf7";
+        for (form, datagram) in [(Form::Chitchat, chitchat), (Form::Swim, swim)] {
+            let opened = Seal::new(Some("a"), "c").open(datagram);
+            assert_eq!(opened, Some((form, b"hello".to_vec())));
         }
     }
 
