@@ -68,11 +68,17 @@ fn the_same_seed_lives_the_same_life() {
 /// Where a fault showed when it was looked for last. It is lived first, since the way there is long.
 fn last_seen(fault: Fault) -> u64 {
     match fault {
-        Fault::DeleteSourceEarly => 43,
-        Fault::ExpireRewritesValue => 32,
+        Fault::DeleteSourceEarly => 37,
+        Fault::HintToOldOwner => 12,
+        Fault::ExpireRewritesValue => 12,
+        Fault::MajoritySkipped => 3,
+        Fault::ReapByAgeAlone => 10,
+        Fault::MergeIntoLeftover => 4,
         Fault::DeadIdentityReused => 23,
-        Fault::ReapDespiteHints => 12,
-        Fault::UntriedTakenForDead => 11,
+        Fault::ReapDespiteHints => 108,
+        Fault::UntriedTakenForDead => 1,
+        Fault::OwnClockAlone => 40,
+        Fault::PartsOutliveDelete => 5,
         Fault::EntryNotSynced => 321,
         Fault::NoStones => 47,
         _ => 0,
