@@ -8,7 +8,7 @@ use super::LOGICAL_BITS;
 
 /// By so much a peer may look late merely because its message waited: in a queue, or for this node.
 const LONGEST_WAIT_MS: i64 = 5_000;
-/// A peer that looks late this long after the first that did, is.
+/// Peers that still look late after this time are believed.
 const DOUBT_MS: u64 = 1_000;
 
 /// Whether this node's clock is fit to stamp writes, judged by its peers'.
@@ -149,9 +149,10 @@ impl Drift {
     }
 
     /// What is to be added to this node's wall to judge by it what has ended: 0, unless two peers or more have found that it is
-    /// off. Of two nodes that differ nobody knows who is right, and each goes by its own.
+    /// off. Of two nodes that differ nobody knows who is right, and each goes by its own. Also 0 while this node
+    /// [may stamp](Drift::may_stamp): deadlines that it writes are reckoned from the corrected wall.
     pub fn correction_ms(&self) -> i64 {
-        match self.is_outvoted {
+        match self.is_outvoted && !self.may_stamp() {
             true => self.behind_ms,
             false => 0,
         }
@@ -324,6 +325,8 @@ mod tests {
             for peer in ["b", "c"] {
                 drift.observe(&peer.into(), at(wall_ms - late_ms), at(wall_ms), wall_ms);
             }
+            let is_corrected = drift.correction_ms() != 0;
+            assert_ne!(is_corrected, drift.may_stamp(), "deadlines would be early");
             (drift.may_coordinate(), drift.may_stamp())
         };
         let mut drift = Drift::new(500);
