@@ -1,19 +1,21 @@
-//! Tests of whole clusters, simulated from a seed and as real processes.
+//! Tests and measurements of clusters of real processes. `rkv-sim` simulates clusters.
 //!
-//! In reading order: [`sim`] a cluster in one thread · [`history`] what clients did, [`collections`] with hashes, [`commands`] on the strong keyspace · [`check`] the promises, one a file ·
-//! [`processes`] real nodes for the suites in `ct/tests` · [`clock`] nodes with wrong clocks · [`disk`] nodes with bad
-//! disks · [`chaos`] nodes that fail, come and go under load · [`replies`] compares replies with redis-server's ·
-//! [`compare`] compares speed.
+//! In reading order:
+//!
+//! - [`processes`]: starts and stops nodes
+//! - [`clock`], [`disk`]: nodes with a wrong clock or a faulty disk
+//! - [`chaos`]: failures and membership changes under load
+//! - [`crowd`]: memory use with many connections
+//! - [`replies`]: compares replies with those of redis-server
+//! - [`compare`]: compares performance with other systems
 
 pub mod chaos;
-pub mod check;
 pub mod clock;
-pub mod collections;
-pub mod commands;
 pub mod compare;
+mod compat;
 pub mod crowd;
 pub mod disk;
-pub mod history;
 pub mod processes;
 pub mod replies;
-pub mod sim;
+
+pub use compat::*;

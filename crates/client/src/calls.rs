@@ -15,13 +15,12 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_messages::message::{Envelope, Message, RequestId};
+use rkv_messages::request::{Reply, Request};
 use rkv_ring::{ClusterId, NodeName, RingId};
 use rkv_wire::handshake::PeerInfo;
-use rkv_wire::message::{Envelope, Message, RequestId};
-use rkv_wire::request::{Reply, Request};
 use rkv_wire::tcp::TcpTransport;
 use rkv_wire::transport::{Handler, Peer};
-use rkv_wire::yielding;
 use tokio::sync::{Notify, oneshot};
 
 /// What came of a request.
@@ -190,7 +189,7 @@ impl Calls {
 
 impl Handler for Calls {
     fn messages(&self, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
-        yielding::came(envelopes.len());
+        rkv_yielding::came(envelopes.len());
         for envelope in envelopes.drain(..) {
             self.message(from, envelope);
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_wire::MAX_BODY;
-use rkv_wire::request::{Reply, Request};
+use rkv_messages::MAX_BODY;
+use rkv_messages::request::{Reply, Request};
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
 

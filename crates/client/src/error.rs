@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use rkv_messages::request::{Refused, Remedy};
 use rkv_quorum::outcome::ReplicaResult;
-use rkv_wire::request::{Refused, Remedy};
 
 /// What the calls of a client return.
 pub type Result<T, E = Error> = std::result::Result<T, E>;

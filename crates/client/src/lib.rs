@@ -49,7 +49,7 @@ pub use rkv_quorum::tally::Role;
 #[doc(inline)]
 pub use rkv_ring::{NodeName, Partition};
 #[doc(inline)]
-pub use rkv_wire::yielding::let_others_go;
+pub use rkv_yielding::let_others_go;
 #[doc(inline)]
 pub use service::{Located, Service};
 #[doc(inline)]

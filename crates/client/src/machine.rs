@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_ring::NodeName;
-use rkv_wire::MAX_BODY;
+use rkv_messages::MAX_BODY;
 #[doc(hidden)]
-pub use rkv_wire::machine::Ask;
+pub use rkv_messages::machine::Ask;
+use rkv_ring::NodeName;
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;

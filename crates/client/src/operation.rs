@@ -10,7 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_wire::request::{Remedy, Reply, Request};
+use rkv_messages::request::{Remedy, Reply, Request};
 use rkv_wire::transport::Peer;
 use smallvec::SmallVec;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};

@@ -6,8 +6,8 @@
 //! Any replica will do for a request that a majority answers. Such requests go to the same node for a while, and then to the next: what
 //! callers ask side by side is one message to one node, and so are the node's own messages to the other replicas.
 
+use rkv_messages::request::{Request, RoutingTable};
 use rkv_ring::{ClusterId, NodeName, Partition, Slot};
-use rkv_wire::request::{Request, RoutingTable};
 use rkv_wire::transport::Peer;
 use smallvec::SmallVec;
 
@@ -148,8 +148,8 @@ impl Routing {
 
 #[cfg(test)]
 mod tests {
+    use rkv_messages::request::TableNode;
     use rkv_ring::{Epoch, PartitionCount, RingId};
-    use rkv_wire::request::TableNode;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use rkv_wire::request::{Reply, Request};
+use rkv_messages::request::{Reply, Request};
 use rkv_wire::tcp::{ConnectError, TcpTransport};
 use rkv_wire::transport::Peer;
 use tokio::time::{Instant, sleep, timeout, timeout_at};

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use rkv_messages::machine::BODY_FROM;
+use rkv_messages::request::{Reply, Request};
 use rkv_quorum::outcome::{ReplicaResult, ResultWord};
 use rkv_ring::{NodeName, Partition};
-use rkv_wire::machine::BODY_FROM;
-use rkv_wire::request::{Reply, Request};
 
 use crate::client::{Client, another_answer};
 use crate::error::{Error, Result};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_wire::request::{Reply, Request};
-use rkv_wire::siblings::{Asked, Deed, SIBLINGS_SERVICE, Told};
+use rkv_messages::request::{Reply, Request};
+use rkv_messages::siblings::{Asked, Deed, SIBLINGS_SERVICE, Told};
 
 use crate::client::{Client, another_answer};
 use crate::error::{Error, Result};

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use rkv_messages::MAX_BODY;
+use rkv_messages::request::{self, Request, STALE_GET, STRONG_SERVICE};
 use rkv_resp::{Reply, ReplyLimits, ReplyParser};
-use rkv_wire::MAX_BODY;
-use rkv_wire::request::{self, Request, STALE_GET, STRONG_SERVICE};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;

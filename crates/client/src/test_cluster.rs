@@ -8,11 +8,11 @@ use std::net::UdpSocket;
 use std::ops::Range;
 use std::time::Duration;
 
+use rkv_messages::message::CopyState;
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::{KeyspaceChange, NodeName, Refusal, Status, keyspace};
 use rkv_server::{Node, Services, Settings, Switches, seen_by_groups};
 use rkv_storage::BackendKind;
-use rkv_wire::message::CopyState;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;

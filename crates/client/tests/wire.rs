@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_client::{Client, Error, TestCluster};
+use rkv_messages::message::{self, Command, Envelope, Message, RequestId, ServiceId};
+use rkv_messages::request::{Reply, Request, RoutingTable, TableNode};
 use rkv_ring::{ClusterId, Epoch, Incarnation, NodeName, PartitionCount, RingId};
 use rkv_wire::handshake::{Identity, PROTOCOL_MAX, PROTOCOL_MIN, PeerInfo, Role, Secrets};
-use rkv_wire::message::{self, Command, Envelope, Message, RequestId, ServiceId};
-use rkv_wire::request::{Reply, Request, RoutingTable, TableNode};
 use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings};
 use rkv_wire::{FaultSwitch, Handler, Peer};
 use tokio::net::TcpListener;

@@ -16,14 +16,13 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rkv_messages::groups::{GroupMessage, GroupReport};
 use rkv_raft::{GroupId, StoreId};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::ShardChange;
 use rkv_scripts::Kill;
 use rkv_storage::{Job, Store};
 use rkv_types::{EventClasses, KeyEvent};
-use rkv_wire::groups::{GroupMessage, GroupReport};
-use rkv_wire::yielding;
 
 use crate::event::{AskId, Effect, Event, Failure, View, Writer};
 use crate::groups::{Figures, Groups, Leaderless, Leaders};
@@ -378,7 +377,7 @@ impl<S: Surroundings> Desk<S> {
             let Some(run) = desk.as_mut() else {
                 return;
             };
-            yielding::came(run.turn());
+            rkv_yielding::came(run.turn());
             if run.is_over {
                 *desk = None;
                 return;
@@ -391,7 +390,7 @@ impl<S: Surroundings> Desk<S> {
             // Whoever found the groups taken has left an order before.
             fence(Ordering::SeqCst);
             if self.inbox.is_empty() {
-                yielding::let_others_go();
+                rkv_yielding::let_others_go();
                 let wait = Duration::from_millis(wakes_at.saturating_sub(now));
                 self.inbox.wait(wait);
             }

@@ -8,10 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use rkv_messages::groups::{Elsewhere, GroupAnswer, GroupMessage};
 use rkv_raft::{CommandId, GroupId, Site};
 use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
-use rkv_wire::groups::{Elsewhere, GroupAnswer, GroupMessage};
 
 use crate::company::{Asking, Company, take_replies};
 use crate::event::{AskId, Effect, Failure, View};

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::groups::GroupMessage;
 use rkv_raft::{GroupId, ReplicaId, StoreId};
 use rkv_ring::keyspace::{Policy, ShardChange};
 use rkv_ring::{ClusterId, Epoch, NodeName};
 use rkv_storage::{Batch, Error, Scan};
 use rkv_types::{EventClasses, KeyEvent};
-use rkv_wire::groups::GroupMessage;
 
 use crate::job::{Job, Worked};
 use crate::machine::Later;

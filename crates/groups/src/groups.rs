@@ -19,13 +19,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::groups::{GroupAnswer, GroupMessage, Hello, Letter};
 use rkv_raft::{
     Delivery, Event as Happens, GroupId, Message, Options, ReplicaId, Saved, Site, Stone, StoreId,
 };
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Scan, Store};
 use rkv_types::{EventClasses, Limits};
-use rkv_wire::groups::{GroupAnswer, GroupMessage, Hello, Letter};
 
 pub use policy::MERGE_BYTES;
 pub use told::{Leaderless, Leaders};

@@ -6,7 +6,7 @@
 //! [`Groups`] is a machine: it is given what happens as [`Event`]s, and says what is to be done as [`Effect`]s. It reads the
 //! node's store and writes nothing itself. [`Carrier`] gives it a thread.
 //!
-//! In reading order: [`event`] all that happens and all that is wished for · [`groups`] all replicas of a node · `coordinator`
+//! In reading order: [`event`] all that happens and all that is wished for · `view` derives the placement of groups from the ring · [`groups`] all replicas of a node · `coordinator`
 //! brings commands to a leader, and repeats them through elections, `company` those of several clients as one · `replica` one replica: `leader` evaluates commands,
 //! `apply` what is committed, `snapshot` sends and takes in states · [`job`] requests that may take seconds · [`machine`] machines of a program's own · `evaluate` commands over a table · `own` those that are about all keys or other commands · `watches` for WATCH · `request` and
 //! `outcome` what travels and what is logged · `shard` a group's slots, `step` entries that change them, `routes` who has which, `reach` and
@@ -41,6 +41,7 @@ mod shard;
 mod spanning;
 mod state;
 mod step;
+mod view;
 mod watches;
 
 pub use aside::{Aside, Keep};

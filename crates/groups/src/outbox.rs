@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use rkv_messages::groups::{GroupMessage, Letter};
 use rkv_raft::{GroupId, Message, ReplicaId};
 use rkv_ring::NodeName;
 use rkv_storage::Batch;
 use rkv_types::KeyEvent;
-use rkv_wire::groups::{GroupMessage, Letter};
 
 use crate::event::{Effect, View, Writer};
 use crate::job::Job;

@@ -3,9 +3,9 @@
 //! A split or a merge is known to its groups before the ring follows. Whoever asks the wrong group is told who has its slots; that holds
 //! until the next ring.
 
+use rkv_messages::groups::Elsewhere;
 use rkv_raft::GroupId;
 use rkv_ring::NodeName;
-use rkv_wire::groups::Elsewhere;
 
 use crate::event::{Listed, View};
 

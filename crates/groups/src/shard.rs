@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use rkv_messages::groups::Elsewhere;
 use rkv_raft::GroupId;
 use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
-use rkv_wire::groups::Elsewhere;
 use serde::{Deserialize, Serialize};
 
 /// So many decisions are remembered. Who asks for an older one was away while the ring forgot it too.

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
 use rkv_kv::{Bounds, Engine, Keyspace, KvService, Surroundings, Write};
+use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::{Defaults, GetOptions, PutOptions};
 use rkv_ring::cluster::{ClusterMessage, Event, Facts, Target};
 use rkv_ring::{Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status};
 use rkv_storage::{BackendKind, Durability, Faults};
 use rkv_vnode::{Beginning, Fault, Host, Service, Settings, World};
-use rkv_wire::message::Message;
 
 /// As in the program.
 #[global_allocator]

@@ -9,6 +9,8 @@ use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use parking_lot::Mutex;
 use rkv_kv::{Bounds, Engine, Heard, Keyspace, KvService, Surroundings, Write};
+use rkv_messages::codec::{Batch, Decoder, Limits};
+use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::{Defaults, GetOptions, PutOptions};
 use rkv_ring::cluster::{ClusterMessage, Event, Facts, Target};
@@ -18,8 +20,6 @@ use rkv_ring::{
 };
 use rkv_storage::{BackendKind, Durability, Faults};
 use rkv_vnode::{Beginning, Fault, Host, Service, Settings, World};
-use rkv_wire::codec::{Batch, Decoder, Limits};
-use rkv_wire::message::{Envelope, Message};
 
 /// As in the program.
 #[global_allocator]

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::Defaults;
 use rkv_ring::cluster::{ClusterMessage, Event, Facts, Target};
 use rkv_ring::{Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status};
 use rkv_storage::{BackendKind, Durability, Store};
 use rkv_vnode::{Beginning, Fault, Host, Settings, World};
-use rkv_wire::message::Message;
 
 use crate::{Bounds, Engine, Keyspace, KvService, Surroundings};
 

@@ -8,13 +8,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, RequestId, Role};
 use rkv_quorum::object::{Object, Version};
 use rkv_quorum::policy::{GetOptions, GetPolicy, PutOptions, PutPolicy};
 use rkv_ring::{NodeName, Preflist, Slot};
 use rkv_storage::Error;
 use rkv_vnode::View;
 use rkv_vnode::router::Route;
-use rkv_wire::message::{Answer, Command, RequestId, Role};
 use smallvec::SmallVec;
 
 use crate::engine::Engine;

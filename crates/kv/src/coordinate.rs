@@ -17,11 +17,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_messages::message::{Answer, Command, RequestId, Role};
 use rkv_quorum::{Ask, Clock, Draft, Get, GetOutcome, Object, Put, PutOutcome, PutPolicy, Stamp};
 use rkv_ring::{NodeName, Preflist};
 use rkv_vnode::Router;
 use rkv_vnode::router::Route;
-use rkv_wire::message::{Answer, Command, RequestId, Role};
 use smallvec::SmallVec;
 
 use crate::engine::Done;

@@ -11,6 +11,8 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use rkv_messages::message::{Answer, CopyId, Envelope, Message, Report, RequestId};
+use rkv_messages::trouble::Cause;
 use rkv_quorum::clock::{Clock, Drift, Stamp};
 use rkv_ring::cluster::{AdminReply, AdminRequest, ClusterMessage, Event, Facts, Target};
 use rkv_ring::keeper::Outward;
@@ -18,8 +20,6 @@ use rkv_ring::keyspace::DEFAULT_NAME;
 use rkv_ring::plan::Refusal;
 use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId, boot};
 use rkv_vnode::{Fault, Host, Router, Upward, View, World};
-use rkv_wire::message::{Answer, CopyId, Envelope, Message, Report, RequestId};
-use rkv_wire::trouble::Cause;
 
 use crate::asked::Asked;
 use crate::coordinate::{Coordinator, Now};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::{NodeName, Partition};
-use rkv_wire::message::{Answer, Command, ServiceId};
 
 use crate::coordinate::{Question, Reply};
 use crate::engine::{Done, Engine};

@@ -1,8 +1,8 @@
 //! The errors of a request, grouped by what the caller can do.
 
+use rkv_messages::trouble::apart;
 use rkv_quorum::outcome::{ErrorKind, QuorumError, Replicas};
 use rkv_quorum::policy::PolicyError;
-use rkv_wire::trouble::apart;
 
 use crate::parts::MOST_SIBLINGS;
 

@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use rkv_messages::message::Report;
+use rkv_messages::trouble::Cause;
 use rkv_quorum::policy::{PutOptions, PutPolicy, majority};
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::plan::Refusal;
 use rkv_ring::{NodeName, RingId};
 use rkv_vnode::Fault;
-use rkv_wire::message::Report;
-use rkv_wire::trouble::Cause;
 
 use crate::engine::{Done, Engine};
 use crate::error::KvError;

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
+use rkv_messages::message::RequestId;
 use rkv_ring::NodeName;
-use rkv_wire::message::RequestId;
 
 use crate::engine::Done;
 

@@ -1,8 +1,8 @@
 //! Tests whose messages are accepted, and for which purposes.
 
 use bytes::Bytes;
+use rkv_messages::message::{Command, CopyId, Message, RequestId, Role, ServiceId};
 use rkv_ring::{Epoch, Incarnation, NodeName, Partition, RingId, Slot, boot};
-use rkv_wire::message::{Command, CopyId, Message, RequestId, Role, ServiceId};
 
 use super::Heard;
 use crate::alone::{engine, ring};

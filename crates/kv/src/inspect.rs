@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_messages::message::{Answer, Command, CopyState};
 use rkv_quorum::object::Version;
 use rkv_ring::{NodeName, Partition};
-use rkv_wire::message::{Answer, Command, CopyState};
 
 use crate::coordinate::{Place, Question, Reply};
 use crate::engine::{Done, Engine};

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::items::read_items;
+use rkv_messages::message::{Answer, Command, CopyReport, CopyState, KeyCount, Report};
 use rkv_ring::keyspace::group_number;
 use rkv_ring::{DEFAULT_KEYSPACE, NodeName, Partition, Slot};
 use rkv_storage::order::after;
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::View;
-use rkv_wire::items::read_items;
-use rkv_wire::message::{Answer, Command, CopyReport, CopyState, KeyCount, Report};
 
 use crate::coordinate::{Question, Reply};
 use crate::engine::{Done, Engine};

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rkv_messages::message::{Message, RepairReport};
 use rkv_ring::{NodeName, Partition};
-use rkv_wire::message::{Message, RepairReport};
 
 use crate::engine::{Done, Engine};
 

@@ -5,13 +5,13 @@
 //! coordinator sends it again with the value. So is a part whose collection this copy knows to be gone.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_quorum::clock::Stamp;
 use rkv_quorum::object::{Birth, Kind, Object, Version};
 use rkv_ring::Partition;
 use rkv_ring::keyspace::DROPPED;
 use rkv_storage::StoreKey;
 use rkv_vnode::{Context, Cut, Decision, Fate, Known, Merged, Nature, Service, Vnode, Weighed};
-use rkv_wire::message::{Answer, Command, ServiceId};
 
 /// Its number.
 pub const KV: ServiceId = ServiceId(1);

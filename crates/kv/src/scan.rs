@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::items::read_items;
+use rkv_messages::message::{Answer, Command};
 use rkv_quorum::policy::majority;
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Slot};
 use rkv_storage::order::{HASH_BYTES, HEADER_BYTES, after};
 use rkv_storage::{Space, StoreKey};
-use rkv_wire::items::read_items;
-use rkv_wire::message::{Answer, Command};
 
 use crate::coordinate::{Question, Reply};
 use crate::engine::{Done, Engine};

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use rkv_messages::message::{Message, RequestId, Vitals};
+use rkv_messages::trouble::{Cause, apart};
 use rkv_ring::{NodeName, Status};
 use rkv_vnode::View;
-use rkv_wire::message::{Message, RequestId, Vitals};
-use rkv_wire::trouble::{Cause, apart};
 
 use crate::engine::Engine;
 

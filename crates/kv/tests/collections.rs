@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_kv::KvService;
 use rkv_kv::replica::KV;
+use rkv_messages::message::{Answer, Command};
 use rkv_quorum::clock::Stamp;
 use rkv_quorum::object::{Birth, Collection, Deadline, Object};
 use rkv_ring::{DEFAULT_KEYSPACE, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Service;
 use rkv_vnode::trial::{SETTINGS, Trial};
-use rkv_wire::message::{Answer, Command};
 
 const SLOT: Slot = Slot(0);
 const HASH: Collection = Collection::Hash;

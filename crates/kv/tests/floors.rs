@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_kv::KvService;
 use rkv_kv::replica::KV;
+use rkv_messages::message::{Answer, Command, CopyReport};
 use rkv_quorum::clock::Stamp;
 use rkv_quorum::object::{Deadline, Object};
 use rkv_ring::{DEFAULT_KEYSPACE, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Service;
 use rkv_vnode::trial::{SETTINGS, Trial};
-use rkv_wire::message::{Answer, Command, CopyReport};
 
 fn at(time: u64) -> Stamp {
     Stamp {
@@ -195,7 +195,7 @@ fn keys_are_listed_page_by_page() {
         else {
             panic!("{answer:?}");
         };
-        let named = rkv_wire::items::read_items(body).unwrap().len();
+        let named = rkv_messages::items::read_items(body).unwrap().len();
         assert_eq!(named, live.min(3) as usize);
         (next, counted, pages) = (further, counted + live, pages + 1);
     }

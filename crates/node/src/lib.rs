@@ -51,14 +51,14 @@ pub use rkv_client::test_cluster::{TestCluster, TestClusterError};
 #[doc(inline)]
 pub use rkv_client::{Cx, Machine, Merging, Policy};
 #[doc(inline)]
+pub use rkv_messages::message::{Answer, Command, ServiceId};
+#[doc(inline)]
 pub use rkv_ring::{NodeName, Partition, Slot};
 use rkv_server::Services;
 #[doc(inline)]
 pub use rkv_storage::{Space, StoreKey};
 #[doc(inline)]
 pub use rkv_vnode::{Context, Decision, Merged, Nature, Service, Vnode};
-#[doc(inline)]
-pub use rkv_wire::message::{Answer, Command, ServiceId};
 
 use machine::Hosted;
 

@@ -10,7 +10,7 @@ use rkv_resp::table::TABLE;
 use crate::cli::repair;
 use crate::command_line::Cli;
 
-const PAGES: [&str; 13] = [
+const PAGES: [&str; 14] = [
     "README.md",
     "config/README.md",
     "crates/README.md",
@@ -20,6 +20,7 @@ const PAGES: [&str; 13] = [
     "crates/vnode/README.md",
     "ct/MEASURED.md",
     "ct/README.md",
+    "ct/sim/README.md",
     "rel/OPERATING.md",
     "rel/PACKAGES.md",
     "rel/README.md",
@@ -55,6 +56,7 @@ fn after<'a>(words: &[&'a str], flag: &str) -> Option<&'a str> {
 fn is_cargo_command(words: &[&str]) -> bool {
     let folder = match after(words, "-p") {
         Some("rkv-ct") => root().join("ct"),
+        Some("rkv-sim") => root().join("ct/sim"),
         Some(package) => match package.strip_prefix("rkv-") {
             Some(name) => root().join("crates").join(name),
             None => return false,

@@ -13,7 +13,6 @@ use rkv_quorum::policy::Defaults;
 use rkv_ring::{Addresses, NodeName, PartitionCount};
 use rkv_server::node::DISK;
 use rkv_server::{Ending, Node, Services, Settings, Switches};
-use rkv_wire::yielding;
 use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
@@ -77,7 +76,7 @@ fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let built = builder
         .enable_all()
-        .on_thread_park(yielding::let_others_go)
+        .on_thread_park(rkv_yielding::let_others_go)
         .worker_threads(threads)
         .thread_name(name)
         .build();

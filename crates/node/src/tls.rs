@@ -10,10 +10,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use rkv_kv::Engine;
+use rkv_messages::trouble::Cause;
 use rkv_tls::server::{Certificates, Files, Look};
 use rkv_tls::{Source, Unusable, why};
 use rkv_wire::tcp::Tls as PeerTls;
-use rkv_wire::trouble::Cause;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;

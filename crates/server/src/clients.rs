@@ -10,11 +10,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_kv::Engine;
+use rkv_messages::message::{Message, RequestId};
+use rkv_messages::request::{Remedy, Reply, Request, STRONG_SERVICE};
+use rkv_messages::siblings::SIBLINGS_SERVICE;
 use rkv_ring::{ClusterId, NodeName};
 use rkv_wire::handshake::PeerInfo;
-use rkv_wire::message::{Message, RequestId};
-use rkv_wire::request::{Remedy, Reply, Request, STRONG_SERVICE};
-use rkv_wire::siblings::SIBLINGS_SERVICE;
 
 use crate::keyspace_request;
 use crate::machine_request;

@@ -5,11 +5,10 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use rkv_kv::{Engine, Heard};
+use rkv_messages::message::{Command, Envelope, Message};
 use rkv_ring::NodeName;
 use rkv_wire::handshake::{PeerInfo, Role};
-use rkv_wire::message::{Command, Envelope, Message};
 use rkv_wire::transport::Handler;
-use rkv_wire::yielding;
 
 use crate::clients::Clients;
 use crate::redis_peers::RedisPeers;
@@ -101,13 +100,13 @@ impl Handler for Inbox {
         };
         match from.role {
             Role::Client => {
-                yielding::came(envelopes.len());
+                rkv_yielding::came(envelopes.len());
                 for envelope in envelopes.drain(..) {
                     self.client_asks(&engine, from, envelope);
                 }
             }
             Role::Peer => {
-                yielding::came(envelopes.iter().filter_map(key_of).count());
+                rkv_yielding::came(envelopes.iter().filter_map(key_of).count());
                 engine.expect_keys(envelopes.iter().filter_map(key_of));
                 self.peer_says(&engine, from, envelopes);
             }

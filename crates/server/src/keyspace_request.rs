@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rkv_kv::Engine;
+use rkv_messages::message::Report;
+use rkv_messages::request::{Remedy, Reply};
 use rkv_resp::{Protocol, Reply as Answer};
 use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::{Rule, STRONG_NAME, Settings};
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{KeyspaceChange, Keyspaces, NodeName, Refusal, Slot};
-use rkv_wire::message::Report;
-use rkv_wire::request::{Remedy, Reply};
 
 use crate::request::{Done, refusal};
 use crate::world::RealWorld;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_groups::machine::{Ask, answered};
 use rkv_kv::{Engine, KvError};
+use rkv_messages::machine::{self, opaque};
+use rkv_messages::request::{Remedy, Reply};
 use rkv_ring::keyspace::Rule;
 use rkv_ring::{NodeName, Slot};
-use rkv_wire::machine::{self, opaque};
-use rkv_wire::request::{Remedy, Reply};
 
 use crate::request::{Done, refusal, refused};
 use crate::services::led;

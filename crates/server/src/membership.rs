@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rkv_kv::Engine;
+use rkv_messages::trouble::Cause;
 use rkv_ring::NodeName;
-use rkv_wire::trouble::Cause;
 
 use crate::identity::Identity;
 

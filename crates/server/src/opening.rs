@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::Context as _;
 use parking_lot::Mutex;
 use rkv_kv::{Engine, Keyspace};
+use rkv_messages::trouble::Cause;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_ring::ClusterId;
 use rkv_ring::cluster::{self, Cluster, Stored};
@@ -16,7 +17,6 @@ use rkv_storage::{Durability, Store};
 use rkv_vnode::{Beginning, Fault, Host, World};
 use rkv_wire::handshake::{self, Role, Secrets};
 use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings};
-use rkv_wire::trouble::Cause;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 

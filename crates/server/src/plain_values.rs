@@ -5,11 +5,11 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use rkv_groups::{Failure, Replies};
 use rkv_kv::{Engine, KvError};
+use rkv_messages::request::{Remedy, Reply, Request};
 use rkv_quorum::clock::Stamp;
 use rkv_quorum::outcome::Replicas;
 use rkv_resp::{Protocol, Reply as Answer, ReplyLimits, ReplyParser};
 use rkv_ring::keyspace::{Rule, STRONG_NAME};
-use rkv_wire::request::{Remedy, Reply, Request};
 
 use crate::request::{refusal, refused};
 use crate::strong::Strong;

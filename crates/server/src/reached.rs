@@ -7,8 +7,8 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use rkv_kv::Engine;
+use rkv_messages::trouble::Cause;
 use rkv_ring::NodeName;
-use rkv_wire::trouble::Cause;
 
 use crate::world::RealWorld;
 

@@ -4,10 +4,10 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use rkv_kv::Engine;
+use rkv_messages::message::Message;
+use rkv_messages::redis::RedisMessage;
 use rkv_ring::{NodeName, WITH_EVENTS};
 use rkv_vnode::World;
-use rkv_wire::message::Message;
-use rkv_wire::redis::RedisMessage;
 
 use crate::world::RealWorld;
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_kv::{Engine, KvError, Write, coordinate};
+use rkv_messages::message::Answer;
+use rkv_messages::request::{Refused, Remedy, Reply, Request, RoutingTable, TableNode};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_ring::{Partition, Status};
-use rkv_wire::message::Answer;
-use rkv_wire::request::{Refused, Remedy, Reply, Request, RoutingTable, TableNode};
 
 /// Told once: the reply, and the value that goes with it.
 pub(crate) type Done = Box<dyn FnOnce(Reply, Bytes) + Send>;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use rkv_groups::Machines;
 use rkv_kv::KvService;
+use rkv_messages::message::ServiceId;
+use rkv_messages::request::STRONG_SERVICE;
 use rkv_ring::keyspace::{DEFAULT_NAME, is_name};
 use rkv_ring::{KeyspaceChange, Keyspaces};
 use rkv_vnode::ping::Ping;
 use rkv_vnode::{Offered, Service};
-use rkv_wire::message::ServiceId;
-use rkv_wire::request::STRONG_SERVICE;
 
 use crate::settings::Settings;
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_kv::parts::{Over, Seen, Sibling, Siblings, ending_of};
 use rkv_kv::{Engine, KvError, Strings};
+use rkv_messages::request::{Remedy, Reply};
+use rkv_messages::siblings::{Asked, Deed, Told};
 use rkv_quorum::outcome::PutOutcome;
 use rkv_quorum::policy::{GetOptions, PutOptions};
-use rkv_wire::request::{Remedy, Reply};
-use rkv_wire::siblings::{Asked, Deed, Told};
 
 use crate::request::{Done, refusal, refused};
 

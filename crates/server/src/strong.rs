@@ -1,6 +1,6 @@
 //! Connects a node's strong keyspaces to the ring, gossip, clocks and peers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
@@ -9,20 +9,20 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_groups::machine::Later;
 use rkv_groups::{
-    AskId, Carrier, Failure, Figures, Groups, Identity, Leaderless, Listed, Machines, Parcel,
-    Surroundings, View,
+    AskId, Carrier, Failure, Figures, Groups, Identity, Leaderless, Machines, Parcel, Surroundings,
+    View,
 };
 use rkv_kv::Engine;
+use rkv_messages::groups::{GroupMessage, GroupReport};
+use rkv_messages::message::Message;
+use rkv_messages::trouble::Cause;
 use rkv_raft::{GroupId, Options, StoreId};
 use rkv_ring::cluster::{AdminReply, AdminRequest};
-use rkv_ring::keyspace::{Keyspace, KeyspaceChange, Rule, ShardChange, group_number};
-use rkv_ring::{NodeName, Partition, Refusal, Ring, Slot, Status};
+use rkv_ring::keyspace::{KeyspaceChange, ShardChange};
+use rkv_ring::{NodeName, Refusal, Slot};
 use rkv_storage::Store;
 use rkv_types::{EventClasses, KeyEvent};
 use rkv_vnode::World;
-use rkv_wire::groups::{GroupMessage, GroupReport};
-use rkv_wire::message::Message;
-use rkv_wire::trouble::Cause;
 
 use crate::asides;
 use crate::routine::TICK;
@@ -365,91 +365,15 @@ fn is_lasting(refusal: &Refusal) -> bool {
     )
 }
 
-/// What the groups of a node are told of the cluster.
+/// Returns the Raft groups' view of the cluster, derived from the node's routing view.
 pub fn seen_by_groups(view: &rkv_vnode::View) -> View {
-    let ring = view.ring();
-    let me = ring.members.get(view.me());
-    // Who is only joining is in another cluster.
-    let others = ring.members.iter();
-    let others = others.filter(|(_, member)| member.status != Status::Joining);
-    let others = others
-        .map(|(node, _)| node)
-        .filter(|node| *node != view.me());
-    // Who was not tried yet is not taken for dead.
-    let others = others.map(|node| (node.clone(), view.known(node) != Some(false)));
-    let removed = ring.removed.iter().map(|removed| &removed.node);
-    let removed = removed.filter(|node| !ring.members.contains_key(*node));
-    let strong = ring.keyspaces.all();
-    let strong = strong.filter(|(_, listed)| !listed.rule.is_eventual());
-    let strong: Vec<_> = strong.collect();
-    let retired = strong.iter().flat_map(|(number, listed)| {
-        let retired = listed.shards.retired.iter();
-        retired.map(|group| group_number(*number) + u64::from(*group))
-    });
-    View {
-        cluster: ring.cluster,
-        ring: (ring.lineage, ring.epoch),
-        others: others.collect::<BTreeMap<NodeName, bool>>(),
-        removed: removed.cloned().collect(),
-        groups: listed(view),
-        highest: group_number(ring.keyspaces.highest()),
-        keyspaces: strong.iter().map(|(it, _)| group_number(*it)).collect(),
-        retired: retired.collect(),
-        lets_go: me.is_none_or(|me| me.status == Status::Exiting),
-    }
-}
-
-/// The groups that the ring lists, each with the nodes that are to have it.
-fn listed(view: &rkv_vnode::View) -> Vec<Listed> {
-    let ring = view.ring();
-    let row = |keyspace: &Keyspace, home: Slot| {
-        let partition = ring.partition_of(home);
-        let nodes = distinct(wanted_row(ring, partition), usize::MAX);
-        match keyspace.rule {
-            Rule::Machine => with_machine(view, &led(&keyspace.name), partition, nodes.len()),
-            _ => nodes,
-        }
-    };
-    rkv_groups::listed(&ring.keyspaces, ring.cluster, row)
-}
-
-/// A partition's owners, as the ring wants them.
-fn wanted_row(ring: &Ring, partition: Partition) -> &[NodeName] {
-    let next = ring.next.get(&partition).map(Vec::as_slice);
-    next.unwrap_or_else(|| ring.row(partition))
-}
-
-/// The first so many.
-fn distinct<'a>(nodes: impl IntoIterator<Item = &'a NodeName>, most: usize) -> Vec<NodeName> {
-    let mut all: Vec<NodeName> = Vec::new();
-    for node in nodes {
-        if all.len() == most {
-            break;
-        } else if !all.contains(node) {
-            all.push(node.clone());
-        }
-    }
-    all
-}
-
-/// So many nodes whose programs run a machine: the owners of its home, and in the place of those that lack it the next on the ring.
-/// Who has not said yet what its program has may have it.
-fn with_machine(
-    view: &rkv_vnode::View,
-    machine: &str,
-    home: Partition,
-    nodes: usize,
-) -> Vec<NodeName> {
-    let ring = view.ring();
-    let (behind, before): (Vec<_>, Vec<_>) =
-        ring.partitions.partitions().partition(|at| *at >= home);
-    let rows = behind.into_iter().chain(before);
-    let owners = rows.flat_map(|partition| wanted_row(ring, partition));
-    let has_it = |node: &&NodeName| {
+    // A member that has not announced its services yet may have the state machine.
+    let may_run = |node: &NodeName, machine: &str| {
+        let service = led(machine);
         let offered = view.offered(node);
-        offered.is_none_or(|offered| offered.values().any(|name| name == machine))
+        offered.is_none_or(|offered| offered.values().any(|name| *name == service))
     };
-    distinct(owners.filter(has_it), nodes)
+    View::from_ring(view.ring(), view.me(), |node| view.known(node), may_run)
 }
 
 #[cfg(test)]

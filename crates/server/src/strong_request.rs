@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_groups::{Failure, Replies, Request};
 use rkv_kv::{Engine, KvError};
+use rkv_messages::request::{Remedy, Reply, STALE_GET};
 use rkv_resp::Protocol;
 use rkv_ring::Slot;
 use rkv_ring::keyspace::{Rule, STRONG_NAME};
-use rkv_wire::request::{Remedy, Reply, STALE_GET};
 
 use crate::request::{Done, refusal, refused};
 use crate::strong::Strong;

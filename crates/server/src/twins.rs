@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rkv_kv::Engine;
+use rkv_messages::trouble::Cause;
 use rkv_ring::Incarnation;
 use rkv_wire::handshake::PeerInfo;
 use rkv_wire::tcp::{ConnectError, TcpTransport};
-use rkv_wire::trouble::Cause;
 use tokio::net::TcpListener;
 
 use crate::node::Ending;

@@ -10,12 +10,12 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use arc_swap::ArcSwap;
 use rkv_kv::{Done, Surroundings};
+use rkv_messages::message::{Envelope, Message};
 use rkv_quorum::clock::Clock;
 use rkv_ring::cluster::{ClusterMessage, Event, Facts, Target};
 use rkv_ring::{ClusterId, NodeName, Refusal, Ring};
 use rkv_vnode::World;
 use rkv_wire::handshake::PeerInfo;
-use rkv_wire::message::{Envelope, Message};
 use rkv_wire::tcp::TcpTransport;
 use rkv_wire::transport::Peer;
 use tokio::runtime::Handle;

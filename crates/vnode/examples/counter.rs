@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::{NodeName, Partition, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::trial::{SETTINGS, Trial};
 use rkv_vnode::{Context, Decision, Merged, Service, Vnode};
-use rkv_wire::message::{Answer, Command, ServiceId};
 
 const COUNTER: ServiceId = ServiceId(7);
 struct Counter;

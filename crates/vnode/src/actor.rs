@@ -40,9 +40,9 @@ mod writes;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use rkv_messages::message::{CopyId, CopyState, Message, RequestId, Totals};
 use rkv_ring::{ClusterId, Floors, NodeName, PartitionCount, RingId};
 use rkv_storage::{Error, Store};
-use rkv_wire::message::{CopyId, CopyState, Message, RequestId, Totals};
 
 use crate::catch_up::CatchUp;
 use crate::handoff_in::HandoffIn;

@@ -7,8 +7,8 @@
 //! Where one owner alone answers a command, what others have acknowledged meanwhile is wanted too: it is on w owners without this
 //! one, so that any n - w of the others include one that holds it.
 
+use rkv_messages::message::CopyId;
 use rkv_ring::{NodeName, Status};
-use rkv_wire::message::CopyId;
 
 use crate::compare::{Aim, Comparison};
 use crate::holding::Holding;

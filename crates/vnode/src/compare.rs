@@ -12,10 +12,10 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use rkv_messages::items::ItemsWriter;
+use rkv_messages::message::{Answer, CopyId, Message, RequestId, SpanSum};
 use rkv_ring::NodeName;
 use rkv_storage::Error;
-use rkv_wire::items::ItemsWriter;
-use rkv_wire::message::{Answer, CopyId, Message, RequestId, SpanSum};
 
 use crate::actor::{Cx, Effect, Ids};
 use crate::budget::Urgency;

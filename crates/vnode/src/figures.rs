@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rkv_wire::message::Message;
+use rkv_messages::message::Message;
 
 use crate::budget::Urgency;
 

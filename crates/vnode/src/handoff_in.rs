@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rkv_messages::message::{SessionId, Totals};
 use rkv_ring::NodeName;
-use rkv_wire::message::{SessionId, Totals};
 
 use crate::actor::Cx;
 use crate::fault::Fault;

@@ -9,10 +9,10 @@
 //! only what differs. A saved cursor would not do: writes between two sessions were acknowledged without the target.
 
 use bytes::Bytes;
+use rkv_messages::items::{ItemsWriter, one_item};
+use rkv_messages::message::{CopyId, Message, SessionId, Totals};
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, Space};
-use rkv_wire::items::{ItemsWriter, one_item};
-use rkv_wire::message::{CopyId, Message, SessionId, Totals};
 
 use crate::actor::{Cx, Effect, Ids};
 use crate::budget::Urgency;

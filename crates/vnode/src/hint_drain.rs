@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use rkv_messages::items::ItemsWriter;
+use rkv_messages::message::{Answer, CopyId, Message, RequestId};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
-use rkv_wire::items::ItemsWriter;
-use rkv_wire::message::{Answer, CopyId, Message, RequestId};
 
 use crate::actor::{Cx, Effect, Ids};
 use crate::budget::Urgency;

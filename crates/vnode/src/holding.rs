@@ -16,10 +16,10 @@ mod tree;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use rkv_messages::message::{CopyId, KeyCount, Span, Sum, Totals};
 use rkv_ring::{DEFAULT_KEYSPACE, PartitionCount};
 use rkv_storage::order::after;
 use rkv_storage::{Batch, Error, Space, Store, StoreKey};
-use rkv_wire::message::{CopyId, KeyCount, Span, Sum, Totals};
 use smallvec::SmallVec;
 
 use crate::actor::Effect;

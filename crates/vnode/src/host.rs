@@ -26,9 +26,9 @@ use std::sync::{Arc, OnceLock, Weak};
 use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_messages::message::{Answer, Command, CopyId, Message, RequestId, ServiceId};
 use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId};
 use rkv_storage::{Error, Space, Store};
-use rkv_wire::message::{Answer, Command, CopyId, Message, RequestId, ServiceId};
 
 use crate::actor::{Actor, Asked, Event, ReplyTo, asking_copy};
 use crate::budget::Budget;

@@ -4,8 +4,8 @@
 //! does not survive its node, and a copy that was sending serves again.
 
 use bytes::Bytes;
+use rkv_messages::message::{CopyState, SessionId};
 use rkv_ring::{ClusterId, NodeName};
-use rkv_wire::message::{CopyState, SessionId};
 use serde::{Deserialize, Serialize};
 
 /// The persisted state of a copy.

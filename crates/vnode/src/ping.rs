@@ -1,8 +1,8 @@
 //! The smallest service: `ping` adds one to a number and says which node did it.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::Partition;
-use rkv_wire::message::{Answer, Command, ServiceId};
 
 use crate::vnode::{Context, Decision, Merged, Service, Vnode};
 

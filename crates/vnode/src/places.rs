@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use rkv_messages::message::CopyId;
 use rkv_ring::NodeName;
-use rkv_wire::message::CopyId;
 
 use small::Small;
 pub use small::{SMALL_AT_ONCE, SMALL_BYTES};
@@ -201,8 +201,8 @@ impl Drop for Place {
 
 #[cfg(test)]
 mod tests {
+    use rkv_messages::message::ServiceId;
     use rkv_ring::Partition;
-    use rkv_wire::message::ServiceId;
 
     use super::*;
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use rkv_wire::message::Totals;
+use rkv_messages::message::Totals;
 
 /// The rate is that of the last so many milliseconds.
 const WINDOW_MS: u64 = 5_000;

@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use rkv_messages::message::{CopyId, ServiceId};
 use rkv_ring::{Partition, PartitionCount};
 use rkv_storage::{Batch, Error, Store, StoreKey};
-use rkv_wire::message::{CopyId, ServiceId};
 
 use crate::actor::phase_key;
 use crate::phase::{Phase, Record};
@@ -163,8 +163,8 @@ pub(crate) fn batch<'a>(
 
 #[cfg(test)]
 mod tests {
+    use rkv_messages::message::SessionId;
     use rkv_ring::ClusterId;
-    use rkv_wire::message::SessionId;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId};
 use rkv_ring::{NodeName, RingId, Slot};
-use rkv_wire::message::{Answer, Command, Message, RequestId, Role, ServiceId};
 
 use crate::host::Host;
 use crate::view::View;

@@ -3,9 +3,9 @@
 //! This is the answerer's side of a comparison; [`crate::compare`] is the asker's.
 
 use bytes::Bytes;
+use rkv_messages::items::{BadItems, ItemsWriter, read_items};
 use rkv_storage::order::after;
 use rkv_storage::{Error, Space, Store};
-use rkv_wire::items::{BadItems, ItemsWriter, read_items};
 
 use crate::holding::{Contents, Page};
 
@@ -14,7 +14,7 @@ pub const STRETCH_ENTRIES: usize = 256;
 /// Bytes of entries in one message, about.
 pub const FILL_BYTES: usize = 512 << 10;
 
-/// A [`rkv_wire::message::Message::Compare`] taken apart.
+/// A [`rkv_messages::message::Message::Compare`] taken apart.
 pub struct Stretch {
     /// The first store key.
     pub from: Bytes,

@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use rkv_messages::message::{CopyId, Message, RequestId, Span, SpanSum, Sum};
 use rkv_ring::NodeName;
-use rkv_wire::message::{CopyId, Message, RequestId, Span, SpanSum, Sum};
 
 use crate::actor::{Cx, Effect, Ids};
 use crate::budget::Urgency;
@@ -284,8 +284,8 @@ pub fn answer(holding: &Holding, asked: &[SpanSum]) -> Vec<SpanSum> {
 
 #[cfg(test)]
 mod tests {
+    use rkv_messages::message::ServiceId;
     use rkv_ring::Partition;
-    use rkv_wire::message::ServiceId;
 
     use super::*;
 

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_messages::message::{Answer, Command, Message, RequestId, Role, ServiceId};
 use rkv_ring::plan::{commit, stage_join};
 use rkv_ring::{
     Addresses, ClusterId, Incarnation, Member, NodeName, Partition, PartitionCount, Ring, Slot,
@@ -17,7 +18,6 @@ use rkv_ring::{
 use rkv_storage::direct::Direct;
 use rkv_storage::memory::Memory;
 use rkv_storage::{Backend, Faults, Store};
-use rkv_wire::message::{Answer, Command, Message, RequestId, Role, ServiceId};
 
 use crate::fault::Fault;
 use crate::host::{Beginning, Host, Upward};

@@ -9,10 +9,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use rkv_messages::message::{CopyId, ServiceId};
 use rkv_ring::preflist::{self, Preflist};
 use rkv_ring::walk::Walk;
 use rkv_ring::{Floors, NodeName, Partition, Ring, RingId, Status};
-use rkv_wire::message::{CopyId, ServiceId};
 
 /// The services of a program: their names by number.
 pub type Offered = BTreeMap<ServiceId, String>;

@@ -9,9 +9,9 @@
 //! framework does itself.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_quorum::clock::Stamp;
 use rkv_ring::{Floors, NodeName, Partition};
-use rkv_wire::message::{Answer, Command, ServiceId};
 
 /// Reads an entry by its store key.
 pub type Held<'a> = &'a dyn Fn(&Bytes) -> Result<Option<Bytes>, rkv_storage::Error>;

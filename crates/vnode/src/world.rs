@@ -2,8 +2,8 @@
 //!
 //! A program brings sockets and the system's clocks, a simulator its own, so both run the same code. Nothing here blocks.
 
+use rkv_messages::message::Message;
 use rkv_ring::NodeName;
-use rkv_wire::message::Message;
 
 /// The world as one node sees it.
 pub trait World: Send + Sync + 'static {

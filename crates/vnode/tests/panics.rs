@@ -4,11 +4,11 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::{Partition, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::trial::{SETTINGS, Trial};
 use rkv_vnode::{Context, Decision, Merged, Service, Vnode};
-use rkv_wire::message::{Answer, Command, ServiceId};
 
 const FAULTY: ServiceId = ServiceId(9);
 

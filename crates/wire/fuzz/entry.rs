@@ -5,12 +5,12 @@
 //! them, since an attacker can compute them.
 
 use bytes::{Buf, Bytes, BytesMut};
+use rkv_messages::codec::{Batch, Decoder, Limits, PREFIX};
+use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_ring::Incarnation;
 use rkv_ring::cluster::Body;
 use rkv_ring::slot::SLOTS;
-use rkv_wire::codec::{Batch, Decoder, Limits, PREFIX};
 use rkv_wire::handshake::{Handshake, Identity, Purpose, Remote, Role, Secrets, Step};
-use rkv_wire::items::{ItemsWriter, read_items};
 use rkv_wire::seal::Exchange;
 use rkv_wire::{Envelope, Message};
 

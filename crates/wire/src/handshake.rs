@@ -30,9 +30,9 @@ use rkv_ring::{Incarnation, NodeName};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
-use crate::codec::read_header;
-use crate::message::Lane;
 use crate::seal::{End, Exchange, Keys};
+use rkv_messages::codec::read_header;
+use rkv_messages::message::Lane;
 
 /// The oldest conversation that this build holds.
 pub const PROTOCOL_MIN: u16 = 1;

@@ -40,8 +40,8 @@ use self::inbound::Inbound;
 use self::link::Link;
 use crate::faults::FaultSwitch;
 use crate::handshake::{Identity, PeerInfo, Purpose, Secrets};
-use crate::message::{Envelope, Lane};
 use crate::transport::{Handler, Peer};
+use rkv_messages::message::{Envelope, Lane};
 
 /// How long things may take.
 #[derive(Debug, Clone)]

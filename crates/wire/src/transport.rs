@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use rkv_ring::NodeName;
 
 use crate::handshake::{HandshakeError, PeerInfo, Role};
-use crate::message::{Envelope, Message};
+use rkv_messages::message::{Envelope, Message};
 
 /// Whom to send to.
 #[derive(Debug, Clone, PartialEq, Eq)]

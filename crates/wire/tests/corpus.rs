@@ -4,6 +4,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
+use rkv_messages::codec::{Batch, PREFIX};
+use rkv_messages::items::one_item;
+use rkv_messages::message::{
+    Answer, Command, CopyId, CopyReport, CopyState, HintReport, RepairReport, Report, RequestId,
+    Role, ServiceId, SessionId, Totals, TransferKind, TransferReport, Vitals,
+};
+use rkv_messages::request::{Reply, Request};
+use rkv_messages::trouble::{Cause, Trouble};
 use rkv_quorum::clock::Stamp;
 use rkv_quorum::outcome::{ReplicaResult, ResultWord};
 use rkv_quorum::tally;
@@ -11,14 +19,6 @@ use rkv_ring::cluster::{Body, ClusterMessage, EncodedRing};
 use rkv_ring::{
     Addresses, ClusterId, Incarnation, Member, Partition, PartitionCount, Ring, Slot, Status,
 };
-use rkv_wire::codec::{Batch, PREFIX};
-use rkv_wire::items::one_item;
-use rkv_wire::message::{
-    Answer, Command, CopyId, CopyReport, CopyState, HintReport, RepairReport, Report, RequestId,
-    Role, ServiceId, SessionId, Totals, TransferKind, TransferReport, Vitals,
-};
-use rkv_wire::request::{Reply, Request};
-use rkv_wire::trouble::{Cause, Trouble};
 use rkv_wire::{Envelope, Message};
 
 #[path = "../fuzz/entry.rs"]

@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use rkv_messages::codec::{Batch, Decoder, Frame, Kind, Limits};
+use rkv_messages::message::{Answer, RequestId};
+use rkv_messages::request::Request;
 use rkv_ring::Incarnation;
-use rkv_wire::codec::{Batch, Decoder, Frame, Kind, Limits};
 use rkv_wire::handshake::{Handshake, PROTOCOL_MAX, PROTOCOL_MIN, Purpose, Remote, Role, Step};
-use rkv_wire::message::{Answer, RequestId};
-use rkv_wire::request::Request;
 use rkv_wire::tcp::{MAX_HANDSHAKES, TcpConfig, TcpTransport, Timings};
 use rkv_wire::{Envelope, FaultSwitch, Handler, Identity, Message, Peer, PeerInfo, Secrets};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, CopyId, RequestId, ServiceId, SessionId};
+use rkv_messages::request::Request;
 use rkv_ring::{Incarnation, NodeName, boot};
 use rkv_wire::handshake::{HandshakeError, PROTOCOL_MAX, PROTOCOL_MIN, Role};
-use rkv_wire::message::{Answer, CopyId, RequestId, ServiceId, SessionId};
-use rkv_wire::request::Request;
 use rkv_wire::tcp::{ConnectError, QUEUE_MESSAGES, TcpConfig, TcpTransport, Timings, Tls};
 use rkv_wire::{
     Envelope, FaultSwitch, Faults, Handler, Identity, MAX_BODY, Message, Peer, PeerInfo, Secrets,

@@ -30,7 +30,6 @@ use anyhow::{Context, Result, ensure};
 use parking_lot::Mutex;
 use rkv_client::Client;
 
-use crate::commands::Commands;
 use crate::processes::{Processes, Shape};
 use change::Change;
 use disturb::{Disturber, start_again};
@@ -39,6 +38,7 @@ use fleet::Fleet;
 use ledger::{Entry, Held, value};
 use membership::{Operator, forget_who_left};
 use refilled::Losses;
+use rkv_sim::commands::Commands;
 use strong::Caller;
 use told::Told;
 use verify::Findings;

@@ -16,9 +16,9 @@ use super::doors::{Connections, Unheard, first_word};
 use super::fleet::Fleet;
 use super::told::Told;
 use super::waiting::{NOW_AND_THEN, holds_within, rest};
-use crate::check::linear;
-use crate::commands::{Commands, Deed, Fate};
 use crate::processes::Reply;
+use rkv_sim::check::linear;
+use rkv_sim::commands::{Commands, Deed, Fate};
 
 /// Counters, so many that there are several shards.
 const COUNTERS: u64 = 1_000;

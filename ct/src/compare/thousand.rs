@@ -22,7 +22,7 @@ pub(super) fn simulated(extent: Extent) -> Result<Vec<Line>> {
         last(&gossip, "rest_bytes_per_s")?,
         last(&ring, "ring_bytes")?,
     ];
-    let goals = [60.0, 20e3, rkv_wire::codec::MAX_HEADER as f64];
+    let goals = [60.0, 20e3, rkv_messages::codec::MAX_HEADER as f64];
     let goal = Goal::AtMost(1.0);
     let figures = [
         (

@@ -10,10 +10,10 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use rkv_messages::groups::Held;
 use rkv_raft::{GroupId, ReplicaId};
 use rkv_ring::NodeName;
 use rkv_storage::Error;
-use rkv_wire::groups::Held;
 
 use super::Groups;
 use super::shards::number_of;

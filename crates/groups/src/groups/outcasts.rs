@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rkv_messages::groups::Held;
 use rkv_ring::NodeName;
-use rkv_wire::groups::Held;
 
 use super::Groups;
 use crate::event::View;

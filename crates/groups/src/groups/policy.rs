@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rkv_messages::groups::{GroupMessage, ShardMessage};
 use rkv_raft::GroupId;
 use rkv_ring::keyspace::{ShardChange, Usage};
-use rkv_wire::groups::{GroupMessage, ShardMessage};
 
 use super::Groups;
 use super::shards::number_of;

@@ -5,10 +5,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rkv_messages::groups::{Elsewhere, GroupMessage, Letter, ShardMessage};
 use rkv_raft::{Fault, GroupId, ReplicaId};
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::ShardChange;
-use rkv_wire::groups::{Elsewhere, GroupMessage, Letter, ShardMessage};
 
 use super::Groups;
 use crate::event::{Effect, Listed, View, Wished};

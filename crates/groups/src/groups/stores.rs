@@ -1,8 +1,8 @@
 //! Exchanges between nodes which store each has and which groups it holds, since the ring does not say.
 
 use bytes::Bytes;
+use rkv_messages::groups::{GroupMessage, Held, Hello};
 use rkv_ring::NodeName;
-use rkv_wire::groups::{GroupMessage, Held, Hello};
 
 use super::Groups;
 use crate::event::View;

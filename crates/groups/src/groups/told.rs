@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rkv_messages::groups::{GroupReport, Led};
 use rkv_ring::NodeName;
-use rkv_wire::groups::{GroupReport, Led};
 
 use super::Groups;
 use super::anew::Majority;

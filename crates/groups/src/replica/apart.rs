@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
+use rkv_messages::groups::GroupAnswer;
 use rkv_raft::RequestId;
-use rkv_wire::groups::GroupAnswer;
 
 use super::{Around, Replica};
 use crate::job::{Job, Worked};

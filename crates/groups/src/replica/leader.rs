@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rkv_messages::groups::{GroupAnswer, GroupMessage};
 use rkv_raft::{CommandId, Event, Fault, Proposal, Refusal, ReplicaId, RequestId, Standing};
 use rkv_resp::Reply;
 use rkv_ring::NodeName;
 use rkv_scripts::Scripts;
 use rkv_types::{KeyEvent, KnownBlocks};
-use rkv_wire::groups::{GroupAnswer, GroupMessage};
 
 use super::apart::Apart;
 use super::census::Census;

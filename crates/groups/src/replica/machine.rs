@@ -5,11 +5,11 @@
 //! it on, if that still leads in the same term when it applies it.
 
 use bytes::Bytes;
+use rkv_messages::groups::GroupAnswer;
 use rkv_raft::{CommandId, Event, Members, Proposal, RequestId, Standing};
 use rkv_ring::NodeName;
 use rkv_types::place::slot_of;
 use rkv_types::{Place, Table, Unreadable};
-use rkv_wire::groups::GroupAnswer;
 
 use super::leader::{Ahead, Asked};
 use super::{Around, Replica};

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_raft::Sessions;
 use rkv_storage::Batch;
 use rkv_types::place::{replot, slot_of};
 use rkv_types::{Place, Table as _};
-use rkv_wire::items::{ItemsWriter, read_items};
 use serde::{Deserialize, Serialize};
 
 use super::{Around, Replica};

@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::groups::GroupMessage;
+use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_raft::{Base, Event, ReplicaId};
 use rkv_storage::{Error, Op, Scan};
 use rkv_types::place::replot;
-use rkv_wire::groups::GroupMessage;
-use rkv_wire::items::{ItemsWriter, read_items};
 
 use super::{Around, Replica};
 use crate::ground::{Ground, Piece};

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::groups::GroupAnswer;
 use rkv_raft::{
     Base, Event, Fault, GroupId, Members, Position, Proposal, ReplicaId, RequestId, Sessions,
 };
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Op};
-use rkv_wire::groups::GroupAnswer;
 
 use super::merge::Head;
 use super::{Around, Replica, Which};

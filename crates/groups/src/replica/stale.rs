@@ -1,7 +1,7 @@
 //! Serves stale reads from the state applied here, on any replica and without a majority.
 
 use bytes::Bytes;
-use rkv_wire::groups::GroupAnswer;
+use rkv_messages::groups::GroupAnswer;
 
 use super::leader::Asked;
 use super::{Around, Replica};

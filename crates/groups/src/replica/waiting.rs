@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
+use rkv_messages::groups::GroupAnswer;
 use rkv_raft::{CommandId, RequestId};
 use rkv_ring::{NodeName, Slot};
-use rkv_wire::groups::GroupAnswer;
 
 use super::{Around, Replica};
 

@@ -11,6 +11,7 @@ use rkv_groups::machine::{Ask, answered};
 use rkv_groups::{
     AskId, Effect, Event, Failure, Groups, Identity, Listed, Machines, Replies, View, Writer,
 };
+use rkv_messages::groups::GroupMessage;
 use rkv_raft::{Fault, Options};
 use rkv_ring::keyspace::{Keyspace, Rule, Settings, ShardChange, group_number};
 use rkv_ring::slot::SLOTS;
@@ -20,7 +21,6 @@ use rkv_storage::direct::Direct;
 use rkv_storage::memory::Memory;
 use rkv_storage::{Batch, Faults, Store};
 use rkv_types::Limits;
-use rkv_wire::groups::GroupMessage;
 
 use crate::clients::{Clients, request};
 use crate::counters::{self, Effects, MACHINE};

@@ -1,8 +1,8 @@
 //! A request as it was asked: operation, key, place and deadline.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::{NodeName, RingId, Slot};
-use rkv_wire::message::{Answer, Command, ServiceId};
 
 /// Where a key lies.
 #[derive(Debug, Clone)]

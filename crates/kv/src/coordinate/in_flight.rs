@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command};
 use rkv_quorum::clock::Clock;
 use rkv_quorum::object::Object;
 use rkv_quorum::outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError};
@@ -10,7 +11,6 @@ use rkv_quorum::put::Extent;
 use rkv_quorum::roster::{Ask, Awaited};
 use rkv_quorum::{Get, Put, Role, get, put};
 use rkv_ring::{NodeName, Preflist, RingId, Slot};
-use rkv_wire::message::{Answer, Command};
 use smallvec::{SmallVec, smallvec};
 
 use super::asked::{Place, Reply, Times};

@@ -5,13 +5,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 
 use parking_lot::Mutex;
+use rkv_messages::message::Answer;
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_ring::Epoch;
 use rkv_ring::keeper::Outward as _;
 use rkv_storage::memory::Memory;
 use rkv_storage::store::Snapshot;
 use rkv_storage::{Backend, Batch, Done, Error, Job, Stats, Store};
-use rkv_wire::message::Answer;
 
 use super::*;
 use crate::alone::{engine, engine_over, of_three, ring};
@@ -537,7 +537,7 @@ fn replicas(engine: &Engine, timeout_ms: u64) -> Receiver<Vec<&'static str>> {
     told
 }
 
-const HELD: Answer = Answer::Held(rkv_wire::message::CopyState::Serving);
+const HELD: Answer = Answer::Held(rkv_messages::message::CopyState::Serving);
 
 /// Answers the round that began last: `b` as given, `c` with what it holds. This node's own copy has answered at once.
 fn answer_round(engine: &Engine, b: Answer) {

@@ -1,9 +1,9 @@
 //! Converts between quorum events and wire messages.
 
+use rkv_messages::message::{Answer, RequestId, Role};
 use rkv_quorum::object::Object;
 use rkv_quorum::roster::{Ask, Refusal};
 use rkv_quorum::{get, put, tally};
-use rkv_wire::message::{Answer, RequestId, Role};
 
 use super::in_flight::Event;
 use super::{ASK_BITS, UNHEARD};

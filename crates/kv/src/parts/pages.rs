@@ -9,6 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_messages::items::read_items;
+use rkv_messages::message::{Answer, Command};
 use rkv_quorum::object::{Collection, Object};
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::{GetOptions, GetPolicy};
@@ -17,8 +19,6 @@ use rkv_ring::keyspace::Rule;
 use rkv_storage::StoreKey;
 use rkv_storage::order::after;
 use rkv_vnode::Fault;
-use rkv_wire::items::read_items;
-use rkv_wire::message::{Answer, Command};
 
 use super::{Held, What, living, place_of_whole};
 use crate::coordinate::{Place, Question, Reply};

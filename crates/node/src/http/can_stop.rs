@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use rkv_messages::trouble::Cause;
 use rkv_ring::{NodeName, Partition, Refusal};
-use rkv_wire::trouble::Cause;
 use serde::{Deserialize, Serialize};
 
 use super::Http;
@@ -100,7 +100,7 @@ pub(super) async fn show(
 
 #[cfg(test)]
 mod tests {
-    use rkv_wire::message::CopyState;
+    use rkv_messages::message::CopyState;
     use serde_json::json;
 
     use super::super::survey::fixture::*;

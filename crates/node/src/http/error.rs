@@ -9,9 +9,9 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use rkv_kv::KvError;
+use rkv_messages::request::{Refused, Remedy};
 use rkv_quorum::outcome::Replicas;
 use rkv_ring::Refusal;
-use rkv_wire::request::{Refused, Remedy};
 use serde::Serialize;
 
 /// An error on its way out.

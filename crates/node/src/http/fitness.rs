@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use rkv_messages::trouble::Cause;
 use rkv_quorum::policy::majority;
 use rkv_ring::{NodeName, Partition, Status};
-use rkv_wire::trouble::Cause;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 

@@ -12,10 +12,10 @@ use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
 use bytes::Bytes;
 use rkv_kv::parts::{Seen, Sibling, Siblings};
 use rkv_kv::{Engine, Keyspace, Strings, Write};
+use rkv_messages::request::{Reply, Request};
 use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_server::plain_values;
-use rkv_wire::request::{Reply, Request};
 use serde::{Deserialize, Serialize};
 
 use super::Http;

@@ -109,7 +109,7 @@ pub(super) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Members>,
 
 #[cfg(test)]
 mod tests {
-    use rkv_wire::message::Vitals;
+    use rkv_messages::message::Vitals;
     use serde_json::json;
 
     use super::super::survey::fixture::*;

@@ -6,9 +6,9 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::extract::State;
 use rkv_kv::coordinate::Reply;
+use rkv_messages::message::Answer;
 use rkv_ring::{NodeName, Partition};
 use rkv_vnode::ping::PING;
-use rkv_wire::message::Answer;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -107,7 +107,7 @@ fn pong(partition: Partition, reply: Reply) -> Result<Pong, ApiError> {
 
 #[cfg(test)]
 mod tests {
-    use rkv_wire::message::Answer;
+    use rkv_messages::message::Answer;
 
     use super::*;
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use rkv_messages::message::TransferKind;
 use rkv_ring::{Epoch, NodeName, Partition, PartitionCount, Plan};
 use rkv_vnode::View;
-use rkv_wire::message::TransferKind;
 use serde::Serialize;
 
 use super::Http;
@@ -195,7 +195,7 @@ pub(super) async fn show(State(http): State<Arc<Http>>) -> Result<Json<PlanShown
 
 #[cfg(test)]
 mod tests {
-    use rkv_wire::message::ServiceId;
+    use rkv_messages::message::ServiceId;
     use serde_json::json;
 
     use super::super::survey::fixture::*;

@@ -9,9 +9,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use axum::Json;
 use axum::extract::State;
 use rkv_kv::repair::{Ask, ByNode, Told};
+use rkv_messages::message::{CopyState, RepairReport};
 use rkv_ring::{NodeName, Partition, Refusal};
 use rkv_vnode::View;
-use rkv_wire::message::{CopyState, RepairReport};
 use serde::{Deserialize, Serialize};
 
 use super::Http;

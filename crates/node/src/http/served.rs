@@ -7,6 +7,7 @@ use std::time::{Instant, SystemTime};
 
 use parking_lot::Mutex;
 use rkv_kv::{Bounds, Engine, Keyspace, KvService, Surroundings};
+use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::Defaults;
 use rkv_ring::cluster::{ClusterMessage, Config, Event, Facts, Stored, Target};
@@ -16,7 +17,6 @@ use rkv_storage::{BackendKind, Durability};
 use rkv_vnode::ping::Ping;
 use rkv_vnode::{Beginning, Fault, Host, Settings, World};
 use rkv_wire::faults::FaultSwitch;
-use rkv_wire::message::Message;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use rkv_messages::trouble::Cause;
 use rkv_ring::claimant::is_majority;
 use rkv_ring::{Epoch, Member, NodeName, Status};
 use rkv_vnode::View;
-use rkv_wire::trouble::Cause;
 use serde::Serialize;
 
 use super::Http;
@@ -140,7 +140,7 @@ pub(super) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Settled>,
 
 #[cfg(test)]
 mod tests {
-    use rkv_wire::message::{HintReport, Report, TransferKind, TransferReport};
+    use rkv_messages::message::{HintReport, Report, TransferKind, TransferReport};
     use serde_json::json;
 
     use super::super::survey::fixture::*;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use rkv_messages::trouble::Cause;
 use rkv_quorum::policy::majority;
 use rkv_ring::{Epoch, NodeName, Partition};
-use rkv_wire::trouble::Cause;
 use serde::Serialize;
 
 use super::Http;
@@ -162,7 +162,7 @@ pub(super) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Overview>
 
 #[cfg(test)]
 mod tests {
-    use rkv_wire::message::{CopyState, HintReport};
+    use rkv_messages::message::{CopyState, HintReport};
 
     use super::super::survey::fixture::*;
     use super::*;

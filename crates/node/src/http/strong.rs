@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use rkv_messages::groups::{GroupReport, Led};
 use rkv_ring::keyspace::{Keyspace, Wish};
 use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Partition, Slot};
-use rkv_wire::groups::{GroupReport, Led};
 use serde::Serialize;
 
 use super::survey::Survey;
@@ -156,10 +156,10 @@ impl Strong<'_> {
 mod tests {
     use std::sync::Arc;
 
+    use rkv_messages::message::ServiceId;
     use rkv_ring::keyspace::{KeyspaceChange, group_number};
     use rkv_server::GroupId;
     use rkv_vnode::View;
-    use rkv_wire::message::ServiceId;
 
     use super::super::can_stop;
     use super::super::settled;

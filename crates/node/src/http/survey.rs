@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rkv_kv::replica::KV;
+use rkv_messages::message::{CopyState, HintReport, Report, Totals, Vitals};
+use rkv_messages::trouble::Trouble;
 use rkv_ring::{NodeName, Partition, Ring};
 use rkv_vnode::View;
-use rkv_wire::message::{CopyState, HintReport, Report, Totals, Vitals};
-use rkv_wire::trouble::Trouble;
 
 use super::Http;
 use super::awaited::answer_to;
@@ -184,11 +184,11 @@ impl Survey {
 /// Clusters to make documents of.
 #[cfg(test)]
 pub(super) mod fixture {
+    use rkv_messages::message::{CopyId, CopyReport, TransferKind, TransferReport};
+    use rkv_messages::trouble::Cause;
     use rkv_ring::cluster::{Identity, Stored};
     use rkv_ring::plan::{commit, stage_join};
     use rkv_ring::{Addresses, ClusterId, Incarnation, Member, PartitionCount, Status, moves};
-    use rkv_wire::message::{CopyId, CopyReport, TransferKind, TransferReport};
-    use rkv_wire::trouble::Cause;
 
     use super::*;
 

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use rkv_messages::message::{HintReport, Report, TransferKind, TransferReport};
 use rkv_ring::handoff::PAUSED;
 use rkv_ring::{NodeName, Partition, moves};
 use rkv_vnode::ping::PING;
-use rkv_wire::message::{HintReport, Report, TransferKind, TransferReport};
 use serde::Serialize;
 
 use super::Http;
@@ -213,7 +213,7 @@ mod tests {
                 keys_per_s: 40,
                 ..transfer(TransferKind::Repair, 3, "node1", "node2")
             });
-            let nothing = rkv_wire::message::CopyId {
+            let nothing = rkv_messages::message::CopyId {
                 service: PING,
                 ..copy(3)
             };

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use rkv_messages::trouble::{Cause, Trouble};
 use rkv_ring::{NodeName, Status};
-use rkv_wire::trouble::{Cause, Trouble};
 use serde::Serialize;
 
 use super::survey::Survey;

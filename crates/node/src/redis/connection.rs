@@ -15,7 +15,6 @@ use bytes::BytesMut;
 use rkv_kv::{KvError, Located};
 use rkv_resp::command::{by_text, find};
 use rkv_resp::{Arguments, CommandError, Name, ProtocolError, Reply, Request, RequestParser};
-use rkv_wire::yielding;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
@@ -611,7 +610,7 @@ impl Connection {
         self.habits.came(commands);
         if commands > 0 {
             let requests = usize::try_from(commands).unwrap_or(usize::MAX);
-            yielding::client_has_a_turn(&mut self.last_turn, requests);
+            rkv_yielding::client_has_a_turn(&mut self.last_turn, requests);
             let mut shown = self.admitted.client.shown.lock();
             shown.last = self.pipeline.now();
             shown.command = self.command;

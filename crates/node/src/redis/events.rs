@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_messages::redis::RedisMessage;
 use rkv_types::EventClasses;
-use rkv_wire::redis::RedisMessage;
 use tokio::task::JoinHandle;
 
 use super::server::Server;

@@ -6,8 +6,8 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use rkv_messages::message::TransferKind;
 use rkv_resp::Reply;
-use rkv_wire::message::TransferKind;
 
 use super::server::Server;
 use crate::process::{cpu_seconds, resident_bytes};

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use rkv_messages::redis::{RedisMessage, join, split};
 use rkv_ring::NodeName;
 use rkv_server::RedisPeers;
 use rkv_types::EventClasses;
-use rkv_wire::redis::{RedisMessage, join, split};
 use tokio::runtime::Handle;
 
 use super::messages::Kind;

@@ -9,11 +9,11 @@ use std::time::Instant;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_kv::Engine;
+use rkv_messages::redis::RedisMessage;
 use rkv_resp::Limits;
 use rkv_ring::keyspace::{DEFAULT_NAME, Rule, STRONG_NAME};
 use rkv_server::{RedisPeers, Strong};
 use rkv_types::EventClasses;
-use rkv_wire::redis::RedisMessage;
 
 use super::acl_log::AclLog;
 use super::client::Client;

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::BytesMut;
 use rkv_kv::{Bounds, Engine, Keyspace, KvService, Surroundings};
+use rkv_messages::message::Message;
 use rkv_quorum::clock::{Clock, Drift};
 use rkv_quorum::policy::Defaults;
 use rkv_resp::{Reply, ReplyLimits, ReplyParser};
@@ -17,7 +18,6 @@ use rkv_ring::keyspace::{self, KeyspaceChange};
 use rkv_ring::{Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCount, Ring, Status};
 use rkv_storage::{BackendKind, Durability, Faults, Store};
 use rkv_vnode::{Beginning, Fault, Host, Service, Settings, World};
-use rkv_wire::message::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;

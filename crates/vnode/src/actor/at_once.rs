@@ -6,8 +6,8 @@
 //! Such a put overtakes queued puts of other keys. If it queued behind them instead, a busy copy would never come back to this path.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command};
 use rkv_storage::{Error, Store};
-use rkv_wire::message::{Answer, Command};
 
 use super::Actor;
 use super::commands::{Looking, failed};

@@ -3,9 +3,9 @@
 //! To its heirs that is like a quick restart which lost nothing: sessions and comparisons are over and begin anew, what is stored and
 //! what is noted of it goes on. Whoever waits for an answer gets it, or is told to ask again by the next ring.
 
+use rkv_messages::message::{Answer, CopyId};
 use rkv_ring::PartitionCount;
 use rkv_storage::Store;
-use rkv_wire::message::{Answer, CopyId};
 
 use super::commands::answer;
 use super::floors::Sweep;

@@ -4,9 +4,9 @@
 //! answered when it has landed, and during a move when the target has it too.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, Role};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Store};
-use rkv_wire::message::{Answer, Command, Role};
 
 use super::forwarding::Gate;
 use super::writes::{Due, Then};

@@ -4,8 +4,8 @@
 //! repair. The answerer says what it lacks and takes what it is given.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, CopyId, Message, RequestId, SpanSum};
 use rkv_ring::NodeName;
-use rkv_wire::message::{Answer, CopyId, Message, RequestId, SpanSum};
 
 use super::leaving::Leaving;
 use super::repair::Repair;

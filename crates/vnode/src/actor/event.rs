@@ -1,9 +1,9 @@
 //! The events and effects of a copy.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, CopyId, Message, RequestId, Role};
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Store};
-use rkv_wire::message::{Answer, Command, CopyId, Message, RequestId, Role};
 
 use crate::budget::{Budget, Urgency};
 use crate::figures::Counters;

@@ -4,9 +4,9 @@
 //! target is ready it may be the owner without this node knowing, so reads are relayed to it.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, Message, RequestId, Role, SessionId};
 use rkv_ring::Slot;
 use rkv_storage::StoreKey;
-use rkv_wire::message::{Answer, Command, Message, RequestId, Role, SessionId};
 
 use super::commands::{answer, bad_key};
 use super::writes::Due;

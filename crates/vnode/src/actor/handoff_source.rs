@@ -4,8 +4,8 @@
 //! target is silent or refuses. When the copies are equal it persists that it forwards, and reports to the claimant until
 //! an epoch decides. [`HandoffOut`] says what is sent within a session.
 
+use rkv_messages::message::{Message, SessionId, Totals};
 use rkv_ring::Move;
-use rkv_wire::message::{Message, SessionId, Totals};
 
 use super::backoff::Backoff;
 use super::forwarding::Gate;

@@ -11,10 +11,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rkv_messages::items::read_items;
+use rkv_messages::message::{Message, SessionId, Totals};
 use rkv_ring::{Move, NodeName};
 use rkv_storage::Space;
-use rkv_wire::items::read_items;
-use rkv_wire::message::{Message, SessionId, Totals};
 
 use super::writes::Then;
 use super::{Actor, Cx, Effect};

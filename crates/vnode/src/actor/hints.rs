@@ -1,9 +1,9 @@
 //! Keeps the writes that owners missed, and answers in their place.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command};
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
-use rkv_wire::message::{Answer, Command};
 
 use super::backoff::Backoff;
 use super::commands::{answer, bad_key, failed};

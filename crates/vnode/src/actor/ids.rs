@@ -1,7 +1,7 @@
 //! Numbers the requests of copies, so that each answer finds the copy that asked.
 
+use rkv_messages::message::{CopyId, RequestId, ServiceId};
 use rkv_ring::Partition;
-use rkv_wire::message::{CopyId, RequestId, ServiceId};
 
 /// Ids of the requests that one copy makes: the top bit, the copy's name, and a number.
 #[derive(Debug)]

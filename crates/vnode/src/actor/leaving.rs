@@ -5,9 +5,9 @@
 //! held a place of the row or has voted in another owner's place: a write must have as many holders afterwards as it had
 //! votes.
 
+use rkv_messages::message::Answer;
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
-use rkv_wire::message::Answer;
 
 use super::commands::answer;
 use super::writes::Then;

@@ -6,10 +6,10 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use rkv_messages::items::ItemsWriter;
+use rkv_messages::message::{Answer, Command};
 use rkv_storage::order::after;
 use rkv_storage::{Error, Space, StoreKey};
-use rkv_wire::items::ItemsWriter;
-use rkv_wire::message::{Answer, Command};
 
 use super::commands::{answer, bad_key, failed};
 use super::{Actor, Asked, Cx, Effect, ReplyTo};

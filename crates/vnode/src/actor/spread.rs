@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, Message, RequestId, Role};
 use rkv_ring::{NodeName, RingId, Slot};
 use rkv_storage::StoreKey;
-use rkv_wire::message::{Answer, Command, Message, RequestId, Role};
 
 use super::commands::{answer, bad_key, failed};
 use super::writes::{Due, Then, is_writing};

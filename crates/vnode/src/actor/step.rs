@@ -1,6 +1,6 @@
 //! The present step of a copy's transfers, for the simulator's checks.
 
-use rkv_wire::message::RequestId;
+use rkv_messages::message::RequestId;
 
 use super::Actor;
 use crate::catch_up::CatchUp;

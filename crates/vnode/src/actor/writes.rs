@@ -1,9 +1,9 @@
 //! What follows when a write has landed, or has failed.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, CopyId, Message, RequestId, SessionId, Totals};
 use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Store, StoreKey};
-use rkv_wire::message::{Answer, CopyId, Message, RequestId, SessionId, Totals};
 
 use super::commands::{answer, failed, failed_here};
 use super::forwarding::{Gate, Gated};

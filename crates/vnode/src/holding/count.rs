@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use bytes::Bytes;
+use rkv_messages::message::{KeyCount, Totals};
 use rkv_ring::DEFAULT_KEYSPACE;
 use rkv_storage::{Error, Space, Store, StoreKey};
-use rkv_wire::message::{KeyCount, Totals};
 use smallvec::SmallVec;
 
 use super::Holding;

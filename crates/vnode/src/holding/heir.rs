@@ -3,8 +3,8 @@
 //! The sums that copies are compared by are kept by slot, so they are exact at once. The rest is shared out by the number of entries
 //! where a copy is split, so that all parts amount to the whole; it is counted later, one copy after the other.
 
+use rkv_messages::message::KeyCount;
 use rkv_storage::Store;
-use rkv_wire::message::KeyCount;
 
 use super::count::{Tally, earlier};
 use super::{Holding, Vnode};

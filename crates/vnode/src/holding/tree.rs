@@ -5,8 +5,8 @@
 
 use std::ops::RangeInclusive;
 
+use rkv_messages::message::{Span, Sum};
 use rkv_storage::{StoreKey, prefetch};
-use rkv_wire::message::{Span, Sum};
 
 /// The leaves of one copy.
 #[derive(Debug)]

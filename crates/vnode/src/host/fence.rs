@@ -4,8 +4,8 @@
 //! sender of one under an earlier ring is told to pull.
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, CopyId, Role, ServiceId};
 use rkv_ring::NodeName;
-use rkv_wire::message::{Answer, Command, CopyId, Role, ServiceId};
 
 use super::Host;
 use crate::actor::{Asked, Event, ReplyTo};

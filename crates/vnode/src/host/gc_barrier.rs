@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
+use rkv_messages::message::{CopyId, Message, RequestId};
 use rkv_ring::{NodeName, RingId, Status};
-use rkv_wire::message::{CopyId, Message, RequestId};
 
 use super::Host;
 use crate::actor::{Actor, QuietAt};

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use rkv_messages::message::{CopyId, Message, RequestId};
 use rkv_ring::NodeName;
-use rkv_wire::message::{CopyId, Message, RequestId};
 
 use super::Host;
 use crate::actor::Actor;

@@ -10,9 +10,9 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use rkv_messages::message::{Answer, Command, CopyId, Message, RequestId, Role, ServiceId};
 use rkv_ring::{NodeName, Partition, PartitionCount, RingId};
 use rkv_storage::{Awaited, Ended, Error, Job, Listener};
-use rkv_wire::message::{Answer, Command, CopyId, Message, RequestId, Role, ServiceId};
 use smallvec::SmallVec;
 
 use super::{Host, Upward};

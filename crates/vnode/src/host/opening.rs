@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use rkv_messages::message::CopyId;
 use rkv_ring::{Partition, PartitionCount};
 use rkv_storage::{Error, Space, Store, StoreKey};
-use rkv_wire::message::CopyId;
 
 use super::Beginning;
 use super::mailbox::Running;

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
+use rkv_messages::message::CopyId;
 use rkv_ring::{Partition, Ring};
 use rkv_storage::{Error, Job};
-use rkv_wire::message::CopyId;
 
 use super::Host;
 use crate::actor::{Actor, Event, Heir};

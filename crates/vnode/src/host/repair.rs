@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use rkv_messages::message::{CopyId, RepairReport, ServiceId};
 use rkv_ring::{NodeName, Partition, Slot};
 use rkv_storage::StoreKey;
-use rkv_wire::message::{CopyId, RepairReport, ServiceId};
 
 use super::Host;
 use super::mailbox::Mailbox;

@@ -1,8 +1,8 @@
 //! Composes this node's report on its copies and transfers.
 
+use rkv_messages::message::{CopyReport, HintReport, Report, TransferKind, TransferReport};
 use rkv_ring::NodeName;
 use rkv_ring::handoff::PAUSED;
-use rkv_wire::message::{CopyReport, HintReport, Report, TransferKind, TransferReport};
 
 use super::Host;
 use crate::actor::Actor;

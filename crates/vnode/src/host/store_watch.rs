@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
+use rkv_messages::trouble::Cause;
 use rkv_storage::ProblemKind;
-use rkv_wire::trouble::Cause;
 
 use super::Host;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
-use rkv_wire::groups::GroupReport;
-use rkv_wire::message::Vitals;
-use rkv_wire::trouble::{Cause, Trouble};
+use rkv_messages::groups::GroupReport;
+use rkv_messages::message::Vitals;
+use rkv_messages::trouble::{Cause, Trouble};
 
 use super::Host;
 

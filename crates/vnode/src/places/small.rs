@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use rkv_messages::message::CopyId;
 use rkv_ring::NodeName;
-use rkv_wire::message::CopyId;
 
 use super::STALE_MS;
 

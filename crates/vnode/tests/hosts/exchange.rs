@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::items::read_items;
+use rkv_messages::message::{Answer, Command, CopyId, CopyState, Message, Role, Totals};
 use rkv_ring::{Partition, Slot};
 use rkv_storage::checked::Checked;
 use rkv_storage::memory::Memory;
 use rkv_storage::{Backend, Batch, Error, Scan, Space, Stats, StoreKey};
 use rkv_vnode::Service;
 use rkv_vnode::trial::{SETTINGS, Trial};
-use rkv_wire::items::read_items;
-use rkv_wire::message::{Answer, Command, CopyId, CopyState, Message, Role, Totals};
 
 use crate::two::{LARGEST, Largest, Two};
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, CopyId};
 use rkv_ring::{Partition, Slot, moves};
 use rkv_storage::{DiskFault, Space, StoreKey};
 use rkv_vnode::ping::Ping;
 use rkv_vnode::trial::{SETTINGS, Trial};
 use rkv_vnode::{Phase, Service};
-use rkv_wire::message::{Answer, Command, CopyId};
 
 use crate::two::{LARGEST, Largest};
 

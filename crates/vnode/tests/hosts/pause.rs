@@ -1,8 +1,8 @@
 //! Transfers that operators pause: what stops, what goes on, and how all of it ends.
 
+use rkv_messages::message::{Answer, Role, TransferKind};
 use rkv_ring::Ring;
 use rkv_ring::handoff::{HandoffChange, PAUSED};
-use rkv_wire::message::{Answer, Role, TransferKind};
 
 use crate::two::Two;
 

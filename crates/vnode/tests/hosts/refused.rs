@@ -1,9 +1,9 @@
 //! A move between two nodes of which one's disk refuses writes.
 
+use rkv_messages::message::{Answer, CopyId, Message, Role};
 use rkv_ring::Ring;
 use rkv_storage::DiskFault;
 use rkv_vnode::Phase;
-use rkv_wire::message::{Answer, CopyId, Message, Role};
 
 use crate::two::{LARGEST, Two};
 

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, CopyId, CopyState};
 use rkv_ring::plan::{commit, stage_resize};
 use rkv_ring::{PartitionCount, Ring, SLOTS, Slot, resize};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::Service;
 use rkv_vnode::ping::Ping;
 use rkv_vnode::trial::{SETTINGS, Trial};
-use rkv_wire::message::{Answer, Command, CopyId, CopyState};
 
 use crate::two::{LARGEST, Largest};
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::message::{Answer, Command, RequestId, Role, ServiceId};
 use rkv_ring::{NodeName, Partition, Slot};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::router::Route;
 use rkv_vnode::trial::{SETTINGS, Trial};
 use rkv_vnode::{Context, Decision, Merged, Offered, Service, Vnode};
-use rkv_wire::message::{Answer, Command, RequestId, Role, ServiceId};
 
 const SETS: ServiceId = ServiceId(8);
 

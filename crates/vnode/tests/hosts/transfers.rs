@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rkv_messages::message::{Answer, Message, Role, TransferKind};
 use rkv_ring::handoff::HandoffChange;
 use rkv_vnode::ping::Ping;
 use rkv_vnode::trial::{SETTINGS, Trial};
 use rkv_vnode::{Service, Settings};
-use rkv_wire::message::{Answer, Message, Role, TransferKind};
 
 use crate::two::{Largest, Two};
 

@@ -16,15 +16,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::yield_now;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 
-use crate::codec::{Batch, Decoder, FrameError, Kind};
 use crate::handshake::PeerInfo;
-use crate::message::Envelope;
 use crate::tcp::TcpConfig;
 use crate::tcp::queue::{Queue, Taken};
 use crate::tcp::sealed::{Reader, Writer};
 use crate::tcp::shake::Established;
 use crate::tcp::stream::Stream;
 use crate::transport::Handler;
+use rkv_messages::codec::{Batch, Decoder, FrameError, Kind};
+use rkv_messages::message::Envelope;
 
 /// Most messages handed on together.
 const TOGETHER: usize = 32;

@@ -17,12 +17,12 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::handshake::{PeerInfo, Purpose};
-use crate::message::Envelope;
 use crate::tcp::TcpConfig;
 use crate::tcp::connection::Connection;
 use crate::tcp::queue::Queue;
 use crate::tcp::shake::{ConnectError, Established, dial};
 use crate::transport::Handler;
+use rkv_messages::message::Envelope;
 
 /// The way to one node on one lane.
 #[derive(Debug)]

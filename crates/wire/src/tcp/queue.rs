@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::message::Envelope;
+use rkv_messages::message::Envelope;
 
 /// Most messages that wait for one connection.
 pub const QUEUE_MESSAGES: usize = 16 * 1024;

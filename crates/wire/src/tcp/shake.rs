@@ -13,12 +13,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::codec::{Batch, Decoder, Frame, FrameError, Kind, Limits};
 use crate::handshake::{Handshake, HandshakeError, PeerInfo, Purpose, Remote, Role, Step};
 use crate::seal::{Exchange, Keys};
 use crate::tcp::TcpConfig;
 use crate::tcp::reach::connect;
 use crate::tcp::stream::Stream;
+use rkv_messages::codec::{Batch, Decoder, Frame, FrameError, Kind, Limits};
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rkv_kv::Engine;
 use rkv_kv::replica::KV;
+use rkv_messages::message::{CopyState, Report, TransferKind};
+use rkv_messages::trouble::Cause;
 use rkv_quorum::policy::majority;
 use rkv_ring::keyspace::group_number;
 use rkv_ring::{Partition, Status};
 use rkv_vnode::View;
-use rkv_wire::message::{CopyState, Report, TransferKind};
-use rkv_wire::trouble::Cause;
 
 use super::text::{Kind, Text};
 
@@ -296,7 +296,7 @@ pub(super) fn write_transfers(engine: &Engine, report: &Report, text: &mut Text)
 
 #[cfg(test)]
 mod tests {
-    use rkv_wire::message::HintReport;
+    use rkv_messages::message::HintReport;
 
     use super::super::super::survey::fixture;
     use super::*;

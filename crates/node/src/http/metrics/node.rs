@@ -1,8 +1,8 @@
 //! Metrics of this node: its clients, its store, its process.
 
 use rkv_kv::Engine;
+use rkv_messages::message::{CopyState, Report};
 use rkv_ring::DEFAULT_KEYSPACE;
-use rkv_wire::message::{CopyState, Report};
 
 use super::text::{Kind, Text};
 use crate::process;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::redis::RedisMessage;
 use rkv_resp::{Arguments, CommandError, Reply, integer};
-use rkv_wire::redis::RedisMessage;
 
 use super::super::inbox::Promise;
 use super::super::lanes::Access;

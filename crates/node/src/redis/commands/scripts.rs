@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::redis::RedisMessage;
 use rkv_resp::{Arguments, CommandError, Reply, node};
-use rkv_wire::redis::RedisMessage;
 
 use super::super::inbox::Promise;
 use super::super::lanes::Access;

@@ -5,15 +5,15 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use rkv_messages::message::{
+    Answer, Command, CopyId, Message, Report, Role, ServiceId, Totals, TransferKind, TransferReport,
+};
 use rkv_ring::{NodeName, Partition, Ring, Slot, moves};
 use rkv_storage::{Space, StoreKey};
 use rkv_vnode::actor::Actor;
 use rkv_vnode::ping::Ping;
 use rkv_vnode::trial::{SETTINGS, Trial};
 use rkv_vnode::{Context, Decision, Merged, Phase, Service, Settings, Vnode};
-use rkv_wire::message::{
-    Answer, Command, CopyId, Message, Report, Role, ServiceId, Totals, TransferKind, TransferReport,
-};
 
 pub(crate) const LARGEST: ServiceId = ServiceId(9);
 

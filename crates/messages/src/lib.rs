@@ -1,0 +1,31 @@
+//! The messages that nodes and clients exchange, and their encoding.
+//!
+//! This crate performs no I/O, so the state machines and the simulator can use it without
+//! depending on sockets or TLS. `rkv-wire` transports the encoded frames.
+//!
+//! **Invariant:** decoding untrusted bytes takes bounded memory and never panics.
+//!
+//! In reading order:
+//!
+//! - [`message`]: all messages between nodes
+//! - [`request`]: client requests and replies; [`machine`] and [`siblings`] define those for state
+//!   machines and for sibling values
+//! - [`items`]: many entries in one message body
+//! - [`groups`]: messages between Raft groups
+//! - [`redis`]: messages between the Redis listeners of different nodes
+//! - [`trouble`]: the alarms that a node reports
+//! - [`codec`]: framing; `compact` is a fixed layout for the most frequent messages
+
+pub mod codec;
+mod compact;
+pub mod groups;
+pub mod items;
+pub mod machine;
+pub mod message;
+pub mod redis;
+pub mod request;
+pub mod siblings;
+pub mod trouble;
+
+pub use codec::{MAX_BODY, MAX_HEADER};
+pub use message::{Envelope, Lane, Message};

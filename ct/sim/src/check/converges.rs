@@ -1,0 +1,94 @@
+//! Promise 10: after the last fault, within a bound: equal copies across each row, no hints, moves, leftovers or copies
+//! that catch up.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rkv_messages::message::CopyState;
+use rkv_ring::{NodeName, Status};
+use rkv_storage::{Space, StoreKey};
+
+use crate::check::versions;
+use crate::node::SimNode;
+
+/// Whether everything has come to rest.
+pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
+    let mut ring = None;
+    // The others may all have left it.
+    let alone = nodes.iter().filter(|node| !node.left).count() == 1;
+    for node in nodes.iter().filter(|node| !node.left) {
+        let running = node
+            .running
+            .as_ref()
+            .ok_or_else(|| format!("{} does not run", node.name))?;
+        let view = running.engine.view();
+        if (view.ring().members.len() < 2 && !alone)
+            || !view.ring().members.contains_key(&node.name)
+        {
+            return Err(format!("{} is in no cluster with others", node.name));
+        }
+        if !view.ring().moves.is_empty() || !view.ring().next.is_empty() {
+            return Err(format!("{} knows of moves", node.name));
+        }
+        if view.ring().shrinks_to.is_some() {
+            return Err(format!("{} waits for fewer partitions", node.name));
+        }
+        let mut members = view.ring().members.values();
+        if members.any(|member| member.status == Status::Exiting) {
+            return Err(format!(
+                "{} knows of a member that has not gone yet",
+                node.name
+            ));
+        }
+        match &ring {
+            None => ring = Some(view.ring().clone()),
+            Some(ring) if ring.id() != view.id() => {
+                return Err(format!("{} routes by another ring", node.name));
+            }
+            Some(_) => {}
+        }
+        let report = running.engine.host().report();
+        if let Some(copy) = report
+            .copies
+            .iter()
+            .find(|copy| copy.state != CopyState::Serving)
+        {
+            let (partition, state) = (copy.copy.partition, copy.state);
+            return Err(format!("{}: partition {partition} is {state:?}", node.name));
+        }
+        if !report.hints.is_empty() {
+            return Err(format!("{} holds hints", node.name));
+        }
+        if running.engine.in_flight() > 0 {
+            return Err(format!("{} has requests under way", node.name));
+        }
+    }
+    let Some(ring) = ring else {
+        return Ok(());
+    };
+    let digests = |node| -> BTreeMap<Bytes, u64> {
+        let versions = versions(node).into_iter();
+        versions.map(|(key, it)| (key, it.digest())).collect()
+    };
+    let there = nodes.iter().filter(|node| !node.left);
+    let all: Vec<(&NodeName, BTreeMap<Bytes, u64>)> =
+        there.map(|node| (&node.name, digests(node))).collect();
+    for partition in ring.partitions.partitions() {
+        let (start, end) = StoreKey::range(Space::Data, 1, ring.partitions.slots(partition));
+        let mut first = None;
+        for (node, held) in &all {
+            let held = || held.range(start.clone()..end.clone());
+            if !ring.owns(node, partition) {
+                if held().next().is_some() {
+                    return Err(format!("{node} keeps partition {partition}"));
+                }
+                continue;
+            }
+            let (name, other) = first.get_or_insert_with(|| (*node, held()));
+            if !other.clone().eq(held()) {
+                return Err(format!("{node} and {name} differ in partition {partition}"));
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,81 @@
+//! Simulates a whole cluster in one thread, from one seed.
+//!
+//! The state machines are the program's own. The network, the disks, the clocks, gossip and the faults are drawn from the
+//! seed, so the same seed gives the same run and the same trace digest.
+//!
+//! In reading order:
+//!
+//! - [`options`]: the configuration that a seed selects
+//! - [`world`]: the cluster, its network, its clients and the nemesis
+//! - [`node`]: one node; [`strong`]: its Raft groups
+//! - [`disk`]: what survives a crash; [`landing`]: which writes are persisted together
+//! - [`history`], [`collections`], [`commands`]: client operations on strings, on hashes and on the
+//!   strong keyspace
+//! - [`check`]: the invariants, one per file
+//! - [`occurrence`]: the events that a long run must cover
+
+pub mod check;
+pub mod collections;
+pub mod commands;
+pub mod disk;
+pub mod history;
+pub mod landing;
+pub mod node;
+pub mod occurrence;
+pub mod options;
+pub mod strong;
+pub mod world;
+
+pub use options::{Council, Options};
+pub use world::{Outcome, World};
+
+use rkv_vnode::Fault;
+
+/// Every fault that the checks must catch.
+pub const FAULTS: [Fault; 20] = [
+    Fault::OverwriteInsteadOfMerge,
+    Fault::AckBeforeForward,
+    Fault::DeleteSourceEarly,
+    Fault::EmptiedCopyVotes,
+    Fault::HintToOldOwner,
+    Fault::ExpireRewritesValue,
+    Fault::FloorNotAppliedAtOpening,
+    Fault::MergeIgnoresFloor,
+    Fault::FloorOfOneClock,
+    Fault::MajoritySkipped,
+    Fault::HintAckedBeforeSync,
+    Fault::ReapByAgeAlone,
+    Fault::FallbackAbsenceVotes,
+    Fault::GetNeverHedges,
+    Fault::MergeIntoLeftover,
+    Fault::DeadIdentityReused,
+    Fault::ReapDespiteHints,
+    Fault::UntriedTakenForDead,
+    Fault::OwnClockAlone,
+    Fault::PartsOutliveDelete,
+];
+
+/// Faults of strong groups that the checks must catch.
+pub const STRONG_FAULTS: [Fault; 4] = [
+    Fault::EntryNotSynced,
+    Fault::NoStones,
+    Fault::NumberReused,
+    Fault::SessionForgotten,
+];
+
+/// Faults that show in less than one life of fifty: too long for every run of the tests.
+pub const RARE_FAULTS: [Fault; 7] = [
+    Fault::VoteNotSynced,
+    Fault::ReadWithoutBarrier,
+    Fault::ResumeByCursorAlone,
+    Fault::PromiseNotPersisted,
+    Fault::ForcedOwnerVotes,
+    Fault::DriftCheckOnMerges,
+    Fault::ActOnOldReady,
+];
+
+/// The fault of that name.
+pub fn fault_named(name: &str) -> Option<Fault> {
+    let mut all = FAULTS.into_iter().chain(STRONG_FAULTS).chain(RARE_FAULTS);
+    all.find(|fault| format!("{fault:?}") == name)
+}

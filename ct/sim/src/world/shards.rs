@@ -1,0 +1,44 @@
+//! The strong keyspace is split into shards and merged again, wherever and whenever.
+
+use crate::strong::groups_view;
+use rand::RngExt;
+use rkv_ring::cluster::AdminRequest;
+use rkv_ring::keyspace::{KeyspaceChange, STRONG_NAME, Settings, ShardChange};
+
+use super::World;
+
+/// At least and at most so many.
+const SHARDS: &str = "1..6";
+
+impl World {
+    /// Somebody asks for a split or a merge; first of all that there may be any.
+    pub(super) fn reshard(&mut self, node: usize) {
+        let Some(running) = &self.nodes[node].running else {
+            return;
+        };
+        let view = running.engine.view();
+        let listed = groups_view(&view).groups;
+        let listed: Vec<_> = listed.iter().filter(|it| !it.is_expected).collect();
+        if listed.is_empty() || self.paused.contains_key(&node) {
+            return;
+        }
+        let one = listed[self.rng.random_range(0..listed.len())];
+        let group = (one.group.number & u64::from(u32::MAX)) as u32;
+        let name = STRONG_NAME.to_owned();
+        let (change, what) = if one.policy.most() == 1 {
+            let settings = Settings::of(&[("shards", SHARDS)]);
+            (KeyspaceChange::Set { name, settings }, "asked for shards")
+        } else if self.rng.random_range(0..3) == 0 {
+            let change = ShardChange::Merge { left: group };
+            (KeyspaceChange::Shards { name, change }, "asked to merge")
+        } else {
+            let at = self.rng.random_range(one.slots.0..one.slots.1);
+            let change = ShardChange::Split { group, at };
+            (KeyspaceChange::Shards { name, change }, "asked to split")
+        };
+        self.tell(|| format!("{} is asked for {change:?}", self.nodes[node].name));
+        self.count(what);
+        let request = AdminRequest::Keyspace(change);
+        self.with(node, |engine| engine.admin(request, Box::new(|_| ())));
+    }
+}

@@ -1,0 +1,354 @@
+//! The strong keyspaces of the simulated nodes, and the clients that use them.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, mpsc};
+
+use rand::RngExt;
+use rkv_groups::{AskId, Effect, Event, Glance, Identity};
+use rkv_messages::message::Message;
+use rkv_raft::{GroupId, Options};
+use rkv_ring::cluster::{AdminRequest, Stored};
+use rkv_ring::keyspace::{KeyspaceChange, STRONG_NAME, ShardChange};
+use rkv_storage::{Job, Store as _};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::client::AFTERWARDS_MS;
+use super::{Happening, World};
+use crate::check::{housed, linear};
+use crate::commands::{Deed, Fate};
+use crate::node::Wish;
+use crate::strong::{self, Strong};
+
+/// How long a client waits, or another one.
+const TIMEOUTS_MS: [u64; 2] = [1_000, 4_000];
+/// So much log is kept for who is behind: little, so that states are sent too.
+const KEEP_BYTES: usize = 4 << 10;
+
+impl World {
+    /// What the node's disk holds of groups.
+    pub(super) fn open_strong(
+        &self,
+        node: usize,
+        stored: &Stored,
+        holds: &Arc<AtomicBool>,
+    ) -> Option<Strong> {
+        if !self.options.strong {
+            return None;
+        }
+        let sim = &self.nodes[node];
+        let life = self.identity(node).incarnation;
+        let drawn = format!("{} {node} {}", self.options.seed, sim.boot);
+        let identity = Identity {
+            node: sim.name.clone(),
+            life: format!("{}~{life}", sim.name).into(),
+            boot: sim.folder_boot,
+            seed: xxh3_64(drawn.as_bytes()),
+            may_lack: sim.comes_back(&stored.ring),
+        };
+        let options = Options {
+            keep_bytes: KEEP_BYTES,
+            fault: strong::fault(self.options.fault),
+            ..Options::default()
+        };
+        let opened = Strong::open(&identity, sim.disk.clone(), options, self.now(), holds);
+        Some(opened.expect("a simulated disk opens"))
+    }
+
+    /// The groups of a node that has just started hear of it.
+    pub(super) fn groups_start(&mut self, node: usize) {
+        if let Some(strong) = self.strong(node) {
+            let opened: Vec<Glance> = strong.groups.glances().collect();
+            self.observer.groups_opened(&opened);
+        }
+        self.look_at_groups(node);
+    }
+
+    /// Tells the groups of a node what has changed.
+    pub(super) fn look_at_groups(&mut self, node: usize) {
+        let now_ms = self.now();
+        let Some(running) = &mut self.nodes[node].running else {
+            return;
+        };
+        if let Some(strong) = &mut running.strong
+            && strong.look(&running.engine, now_ms)
+        {
+            self.settle_groups(node);
+        }
+    }
+
+    /// Something happens to the groups of a node.
+    pub(super) fn tell_groups(&mut self, node: usize, event: Event) {
+        let now_ms = self.now();
+        if let Some(strong) = self.strong(node) {
+            strong.groups.take(now_ms, event);
+            self.settle_groups(node);
+        }
+    }
+
+    /// Their time has come.
+    pub(super) fn groups_are_due(&mut self, node: usize) {
+        let now_ms = self.now();
+        if let Some(strong) = self.strong(node) {
+            strong.due_ms = u64::MAX;
+            self.note(8, node);
+            if strong_is_due(self.strong(node), now_ms) {
+                return self.settle_groups(node);
+            }
+            self.plan_groups(node);
+        }
+    }
+
+    fn strong(&mut self, node: usize) -> Option<&mut Strong> {
+        self.nodes[node].running.as_mut()?.strong.as_mut()
+    }
+
+    fn settle_groups(&mut self, node: usize) {
+        let (now_ms, boot) = (self.now(), self.nodes[node].boot);
+        let (mut effects, is_lost) = (Vec::new(), self.observer.groups_are_excused());
+        let Some(strong) = self.strong(node) else {
+            return;
+        };
+        strong.groups.settle(now_ms, &mut effects);
+        strong.tell(is_lost);
+        if let Some(running) = &self.nodes[node].running
+            && let Some(strong) = &running.strong
+        {
+            self.observer.groups_seen(&strong.groups);
+        }
+        for effect in effects {
+            self.carry_out(node, boot, effect);
+        }
+        self.with(node, |_| ());
+        self.plan_groups(node);
+    }
+
+    fn plan_groups(&mut self, node: usize) {
+        let (now_ms, boot) = (self.now(), self.nodes[node].boot);
+        let Some(strong) = self.strong(node) else {
+            return;
+        };
+        let due_ms = strong.groups.due().max(now_ms + 1);
+        if due_ms < strong.due_ms {
+            strong.due_ms = due_ms;
+            self.push(due_ms - now_ms, Happening::GroupsDue { node, boot });
+        }
+    }
+
+    fn carry_out(&mut self, node: usize, boot: u64, effect: Effect) {
+        let Some(running) = &self.nodes[node].running else {
+            return;
+        };
+        let disk = &self.nodes[node].disk;
+        match effect {
+            Effect::Write { by, batch, sync } => {
+                let wishes = running.wishes.clone();
+                let done = Box::new(move |result| wishes.lock().push(Wish::Written(by, result)));
+                let batch = Arc::unwrap_or_clone(batch);
+                disk.submit(Job { batch, sync, done });
+            }
+            Effect::Evaluate { .. } => unreachable!("no client here sends scripts"),
+            Effect::Notify { .. } => unreachable!("no events are asked for"),
+            Effect::Run(_) => unreachable!("no machine runs here"),
+            Effect::Snapshot { by, to, range } => {
+                let (tell, told) = mpsc::channel();
+                let done = Box::new(move |entries| drop(tell.send(entries)));
+                disk.snapshot(range.0, range.1, done);
+                let entries = told.recv().expect("a simulated disk answers at once");
+                let event = Box::new(Event::Opened { by, to, entries });
+                self.count("state sent");
+                self.push(1, Happening::Groups { node, boot, event });
+            }
+            Effect::DropRange(from, to) => disk.drop_range(from, to, Box::new(|_| {})),
+            Effect::Send { to, message, body } => {
+                self.observer.groups_say(&message);
+                let message = Box::new(message);
+                let message = Message::Raft { message, body };
+                running.wishes.lock().push(Wish::Send(to, message));
+            }
+            Effect::Answer { ask, result } => {
+                self.tell(|| format!("command {} ends {result:?}", ask.0));
+                self.count(match &result {
+                    Ok(_) => "command done",
+                    Err(rkv_groups::Failure::Unknown) => "command unknown",
+                    Err(_) => "command without leader",
+                });
+                self.commands.ends(ask.0 as usize, &result);
+            }
+            Effect::Shards { keyspace, change } => {
+                self.tell(|| format!("{} says {change:?}", self.nodes[node].name));
+                let outcome = match change {
+                    ShardChange::IsSplit { .. } => Some("shard split"),
+                    ShardChange::IsMerged { .. } => Some("shards merged"),
+                    _ => None,
+                };
+                let name = keyspace;
+                let request = AdminRequest::Keyspace(KeyspaceChange::Shards { name, change });
+                running.engine.admin(request, Box::new(|_| ()));
+                outcome.into_iter().for_each(|what| self.count(what));
+            }
+            Effect::Begin {
+                keyspace,
+                group,
+                over,
+                store,
+            } => {
+                let change = KeyspaceChange::Begin {
+                    name: keyspace,
+                    group,
+                    over,
+                    founder: self.nodes[node].name.clone(),
+                    store: store.0,
+                    is_machine: false,
+                };
+                self.tell(|| format!("{} asks for {change:?}", self.nodes[node].name));
+                let request = AdminRequest::Keyspace(change);
+                running.engine.admin(request, Box::new(|_| ()));
+            }
+        }
+    }
+
+    // ---- clients -----------------------------------------------------------------------------------------------------
+
+    /// A client asks one node something of the strong keyspace.
+    pub(super) fn command(&mut self) {
+        if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
+            return;
+        }
+        let rest = if self.healed { 400 } else { 120 };
+        let after = self.rng.random_range(1..rest);
+        self.push(after, Happening::Command);
+        let node = self.rng.random_range(0..self.nodes.len());
+        if self.options.shards && !self.healed && self.rng.random_range(0..15) == 0 {
+            return self.reshard(node);
+        }
+        let is_founder = node == 0 && self.nodes[node].life == 0;
+        if is_founder || self.is_joined(node) {
+            let number = self.commands.all.len() as u64;
+            let (key, deed) = match self.rng.random_range(0..12) {
+                0..3 => ("counter", Deed::Increment),
+                3 => ("counter", Deed::Count),
+                4 | 5 => ("list", Deed::Push(number)),
+                6 => ("list", Deed::List),
+                7 | 8 => ("register", Deed::Set(number)),
+                _ => ("register", Deed::Get),
+            };
+            let which = self.rng.random_range(0..2);
+            self.ask_groups(node, &format!("{key}{which}"), deed);
+        }
+    }
+
+    fn ask_groups(&mut self, node: usize, key: &str, deed: Deed) {
+        if self.nodes[node].running.is_none() || self.paused.contains_key(&node) {
+            return;
+        }
+        let (number, request) = self.commands.begins(key, deed);
+        self.tell(|| {
+            let name = &self.nodes[node].name;
+            format!("{name} is asked for {deed:?} of {key}, command {number}")
+        });
+        let patience_ms = TIMEOUTS_MS[self.rng.random_range(0..TIMEOUTS_MS.len())];
+        let event = Event::Ask {
+            ask: AskId(number as u64),
+            keyspace: STRONG_NAME.to_owned(),
+            request: request.into(),
+            until_ms: self.now() + patience_ms,
+        };
+        self.tell_groups(node, event);
+    }
+
+    /// A disk is lost: what was acknowledged may be gone with it.
+    pub(super) fn groups_lose_a_disk(&mut self) {
+        if self.options.strong && !self.groups_bear_a_loss() {
+            self.count("a group lost");
+            self.observer.excuse_groups();
+        }
+    }
+
+    // ---- what is promised --------------------------------------------------------------------------------------------
+
+    /// Whether a disk may be lost now: of a group that is to have less than three replicas for good nothing is learned by waiting.
+    pub(super) fn groups_may_forget(&self) -> bool {
+        let is_small = self.options.leaves && self.nodes.len() < 4;
+        let is_over = !self.options.strong || self.observer.groups_are_excused();
+        is_over || is_small || self.groups_bear_a_loss()
+    }
+
+    /// Whether what groups have acknowledged outlives the loss of a disk.
+    fn groups_bear_a_loss(&self) -> bool {
+        let mut groups: BTreeMap<GroupId, Vec<Glance>> = BTreeMap::new();
+        for (at, node) in self.nodes.iter().enumerate() {
+            let running = node
+                .running
+                .as_ref()
+                .filter(|_| !self.paused.contains_key(&at));
+            let strong = running.and_then(|running| running.strong.as_ref());
+            for glance in strong.iter().flat_map(|strong| strong.groups.glances()) {
+                groups.entry(glance.group).or_default().push(glance);
+            }
+        }
+        let bears = |replicas: &Vec<Glance>| {
+            let leads = |glance: &&Glance| glance.status.is_leader;
+            let leader = replicas.iter().filter(leads);
+            let leader = leader.max_by_key(|glance| glance.status.term);
+            leader.is_some_and(|leader| {
+                let members = &leader.status.members;
+                let has_all = |glance: &&Glance| glance.status.last >= leader.status.commit;
+                let whole = replicas.iter().filter(has_all);
+                let voters = whole.filter(|glance| members.voters.contains(&glance.id));
+                !members.is_joint() && members.voters.len() > 2 && voters.count() > 2
+            })
+        };
+        let was_any = self.observer.committed() > 0;
+        !was_any || (!groups.is_empty() && groups.values().all(bears))
+    }
+
+    /// Whether all replicas are where the ring wants them, with equal states.
+    pub(super) fn groups_have_settled(&self) -> Result<(), String> {
+        match self.options.strong && !self.observer.groups_are_excused() {
+            true => housed::settled(&self.nodes),
+            false => Ok(()),
+        }
+    }
+
+    /// Everything is read once more, at every node.
+    pub(super) fn read_groups_back(&mut self) {
+        if !self.options.strong || self.observer.groups_are_excused() {
+            return;
+        }
+        self.commands_before = self.commands.all.len();
+        for node in 0..self.nodes.len() {
+            for which in 0..2 {
+                self.ask_groups(node, &format!("counter{which}"), Deed::Count);
+                self.ask_groups(node, &format!("list{which}"), Deed::List);
+                self.ask_groups(node, &format!("register{which}"), Deed::Get);
+            }
+        }
+    }
+
+    /// Whether all that was read back is answered.
+    pub(super) fn groups_are_read(&self) -> Result<bool, String> {
+        if self.observer.groups_are_excused() {
+            return Ok(true);
+        }
+        let last = &self.commands.all[self.commands_before..];
+        if let Some(lost) = last.iter().find(|it| it.fate == Fate::Nothing) {
+            return Err(format!(
+                "17 housed: nobody leads when all is well: {lost:?}"
+            ));
+        }
+        Ok(last.iter().all(|it| it.ended < u64::MAX))
+    }
+
+    /// Whether the replies that clients got until now are right.
+    pub(super) fn replies_are_right(&self) -> Result<(), String> {
+        match self.observer.groups_are_excused() {
+            true => Ok(()),
+            false => linear::all(&self.commands).map_err(|why| format!("14 linear: {why}")),
+        }
+    }
+}
+
+fn strong_is_due(strong: Option<&mut Strong>, now_ms: u64) -> bool {
+    strong.is_some_and(|strong| strong.groups.due() <= now_ms)
+}
