@@ -3,11 +3,12 @@
 //! A collection is the key's own object, its head, and an object for each field or member, its parts
 //! (`rkv_quorum::object::Collection`). Each is read and written by itself, with quorums like any key, so a write of one field costs
 //! that field. `read` fields by name · `pages` all of them · `write` changes some · `several` runs many requests side by side.
-//! `text` puts strings together · `count` INCR · `siblings` values side by side.
+//! `text` puts strings together · `count` INCR · `score` encodes scores · `siblings` values side by side.
 
 mod count;
 mod pages;
 mod read;
+mod score;
 mod several;
 mod siblings;
 mod text;
@@ -24,6 +25,7 @@ use crate::keyspace::Keyspace;
 pub use count::Added;
 pub(crate) use count::Numbers;
 pub use pages::Wanted;
+pub use score::{score_bytes, score_of};
 pub use siblings::{MOST_SIBLINGS, Over, Seen, Sibling, Siblings, ending_of};
 pub use write::{Change, Changed};
 

@@ -11,30 +11,18 @@
 //!
 //! ## Inside
 //!
-//! In reading order: `command_line` all commands · `config` what can be configured · `start` one node, from its parts · `cli` the
-//! commands that talk to a node · `tls` how clients come in over TLS · `records` keys on their way out of a keyspace or into one ·
-//! `demo` three nodes that lose one of them.
+//! This crate assembles a node from `rkv-server`, `rkv-redis` and `rkv-http`, and runs the command
+//! line of `rkv-cli`. In reading order:
+//!
+//! - `start`: starts and stops the node and its listeners; `log`, `signals` and `tls` support it
+//! - `led`, `machine`: host user-defined state machines, with Raft and with merging
 
-mod cli;
-mod command_line;
-mod config;
-mod demo;
-mod documents;
-mod duration;
-mod http;
 mod led;
 mod log;
 mod machine;
 #[cfg(test)]
 #[path = "../../tls/tests/made/mod.rs"]
 mod made;
-#[cfg(test)]
-mod packages;
-#[cfg(test)]
-mod pages;
-mod process;
-mod records;
-mod redis;
 mod signals;
 mod start;
 mod tls;
@@ -119,6 +107,12 @@ impl Node {
 
     /// Carries out the command line, as `rkv` does: `start` runs the node until it is told to stop.
     pub fn main(self) -> ExitCode {
-        command_line::main(self.services)
+        rkv_cli::main(Box::new(|options| {
+            log::init(&options.config.log);
+            for warning in &options.warnings {
+                tracing::warn!(target: "rkv_node::command_line", "{warning}");
+            }
+            start::run(options.config, options.faults, self.services)
+        }))
     }
 }

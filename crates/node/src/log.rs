@@ -6,7 +6,7 @@ use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::config::{Log, LogFormat};
+use rkv_config::{Log, LogFormat};
 
 /// From now on log lines go to stderr as `log` says; coloured only on a terminal that wants it.
 pub(crate) fn init(log: &Log) {

@@ -17,12 +17,12 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::config::{Config, Secret, Speaks};
-use crate::http::{self, FaultsHandle, Http, NodeState, Patience, Watched};
-use crate::process;
-use crate::redis::{self, RedisConfig, Threads};
 use crate::signals::{Signals, outlive_the_terminal};
-use crate::tls::{self, Door};
+use crate::tls;
+use rkv_config::{Config, Secret, Speaks};
+use rkv_http::{FaultsHandle, Http, NodeState, Patience, Watched};
+use rkv_redis::{RedisConfig, Threads};
+use rkv_server::process;
 
 /// How long a node that is told to stop serves on: `/health/ready` says 503 and the other nodes have heard of it, so that whoever
 /// has a choice goes elsewhere before connections close.
@@ -120,7 +120,7 @@ async fn serve(
     let (stop, stopped) = watch::channel(false);
     let handle = faults.then(|| FaultsHandle::new(switches.links, switches.disk));
     let token = config.http.token.as_ref().map(|t| t.expose().to_owned());
-    let door = |speaks| Door::new(certificates.as_ref(), config.tls.speaks(speaks));
+    let door = |speaks| tls::gate(certificates.as_ref(), config.tls.speaks(speaks));
     let http_door = door(config.tls.http);
     let mut redis_config = redis_config(config, &addresses);
     redis_config.door = door(config.tls.redis);
@@ -139,9 +139,9 @@ async fn serve(
         watched,
         Patience::default(),
     );
-    let router = http::router(http);
+    let router = rkv_http::router(http);
     let mut http_stop = stopped.clone();
-    let http = tokio::spawn(http::serve(
+    let http = tokio::spawn(rkv_http::serve(
         http_listener,
         http_door,
         router,
@@ -150,7 +150,7 @@ async fn serve(
             let _ = http_stop.wait_for(|stop| *stop).await;
         },
     ));
-    let redis = tokio::spawn(redis::serve(
+    let redis = tokio::spawn(rkv_redis::serve(
         redis_listener,
         node.engine().clone(),
         redis_config,

@@ -1,4 +1,4 @@
-//! Prints `crates/node/COMMANDS.md`.
+//! Prints `crates/redis/COMMANDS.md`.
 
 fn main() {
     print!("{}", rkv_resp::markdown::markdown());

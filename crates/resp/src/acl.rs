@@ -4,6 +4,7 @@
 //! selectors: a request passes where one selector allows all of it. `keyspace=NAME` is rkv's own: with it, no other keyspace may be
 //! used.
 
+mod account;
 mod commands;
 
 use std::fmt::Write as _;
@@ -13,6 +14,7 @@ use bytes::Bytes;
 use crate::glob::matches;
 use crate::{CommandError, Reply};
 
+pub use account::Account;
 use commands::{Access, Command};
 
 /// What an error of Redis says of a name that is none.

@@ -1,6 +1,6 @@
-//! Writes `crates/node/COMMANDS.md` from the table of commands.
+//! Writes `crates/redis/COMMANDS.md` from the table of commands.
 //!
-//! A test compares the file with this; `cargo run -p rkv-resp --example commands > crates/node/COMMANDS.md` writes it anew.
+//! A test compares the file with this; `cargo run -p rkv-resp --example commands > crates/redis/COMMANDS.md` writes it anew.
 
 use std::fmt::Write as _;
 
@@ -12,7 +12,7 @@ const HEAD: &str = "\
 
 Made from the table of commands (`crates/resp/src/table`); do not edit. To make it anew:
 
-    cargo run -p rkv-resp --example commands > crates/node/COMMANDS.md
+    cargo run -p rkv-resp --example commands > crates/redis/COMMANDS.md
 
 RESP2 and RESP3, inline commands, and the errors of Redis 7 letter by letter. `scripts/replies` holds the replies against
 those of a real redis-server.

@@ -12,7 +12,7 @@
 //! what nodes publish · `twins` whether another process has that folder's identity · `comeback` what follows from that ·
 //! `hearing` events from gossip · `routine` periodic work · `membership` whether the cluster goes by this node · `seeds`
 //! which node it asks to join · `reached` whether addresses lead to members · `ring_disk` makes the ring's files fail on
-//! purpose · `world` sockets and clocks · `strong` the strong keyspaces, `asides` what is kept of theirs · `redis_peers` what Redis listeners tell each other · `inbox` messages that arrive ·
+//! purpose · `world` sockets and clocks · [`process`] resource usage and limits · `strong` the strong keyspaces, `asides` what is kept of theirs · `redis_peers` what Redis listeners tell each other · `inbox` messages that arrive ·
 //! [`clients`] which requests of clients are accepted · `request` carries them out, `strong_request` those to strong keyspaces, [`plain_values`] gets and puts there, `keyspace_request` those about them, `siblings_request` those about values side by side.
 
 mod asides;
@@ -30,6 +30,7 @@ pub mod node;
 mod opening;
 pub mod plain_values;
 mod presence;
+pub mod process;
 mod reached;
 mod redis_peers;
 mod request;

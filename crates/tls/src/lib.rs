@@ -2,10 +2,12 @@
 //!
 //! **Invariant:** a listener always has a certificate that worked when it was read. Files that are broken change nothing.
 //!
-//! In reading order: `pem` what a file holds · [`server`] the certificate of a listener · [`client`] whom a client trusts.
+//! In reading order: `pem` what a file holds · [`server`] the certificate of a listener · [`gate`] accepts TLS and plaintext
+//! on one port · [`client`] whom a client trusts.
 //! Errors name the key or flag, the file and the cause.
 
 pub mod client;
+pub mod gate;
 mod pem;
 pub mod server;
 

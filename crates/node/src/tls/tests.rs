@@ -1,29 +1,13 @@
-use std::path::Path;
-
 use axum::Router;
 use axum::routing::get;
-use rkv_tls::client;
+use rkv_tls::{Source, client};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::cli::api::Node;
-use crate::cli::failure::Failure;
-use crate::http::{Patience, serve};
-use crate::made::{Authority, file};
-
-/// What a node in `folder` opens its listeners with; `ca.pem` is who signed its certificate.
-pub(crate) fn door(folder: &Path, speaks: Speaks) -> Door {
-    let ours = Authority::new("ours");
-    file(folder, "ca.pem", &ours.pem);
-    let node = ours.make("127.0.0.1", 2100);
-    let tls = Tls {
-        cert_file: Some(file(folder, "node.pem", node.certificate)),
-        key_file: Some(file(folder, "node.key", node.key)),
-        ..Tls::default()
-    };
-    let certificates = Certificates::open(tls.files().unwrap()).unwrap();
-    Door::new(Some(&Arc::new(certificates)), speaks).unwrap()
-}
+use crate::made::listener_certificates;
+use rkv_cli::api::Node;
+use rkv_cli::failure::Failure;
+use rkv_http::{Patience, serve};
 
 /// What the command line gets from `url`.
 async fn ask(url: String, authorities: Option<std::path::PathBuf>) -> Result<String, Failure> {
@@ -47,12 +31,12 @@ async fn the_command_line_talks_to_a_node_that_it_trusts() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let router = Router::new().route("/", get(async || "hello"));
-        let door = door(folder.path(), speaks);
+        let certificates = listener_certificates(folder.path());
         let authority = folder.path().join("ca.pem");
         let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
         let serving = tokio::spawn(serve(
             listener,
-            Some(door),
+            gate(Some(&certificates), speaks),
             router,
             Patience::default(),
             async { drop(stopped.await) },
@@ -84,74 +68,5 @@ async fn the_command_line_talks_to_a_node_that_it_trusts() {
         }
         drop(stop);
         serving.await.unwrap();
-    }
-}
-
-/// Lost without it: a slip in `[tls]` is found out by the first client.
-#[test]
-fn keys_that_need_each_other_are_named() {
-    let some = || Some("file".into());
-    let tls = Tls::default;
-    for (tls, named) in [
-        (tls(), None),
-        (
-            Tls {
-                cert_file: some(),
-                ..tls()
-            },
-            Some("tls.key_file"),
-        ),
-        (
-            Tls {
-                key_file: some(),
-                ..tls()
-            },
-            Some("tls.cert_file"),
-        ),
-        (
-            Tls {
-                redis: Some(Speaks::Off),
-                ..tls()
-            },
-            None,
-        ),
-        (
-            Tls {
-                redis: Some(Speaks::Optional),
-                ..tls()
-            },
-            Some("tls.redis"),
-        ),
-        (
-            Tls {
-                http: Some(Speaks::Required),
-                ..tls()
-            },
-            Some("tls.http"),
-        ),
-        (
-            Tls {
-                cert_file: some(),
-                key_file: some(),
-                ..tls()
-            },
-            None,
-        ),
-        (
-            Tls {
-                cert_file: some(),
-                key_file: some(),
-                auth_clients: AuthClients::Yes,
-                ..tls()
-            },
-            Some("tls.ca_file"),
-        ),
-    ] {
-        let found = tls.contradiction();
-        assert_eq!(found.is_some(), named.is_some(), "{found:?}");
-        assert!(
-            found.iter().all(|text| text.contains(named.unwrap())),
-            "{found:?}"
-        );
     }
 }

@@ -3,11 +3,14 @@
 #![allow(dead_code, unreachable_pub)] // not each test uses all of it
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     date_time_ymd,
 };
+use rkv_tls::Source;
+use rkv_tls::server::{Certificates, Files};
 
 /// Who signs certificates.
 pub struct Authority {
@@ -70,4 +73,22 @@ pub fn file(folder: &Path, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
     let path = folder.join(name);
     std::fs::write(&path, text).unwrap();
     path
+}
+
+/// Creates a listener's certificate for 127.0.0.1 in `directory`, and its authority in `ca.pem`.
+pub(crate) fn listener_certificates(directory: &Path) -> Arc<Certificates> {
+    let authority = Authority::new("ours");
+    file(directory, "ca.pem", &authority.pem);
+    let node = authority.make("127.0.0.1", 2100);
+    let source = |name, path| Source { name, path };
+    let files = Files {
+        certificate: source(
+            "tls.cert_file",
+            file(directory, "node.pem", node.certificate),
+        ),
+        key: source("tls.key_file", file(directory, "node.key", node.key)),
+        authorities: None,
+        asks_clients: false,
+    };
+    Arc::new(Certificates::open(files).unwrap())
 }

@@ -1,0 +1,507 @@
+//! The Redis commands that read a key in pieces, and those that write one: for strong keyspaces, and for any Redis.
+//!
+//! Nothing here asks anybody: callers send the commands and hand in the replies.
+
+use bytes::Bytes;
+use rkv_resp::Reply;
+
+use super::{Content, Group, Pending, Record, Stream};
+
+/// What a key is, as TYPE tells it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the variants are the Redis types")]
+pub enum Kind {
+    String,
+    Hash,
+    Set,
+    SortedSet,
+    List,
+    Stream,
+}
+
+impl Kind {
+    /// None: the key is not there, or is something that only a module of Redis knows.
+    pub fn of(reply: &Reply) -> Option<Kind> {
+        Some(match text(reply)?.as_ref() {
+            b"string" => Kind::String,
+            b"hash" => Kind::Hash,
+            b"set" => Kind::Set,
+            b"zset" => Kind::SortedSet,
+            b"list" => Kind::List,
+            b"stream" => Kind::Stream,
+            _ => return None,
+        })
+    }
+}
+
+/// How far a key has been read.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Reading {
+    kind: Kind,
+    at: At,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+enum At {
+    /// A string.
+    Whole,
+    /// The cursor of HSCAN, SSCAN or ZSCAN.
+    Cursor(Bytes),
+    /// A place in a list.
+    Place(usize),
+    /// Behind this position of a list, which stays while others push and pop. Only strong keyspaces tell positions.
+    Position(Bytes),
+    /// From this id of a stream on.
+    Entries(Bytes),
+    LastId,
+    Groups,
+    /// From this id on, of the last of these groups.
+    Pending(Vec<Group>, Bytes),
+}
+
+/// Why a reply is no piece.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Stop {
+    /// The key is another one now, or gone: it is to be read from its beginning.
+    Changed,
+    /// The keyspace says so.
+    Refused(String),
+}
+
+fn word(text: impl Into<Bytes>) -> Bytes {
+    text.into()
+}
+
+/// The text of a reply that is one.
+pub fn text(reply: &Reply) -> Option<Bytes> {
+    match reply {
+        Reply::Bulk(bytes) | Reply::Verbatim(bytes) => Some(bytes.clone()),
+        Reply::Simple(text) => Some(text.to_string().into()),
+        _ => None,
+    }
+}
+
+fn list(reply: &Reply) -> &[Reply] {
+    match reply {
+        Reply::Array(all) => all,
+        _ => &[],
+    }
+}
+
+fn texts(reply: &Reply) -> Vec<Bytes> {
+    list(reply).iter().filter_map(text).collect()
+}
+
+/// The texts two by two.
+fn pairs(reply: &Reply) -> impl Iterator<Item = (Bytes, Bytes)> {
+    let mut all = texts(reply).into_iter();
+    std::iter::from_fn(move || Some((all.next()?, all.next()?)))
+}
+
+/// The field of a flat map.
+fn field(reply: &Reply, name: &str) -> Option<Bytes> {
+    let mut pairs = list(reply).chunks_exact(2);
+    let found = pairs.find(|pair| text(&pair[0]).is_some_and(|it| it == name))?;
+    text(&found[1])
+}
+
+fn behind(id: &Bytes) -> Bytes {
+    [b"(", &id[..]].concat().into()
+}
+
+impl Reading {
+    /// From the beginning. `has_positions`: it is on a strong keyspace of ours.
+    pub fn begin(kind: Kind, has_positions: bool) -> Reading {
+        let at = match kind {
+            Kind::String => At::Whole,
+            Kind::Hash | Kind::Set | Kind::SortedSet => At::Cursor(word("0")),
+            Kind::List if has_positions => At::Position(Bytes::new()),
+            Kind::List => At::Place(0),
+            Kind::Stream => At::Entries(word("-")),
+        };
+        Reading { kind, at }
+    }
+
+    /// What to ask next; the reply has about `count` parts.
+    pub fn command(&self, key: &Bytes, count: usize) -> Vec<Bytes> {
+        let (key, most) = (key.clone(), word(count.to_string()));
+        match &self.at {
+            At::Whole => vec![word("GET"), key],
+            At::Cursor(cursor) => {
+                let name = match self.kind {
+                    Kind::Hash => "HSCAN",
+                    Kind::Set => "SSCAN",
+                    _ => "ZSCAN",
+                };
+                vec![word(name), key, cursor.clone(), word("COUNT"), most]
+            }
+            At::Place(place) => {
+                let last = place + count - 1;
+                vec![
+                    word("LRANGE"),
+                    key,
+                    word(place.to_string()),
+                    word(last.to_string()),
+                ]
+            }
+            At::Position(position) => vec![word("RKV.LIST"), key, position.clone(), most],
+            At::Entries(from) => {
+                let to = word("+");
+                vec![word("XRANGE"), key, from.clone(), to, word("COUNT"), most]
+            }
+            At::LastId => vec![word("XINFO"), word("STREAM"), key],
+            At::Groups => vec![word("XINFO"), word("GROUPS"), key],
+            At::Pending(groups, from) => {
+                let name = groups
+                    .last()
+                    .map_or_else(Bytes::new, |group| group.name.clone());
+                vec![word("XPENDING"), key, name, from.clone(), word("+"), most]
+            }
+        }
+    }
+
+    /// The piece that the reply to [`Reading::command`] is, and how far the key has been read with it; none: to its end.
+    pub fn take(self, reply: &Reply, count: usize) -> Result<(Content, Option<Reading>), Stop> {
+        let kind = self.kind;
+        let on = |at: At| Some(Reading { kind, at });
+        if let Reply::Error(text) = reply {
+            let is_other = |start: &str| text.starts_with(start);
+            return match self.at {
+                // A leader that runs an older version.
+                At::Position(_) if is_other("ERR unknown command") => {
+                    Ok((Content::List(Vec::new()), on(At::Place(0))))
+                }
+                _ if ["WRONGTYPE", "NOGROUP", "ERR no such key"]
+                    .into_iter()
+                    .any(is_other) =>
+                {
+                    Err(Stop::Changed)
+                }
+                _ => Err(Stop::Refused(text.to_string())),
+            };
+        }
+        Ok(match self.at {
+            At::Whole => match text(reply) {
+                Some(value) => (Content::String(value), None),
+                None => return Err(Stop::Changed),
+            },
+            At::Cursor(_) => {
+                let [cursor, page] = list(reply) else {
+                    return Err(Stop::Refused(format!("a page is expected, not {reply:?}")));
+                };
+                let content = match kind {
+                    Kind::Hash => Content::Hash(pairs(page).collect()),
+                    Kind::Set => Content::Set(texts(page)),
+                    _ => Content::SortedSet(pairs(page).map(scored).collect::<Result<_, _>>()?),
+                };
+                let next = text(cursor).filter(|it| it != "0");
+                (content, next.and_then(|next| on(At::Cursor(next))))
+            }
+            At::Place(place) => {
+                let elements = texts(reply);
+                let next = (elements.len() >= count).then(|| place + elements.len());
+                (
+                    Content::List(elements),
+                    next.and_then(|next| on(At::Place(next))),
+                )
+            }
+            At::Position(_) => {
+                let [position, elements] = list(reply) else {
+                    return Err(Stop::Refused(format!("a page is expected, not {reply:?}")));
+                };
+                let elements = texts(elements);
+                let next = text(position).filter(|_| elements.len() >= count);
+                let next = next.and_then(|next| on(At::Position(next)));
+                (Content::List(elements), next)
+            }
+            At::Entries(_) => {
+                let entries = list(reply).iter().filter_map(|entry| match list(entry) {
+                    [id, fields] => Some((text(id)?, texts(fields))),
+                    _ => None,
+                });
+                let entries: Vec<_> = entries.collect();
+                let next = match entries.last() {
+                    Some((id, _)) if entries.len() >= count => At::Entries(behind(id)),
+                    _ => At::LastId,
+                };
+                let stream = Stream {
+                    entries,
+                    ..Stream::default()
+                };
+                (Content::Stream(stream), on(next))
+            }
+            At::LastId => {
+                let last = field(reply, "last-generated-id");
+                let stream = Stream {
+                    last,
+                    ..Stream::default()
+                };
+                (Content::Stream(stream), on(At::Groups))
+            }
+            At::Groups => {
+                let groups = list(reply).iter().filter_map(|group| {
+                    Some(Group {
+                        name: field(group, "name")?,
+                        last: field(group, "last-delivered-id")?,
+                        pending: Vec::new(),
+                    })
+                });
+                let groups: Vec<Group> = groups.collect();
+                let next = (!groups.is_empty()).then(|| At::Pending(groups.clone(), word("-")));
+                let stream = Stream {
+                    groups,
+                    ..Stream::default()
+                };
+                (Content::Stream(stream), next.and_then(on))
+            }
+            At::Pending(mut groups, _) => {
+                let pending: Vec<Pending> = list(reply).iter().filter_map(pending).collect();
+                let next = pending.last().filter(|_| pending.len() >= count);
+                let next = next.map(|last| behind(&last.id));
+                let of = match &next {
+                    Some(_) => groups.last().cloned(),
+                    None => groups.pop(),
+                };
+                let of = of.filter(|_| !pending.is_empty());
+                let stream = Stream {
+                    groups: of.map(|of| Group { pending, ..of }).into_iter().collect(),
+                    ..Stream::default()
+                };
+                let next = (!groups.is_empty())
+                    .then(|| At::Pending(groups, next.unwrap_or_else(|| word("-"))));
+                (Content::Stream(stream), next.and_then(on))
+            }
+        })
+    }
+}
+
+fn scored((member, score): (Bytes, Bytes)) -> Result<(Bytes, f64), Stop> {
+    let number = std::str::from_utf8(&score)
+        .ok()
+        .and_then(|it| it.parse().ok());
+    let number = number.ok_or_else(|| Stop::Refused(format!("{score:?} is no score")))?;
+    Ok((member, number))
+}
+
+fn pending(reply: &Reply) -> Option<Pending> {
+    let [id, consumer, _, Reply::Integer(count)] = list(reply) else {
+        return None;
+    };
+    Some(Pending {
+        id: text(id)?,
+        consumer: text(consumer)?,
+        count: count.unsigned_abs(),
+    })
+}
+
+/// The commands that write a record. Together they take effect at one moment; said twice they do no harm, but for pieces of lists and
+/// streams that continue.
+pub fn writes(record: &Record) -> Vec<Vec<Bytes>> {
+    let key = || record.key.clone();
+    let ends = record.ends_ms.map(|ms| word(ms.to_string()));
+    let value = match &record.content {
+        Content::String(value) => Some(value),
+        Content::Siblings(values) => values.last(),
+        _ => None,
+    };
+    if let Some(value) = value {
+        let mut set = vec![word("SET"), key(), value.clone()];
+        set.extend(ends.into_iter().flat_map(|ms| [word("PXAT"), ms]));
+        return vec![set];
+    }
+    let mut all = Vec::new();
+    if !record.continues {
+        all.push(vec![word("DEL"), key()]);
+    }
+    let with = |name: &'static str, parts: Vec<Bytes>| {
+        let is_any = !parts.is_empty();
+        is_any.then(|| {
+            [word(name), key()]
+                .into_iter()
+                .chain(parts)
+                .collect::<Vec<_>>()
+        })
+    };
+    match &record.content {
+        Content::Nothing | Content::String(_) | Content::Siblings(_) => {}
+        Content::Hash(pairs) => {
+            let parts = pairs
+                .iter()
+                .flat_map(|(name, value)| [name.clone(), value.clone()]);
+            all.extend(with("HSET", parts.collect()));
+        }
+        Content::SortedSet(pairs) => {
+            let parts = pairs
+                .iter()
+                .flat_map(|(member, score)| [word(score.to_string()), member.clone()]);
+            all.extend(with("ZADD", parts.collect()));
+        }
+        Content::Set(members) => all.extend(with("SADD", members.clone())),
+        Content::List(elements) => all.extend(with("RPUSH", elements.clone())),
+        Content::Stream(stream) => write_stream(record, stream, &mut all),
+    }
+    if let Some(ms) = ends {
+        all.push(vec![word("PEXPIREAT"), key(), ms]);
+    }
+    all
+}
+
+fn write_stream(record: &Record, stream: &Stream, all: &mut Vec<Vec<Bytes>>) {
+    let key = || record.key.clone();
+    if !record.continues && stream.entries.is_empty() {
+        // It is there without an entry.
+        let group = || [word("XGROUP"), word("CREATE"), key(), word("rkv")];
+        all.push(
+            group()
+                .into_iter()
+                .chain([word("0"), word("MKSTREAM")])
+                .collect(),
+        );
+        all.push(vec![word("XGROUP"), word("DESTROY"), key(), word("rkv")]);
+    }
+    for (id, fields) in &stream.entries {
+        let start = [word("XADD"), key(), id.clone()].into_iter();
+        all.push(start.chain(fields.iter().cloned()).collect());
+    }
+    if let Some(last) = &stream.last {
+        all.push(vec![word("XSETID"), key(), last.clone()]);
+    }
+    for group in &stream.groups {
+        let create = [word("XGROUP"), word("CREATE"), key()].into_iter();
+        all.push(
+            create
+                .chain([group.name.clone(), group.last.clone()])
+                .collect(),
+        );
+        for pending in &group.pending {
+            let to = [
+                key(),
+                group.name.clone(),
+                pending.consumer.clone(),
+                word("0"),
+            ];
+            let how = ["RETRYCOUNT", &pending.count.to_string(), "FORCE", "JUSTID"]
+                .map(|it| word(it.to_owned()));
+            let claim = [word("XCLAIM")].into_iter().chain(to);
+            all.push(claim.chain([pending.id.clone()]).chain(how).collect());
+        }
+    }
+}
+
+/// Whether a reply to one of [`writes`] says that it did not take effect.
+pub fn failed(reply: &Reply) -> Option<String> {
+    match reply {
+        // An earlier piece has begun the group.
+        Reply::Error(text) if !text.starts_with("BUSYGROUP") => Some(text.to_string()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use rkv_resp::{Protocol, ReplyLimits, ReplyParser};
+    use rkv_types::{Context, Evaluation, apply};
+
+    use super::*;
+
+    /// A strong keyspace in memory.
+    #[derive(Default)]
+    struct Keyspace(BTreeMap<Bytes, Bytes>);
+
+    impl Keyspace {
+        fn run(&mut self, args: &[Bytes]) -> Reply {
+            let context = Context {
+                now_ms: 1_000,
+                ..Context::default()
+            };
+            let mut evaluation = Evaluation::new(&self.0, context);
+            let reply = evaluation.run(args).unwrap();
+            let writes = evaluation.finish().writes;
+            apply(&mut self.0, writes);
+            // As it arrives.
+            let mut out = bytes::BytesMut::new();
+            reply.write(Protocol::Resp2, &mut out);
+            let mut parser = ReplyParser::new(ReplyLimits::default());
+            parser.next(&mut out).unwrap().unwrap()
+        }
+
+        fn say(&mut self, line: &str) -> Reply {
+            let args: Vec<Bytes> = line.split(' ').map(|it| it.to_owned().into()).collect();
+            self.run(&args)
+        }
+
+        fn read(&mut self, key: &str, count: usize, has_positions: bool) -> Vec<Record> {
+            let kind = Kind::of(&self.say(&format!("type {key}"))).unwrap();
+            let mut reading = Some(Reading::begin(kind, has_positions));
+            let mut all: Vec<Record> = Vec::new();
+            while let Some(now) = reading {
+                let reply = self.run(&now.command(&key.to_owned().into(), count));
+                let (content, next) = now.take(&reply, count).unwrap();
+                all.push(Record {
+                    key: key.to_owned().into(),
+                    content,
+                    ends_ms: Some(9_000),
+                    continues: !all.is_empty(),
+                });
+                reading = next;
+            }
+            all
+        }
+    }
+
+    /// Lost without it: a type of Redis, or what only a long key has, does not survive a backup.
+    #[test]
+    fn every_type_is_read_and_written_back() {
+        let mut from = Keyspace::default();
+        from.say("set text a");
+        for number in 0..300 {
+            from.say(&format!("hset hash f{number} {number}"));
+            from.say(&format!("sadd set m{number}"));
+            from.say(&format!("zadd zset {} m{number}", f64::from(number) / 7.0));
+            from.say(&format!("rpush list {}", number % 5));
+            from.say(&format!("xadd stream {number}-1 f {number}"));
+        }
+        from.say("xgroup create stream workers 0");
+        from.say("xgroup create stream others 7-0");
+        from.say("xreadgroup group workers ann count 20 streams stream >");
+        from.say("xack stream workers 0-1 5-1");
+        from.say("xdel stream 299-1");
+        from.say("xgroup create empty g 0 mkstream");
+        for has_positions in [true, false] {
+            let mut to = Keyspace::default();
+            to.say("lpush hash other");
+            for key in ["text", "hash", "set", "zset", "list", "stream", "empty"] {
+                for record in from.read(key, 7, has_positions) {
+                    for command in writes(&record) {
+                        let reply = to.run(&command);
+                        assert_eq!(failed(&reply), None, "{command:?}");
+                    }
+                }
+            }
+            for look in [
+                "get text",
+                "hgetall hash",
+                "smembers set",
+                "zrange zset 0 -1 withscores",
+                "lrange list 0 -1",
+                "xrange stream - +",
+                "xpending stream workers - + 100",
+                "xpending stream others",
+                "xlen empty",
+                "pexpiretime text",
+            ] {
+                let (before, after) = (from.say(look), to.say(look));
+                match look {
+                    "pexpiretime text" => assert_eq!(after, Reply::Integer(9_000)),
+                    _ => assert_eq!(before, after, "{look}"),
+                }
+            }
+            let last =
+                |it: &mut Keyspace| field(&it.say("xinfo stream stream"), "last-generated-id");
+            assert_eq!(last(&mut from), last(&mut to));
+            assert_eq!(to.say("pexpiretime stream"), Reply::Integer(9_000));
+        }
+    }
+}

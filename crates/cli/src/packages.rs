@@ -1,0 +1,134 @@
+//! Tests that what the packages of `rel/` say to the program is what it understands: keys, variables, commands, paths.
+
+use std::path::Path;
+
+use clap::Parser as _;
+use toml::{Table, Value};
+
+use crate::command_line::Cli;
+use rkv_config::keys;
+
+const SERVICE: &str = "debian/rkv.service";
+const CONFIGURATION: &str = "debian/rkv.toml";
+const IMAGE: &str = "container/Containerfile";
+const COMPOSE: &str = "container/compose.yaml";
+const KUBERNETES: &str = "kubernetes/rkv.yaml";
+const SCRIPTS: [&str; 3] = ["rkv-before-stop", "rkv-form-cluster", "rkv-is-live"];
+
+fn read(file: &str) -> String {
+    let path = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../../rel")).join(file);
+    std::fs::read_to_string(path).expect(file)
+}
+
+fn parses(words: &[&str]) -> bool {
+    Cli::try_parse_from(std::iter::once(&"rkv").chain(words)).is_ok()
+}
+
+/// The words of `text` that begin with `start`, up to the first character that a name or path lacks.
+fn words<'a>(text: &'a str, start: &'a str) -> impl Iterator<Item = &'a str> {
+    text.match_indices(start).map(move |(at, _)| {
+        let word = &text[at..];
+        let is_end = |c: char| !(c.is_ascii_alphanumeric() || "_-/".contains(c));
+        &word[..word.find(is_end).unwrap_or(word.len())]
+    })
+}
+
+fn all_keys(prefix: &str, table: &Table, found: &mut Vec<String>) {
+    for (name, value) in table {
+        let name = format!("{prefix}{name}");
+        match value {
+            Value::Table(inner) => all_keys(&format!("{name}."), inner, found),
+            _ => found.push(name),
+        }
+    }
+}
+
+/// Lost without it: the service of a fresh package does not start, or not once its comments are followed.
+#[test]
+fn the_package_s_configuration_holds() {
+    let text = read(CONFIGURATION);
+    // a comment that is a line of configuration: `# [cluster]`, `# seeds = ...`
+    let uncommented = text.lines().map(|line| match line.strip_prefix("# ") {
+        Some(bare) if bare.starts_with('[') || bare.contains(" = ") => bare,
+        _ => line,
+    });
+    let uncommented = uncommented.collect::<Vec<_>>().join("\n");
+    for (text, at_least) in [(text, 1), (uncommented, 8)] {
+        let mut found = Vec::new();
+        all_keys("", &text.parse().unwrap(), &mut found);
+        assert!(found.len() >= at_least, "{found:?}");
+        for key in found {
+            assert!(keys::find(&key).is_some(), "{key}");
+        }
+    }
+}
+
+/// Lost without it: a container refuses to start for a variable that was renamed.
+#[test]
+fn the_containers_variables_are_keys() {
+    for (file, at_least) in [(IMAGE, 1), (COMPOSE, 15), (KUBERNETES, 10)] {
+        let text = read(file);
+        let variables = words(&text, "RKV_").filter(|name| name.contains("__"));
+        let mut count = 0;
+        for name in variables {
+            let key = name["RKV_".len()..].replace("__", ".").to_lowercase();
+            assert!(keys::find(&key).is_some(), "{file}: {name}");
+            count += 1;
+        }
+        assert!(
+            count >= at_least,
+            "{file}: only {count} variables were found"
+        );
+    }
+}
+
+/// Lost without it: a service that cannot start, a node that stops without asking whether it may.
+#[test]
+fn the_packages_commands_work() {
+    let service = read(SERVICE);
+    let start = service
+        .lines()
+        .find_map(|line| line.strip_prefix("ExecStart=/usr/bin/rkv "));
+    let start: Vec<&str> = start.unwrap().split_whitespace().collect();
+    assert!(parses(&start), "{start:?}");
+    assert!(read(IMAGE).contains("ENTRYPOINT [\"rkv\"]\nCMD [\"start\"]"));
+    assert!(parses(&["start"]));
+
+    let mut tried = Vec::new();
+    for script in SCRIPTS {
+        let text = read(&format!("container/bin/{script}"));
+        for line in text.lines().filter(|line| !line.trim().starts_with('#')) {
+            let Some((before, after)) = line.split_once(" cluster ") else {
+                continue;
+            };
+            if !(before.ends_with("ask") || before.contains("rkv ")) {
+                continue;
+            }
+            let is_ours = |word: &&str| word.chars().all(|c| c.is_ascii_lowercase() || c == '-');
+            let command = after.split_whitespace().take_while(is_ours);
+            let command: Vec<&str> = std::iter::once("cluster").chain(command).collect();
+            assert!(parses(&command), "{script}: {command:?}");
+            tried.push(command[1].to_owned());
+        }
+    }
+    tried.sort();
+    assert_eq!(tried, ["can-stop", "commit", "members", "wait"]);
+}
+
+/// Lost without it: probes that ask a path which is not there, so that no node is ever ready; scripts that the image lacks.
+#[test]
+fn what_containers_call_is_there() {
+    let (manual, kubernetes) = (include_str!("../../http/HTTP.md"), read(KUBERNETES));
+    let probes: Vec<&str> = words(&kubernetes, "/health/").collect();
+    assert_eq!(probes, ["/health/live", "/health/live", "/health/ready"]);
+    for path in probes {
+        assert!(manual.contains(&format!("`GET {path}`")), "{path}");
+    }
+    for text in [read(IMAGE), read(COMPOSE), kubernetes] {
+        let scripts = text.lines().filter(|line| !line.trim().starts_with('#'));
+        let scripts = scripts.filter(|line| line.contains("CMD [") || line.contains("[rkv-"));
+        for script in scripts.flat_map(|line| words(line, "rkv-")) {
+            assert!(SCRIPTS.contains(&script), "{script}");
+        }
+    }
+}

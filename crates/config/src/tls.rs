@@ -1,0 +1,136 @@
+//! Validates the `[tls]` section and loads its certificate.
+
+use rkv_tls::server::{Certificates, Files};
+use rkv_tls::{Source, Unusable};
+
+use crate::{AuthClients, Config, Speaks, Tls};
+
+impl Config {
+    /// The certificate of the listeners, if there is to be one.
+    pub fn certificates(&self) -> Result<Option<Certificates>, Unusable> {
+        self.tls.files().map(Certificates::open).transpose()
+    }
+
+    /// Whether the certificate can be used; what its owner should know of it.
+    pub fn judge_certificate(&self) -> Result<Option<String>, Unusable> {
+        let certificates = self.certificates()?;
+        let end = certificates.and_then(|it| it.ends_soon());
+        Ok(end.map(|end| end.to_string()))
+    }
+}
+
+impl Tls {
+    /// What is wrong between its keys, naming them.
+    pub(crate) fn contradiction(&self) -> Option<String> {
+        let (certificate, key) = (self.cert_file.is_some(), self.key_file.is_some());
+        let wants = |speaks| !matches!(speaks, None | Some(Speaks::Off));
+        if certificate != key {
+            let missing = if key { "tls.cert_file" } else { "tls.key_file" };
+            Some(format!(
+                "tls.cert_file and tls.key_file are both needed: set {missing} as well"
+            ))
+        } else if !certificate && [self.redis, self.http, self.peer].into_iter().any(wants) {
+            Some(
+                "tls.redis, tls.http and tls.peer must be `off` without tls.cert_file and tls.key_file"
+                    .into(),
+            )
+        } else if self.auth_clients == AuthClients::Yes && self.ca_file.is_none() {
+            Some(
+                "tls.auth_clients must be `no` without tls.ca_file, which says whose certificates count"
+                    .into(),
+            )
+        } else {
+            None
+        }
+    }
+
+    fn files(&self) -> Option<Files> {
+        let source = |name, path: &std::path::PathBuf| Source {
+            name,
+            path: path.clone(),
+        };
+        Some(Files {
+            certificate: source("tls.cert_file", self.cert_file.as_ref()?),
+            key: source("tls.key_file", self.key_file.as_ref()?),
+            authorities: self
+                .ca_file
+                .as_ref()
+                .map(|path| source("tls.ca_file", path)),
+            asks_clients: self.auth_clients == AuthClients::Yes,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lost without it: a slip in `[tls]` is found out by the first client.
+    #[test]
+    fn keys_that_need_each_other_are_named() {
+        let some = || Some("file".into());
+        let tls = Tls::default;
+        for (tls, named) in [
+            (tls(), None),
+            (
+                Tls {
+                    cert_file: some(),
+                    ..tls()
+                },
+                Some("tls.key_file"),
+            ),
+            (
+                Tls {
+                    key_file: some(),
+                    ..tls()
+                },
+                Some("tls.cert_file"),
+            ),
+            (
+                Tls {
+                    redis: Some(Speaks::Off),
+                    ..tls()
+                },
+                None,
+            ),
+            (
+                Tls {
+                    redis: Some(Speaks::Optional),
+                    ..tls()
+                },
+                Some("tls.redis"),
+            ),
+            (
+                Tls {
+                    http: Some(Speaks::Required),
+                    ..tls()
+                },
+                Some("tls.http"),
+            ),
+            (
+                Tls {
+                    cert_file: some(),
+                    key_file: some(),
+                    ..tls()
+                },
+                None,
+            ),
+            (
+                Tls {
+                    cert_file: some(),
+                    key_file: some(),
+                    auth_clients: AuthClients::Yes,
+                    ..tls()
+                },
+                Some("tls.ca_file"),
+            ),
+        ] {
+            let found = tls.contradiction();
+            assert_eq!(found.is_some(), named.is_some(), "{found:?}");
+            assert!(
+                found.iter().all(|text| text.contains(named.unwrap())),
+                "{found:?}"
+            );
+        }
+    }
+}

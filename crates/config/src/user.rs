@@ -1,0 +1,208 @@
+//! A Redis user as the configuration has him: `"PASSWORD"`, or `{ password = "...", keyspace = "orders", rules = "+@read ~cache:*" }`.
+
+use std::fmt;
+use std::sync::Arc;
+
+use rkv_resp::acl;
+use serde::{Deserialize, Serialize, Serializer};
+use toml::Value;
+
+use super::keys::{is_full_text, node_name};
+use super::secret::Secret;
+use rkv_resp::acl::Account;
+
+/// What begins a line of Redis's own files of users: `user ann on >password ~cache:* +@read`.
+const LINE: &str = "user ";
+
+/// One of `redis.users`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum User {
+    /// His password alone: he may do everything.
+    Plain(Secret),
+    /// With more that holds for him.
+    Described(Described),
+}
+
+/// What may be said of a user.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Described {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    password: Option<Secret>,
+    /// His database 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    keyspace: Option<String>,
+    /// What he may do. None: everything.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rules: Option<Rules>,
+}
+
+/// ACL rules. Passwords among them are not shown.
+#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[serde(transparent)]
+struct Rules(String);
+
+impl Rules {
+    fn shown(&self) -> String {
+        let hidden = |rule: &str| match rule.starts_with('>') {
+            true => format!(">{}", Secret::HIDDEN),
+            false => rule.to_owned(),
+        };
+        let rules = self.0.split_whitespace().map(hidden);
+        rules.collect::<Vec<_>>().join(" ")
+    }
+}
+
+impl fmt::Debug for Rules {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.shown())
+    }
+}
+
+impl Serialize for Rules {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.shown())
+    }
+}
+
+impl User {
+    /// As the Redis listener knows him.
+    pub fn account(&self) -> Account {
+        let described = match self {
+            User::Plain(password) => return Account::from(password.expose()),
+            User::Described(described) => described,
+        };
+        let rules = described
+            .rules
+            .as_ref()
+            .map(|rules| acl::User::parse(&rules.0));
+        let user = match &rules {
+            // They were read before; if not, he does not come in.
+            Some(Err(_)) => acl::User {
+                is_off: true,
+                ..acl::User::default()
+            },
+            Some(Ok(user)) => user.clone(),
+            None => acl::User::default(),
+        };
+        let password = described.password.iter();
+        let passwords = password.map(|password| password.expose().to_owned());
+        Account {
+            passwords: passwords.chain(user.passwords).collect(),
+            needs_no_password: user.needs_no_password,
+            is_off: user.is_off,
+            keyspace: described.keyspace.clone(),
+            rules: rules.map(|_| Arc::new(user.rules)),
+        }
+    }
+
+    /// Whether he comes in by any password.
+    pub fn needs_no_password(&self) -> bool {
+        self.account().needs_no_password
+    }
+}
+
+impl From<&str> for User {
+    fn from(password: &str) -> User {
+        User::Plain(password.into())
+    }
+}
+
+/// Why `value` is no user. Nothing of a password is told.
+pub(crate) fn check(value: &Value) -> Result<(), String> {
+    let Value::Table(_) = value else {
+        let is_password = is_full_text(value);
+        return is_password
+            .then_some(())
+            .ok_or_else(|| "needs a password".to_owned());
+    };
+    let unknown = "has password, keyspace and rules, each a text, and nothing else";
+    let described: Described = value.clone().try_into().map_err(|_| unknown.to_owned())?;
+    if let Some(keyspace) = &described.keyspace {
+        node_name(keyspace).map_err(|why| format!("has a keyspace whose name {why}"))?;
+    }
+    let rules = described.rules.as_ref().map_or("", |rules| &rules.0);
+    let user = acl::User::parse(rules).map_err(|why| format!("has a rule that is none: {why}"))?;
+    let password = described.password.as_ref().map(Secret::expose);
+    let has_password = password.is_some_and(|it| !it.is_empty()) || !user.passwords.is_empty();
+    match has_password || user.needs_no_password || user.is_off {
+        true => Ok(()),
+        false => Err("needs a password".to_owned()),
+    }
+}
+
+/// A line of Redis's own files of users: the name, and the rules.
+pub(crate) fn line(line: &str) -> Option<(String, Value)> {
+    let (name, rules) = line.strip_prefix(LINE)?.trim().split_once(' ')?;
+    // `user ann:secret` has always been a user of that name.
+    if name.contains(':') || acl::User::parse(rules).is_err() {
+        return None;
+    }
+    let rules = [("rules".to_owned(), Value::String(rules.trim().to_owned()))];
+    Some((name.to_owned(), Value::Table(rules.into_iter().collect())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn user(text: &str) -> Value {
+        let table: toml::Table = toml::from_str(&format!("it = {text}")).unwrap();
+        table["it"].clone()
+    }
+
+    /// Lost without it: a user may do more than his rules say, since one of them was not understood.
+    #[test]
+    fn users_are_what_they_are_described_as() {
+        for (text, is_user) in [
+            ("'secret'", true),
+            ("''", false),
+            ("{ password = 'x', keyspace = 'orders' }", true),
+            ("{ password = 'x', rules = '+@read ~cache:*' }", true),
+            ("{ rules = '>x +@all ~*' }", true),
+            ("{ rules = 'nopass +ping' }", true),
+            ("{ rules = 'off' }", true),
+            ("{ rules = '+@read ~*' }", false),
+            ("{ keyspace = 'orders' }", false),
+            ("{ password = 'x', keyspace = 'a b' }", false),
+            ("{ password = 'x', rules = '+nosuch' }", false),
+            ("{ password = 'x', rule = '+get' }", false),
+        ] {
+            assert_eq!(check(&user(text)).is_ok(), is_user, "{text}");
+        }
+        let ann: User = user("{ password = 'one', rules = '>two ~a* +get' }")
+            .try_into()
+            .unwrap();
+        let account = ann.account();
+        assert_eq!(account.passwords, ["one", "two"]);
+        let rules = account.rules.map(|rules| rules.text());
+        assert_eq!(rules.as_deref(), Some("~a* resetchannels -@all +get"));
+        assert!(
+            User::from("x").account().rules.is_none(),
+            "he may do everything"
+        );
+        let shown = serde_json::to_string(&ann).unwrap();
+        assert!(
+            !shown.contains("one") && !shown.contains("two") && shown.contains("~a* +get"),
+            "{shown}"
+        );
+        let why = check(&user("{ password = 'x', rules = 'hunter2 +get' }")).unwrap_err();
+        assert!(!why.contains("hunter2"), "{why}");
+    }
+
+    /// Lost without it: Redis's own file of users is read as names and passwords.
+    #[test]
+    fn lines_of_redis_are_told_from_names_with_passwords() {
+        let (name, ann) = line("user ann on >hers ~cache:* +@read").unwrap();
+        assert_eq!((name.as_str(), check(&ann)), ("ann", Ok(())));
+        for other in [
+            "ann:hers",
+            "user ann:hers",
+            "user ann: ~a",
+            "user ann of mine:hers",
+        ] {
+            assert!(line(other).is_none(), "{other}");
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! `POST /v1/import`: writes keys that stand in lines of JSON, as export tells them.
+//!
+//! All lines are understood before the first is written. An error names its line: those before it and some behind it may be written, and
+//! the same may be sent again.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use rkv_kv::KvError;
+use rkv_ring::keyspace::DEFAULT_NAME;
+use serde::{Deserialize, Serialize};
+
+use super::Http;
+use super::error::ApiError;
+use super::input::{Params, Raw};
+use crate::records::keyspace::Keyspace;
+use rkv_api::records::Record;
+
+/// Into which keyspace.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Wanted {
+    keyspace: Option<String>,
+}
+
+/// It is written.
+#[derive(Debug, Serialize)]
+pub(crate) struct Imported {
+    ok: bool,
+    /// Lines that were written.
+    written: usize,
+    /// Lines whose time had come already, which were left out.
+    ended: usize,
+}
+
+/// `POST /v1/import?keyspace=K`
+pub(crate) async fn take(
+    State(http): State<Arc<Http>>,
+    Params(wanted): Params<Wanted>,
+    Raw(body): Raw,
+) -> Result<Json<Imported>, ApiError> {
+    let name = wanted.keyspace.as_deref().unwrap_or(DEFAULT_NAME);
+    let keyspace = Keyspace::named(&http.engine, http.watched.strong.as_ref(), name)?;
+    let (mut records, mut lines) = (Vec::new(), Vec::new());
+    let (mut ended, now_ms) = (0, http.engine.wall_ms());
+    for (at, line) in body[..].split(|byte| *byte == b'\n').enumerate() {
+        let line = line.trim_ascii();
+        // What export tells of its progress is no key.
+        if line.is_empty() || line.starts_with(br#"{"next":"#) {
+            continue;
+        }
+        let record = Record::read_line(line).map_err(|why| ApiError::usage("bad_line", why));
+        let record = record
+            .and_then(|it| http.check(it))
+            .map_err(|error| error.at_line(at + 1))?;
+        match record.ends_ms {
+            Some(ends_ms) if ends_ms <= now_ms => ended += 1,
+            _ => {
+                records.push(record);
+                lines.push(at + 1);
+            }
+        }
+    }
+    let written = records.len();
+    let done = keyspace.write(records).await;
+    done.map_err(|(at, trouble)| ApiError::from(trouble).at_line(lines[at]))?;
+    Ok(Json(Imported {
+        ok: true,
+        written,
+        ended,
+    }))
+}
+
+impl Http {
+    /// A record that this node's limits allow.
+    fn check(&self, record: Record) -> Result<Record, ApiError> {
+        let bounds = self.engine.bounds();
+        let (length, most) = (record.key.len(), bounds.key_bytes);
+        if length > most {
+            return Err(KvError::Key { length, most }.into());
+        }
+        let (length, most) = (record.content.longest(), bounds.value_bytes);
+        match length > most {
+            true => Err(KvError::Value { length, most }.into()),
+            false => Ok(record),
+        }
+    }
+}

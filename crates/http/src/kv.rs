@@ -1,0 +1,420 @@
+//! Get, put and delete over HTTP.
+//!
+//! Keys and values that are not text travel in base64. A context says which values a write takes the place of, where a keyspace keeps
+//! siblings. It is checked elsewhere too and has no effect: with the rule `lww` the later write wins, whatever its writer had seen.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use base64::Engine as _;
+use base64::engine::general_purpose::{GeneralPurpose, STANDARD};
+use bytes::Bytes;
+use rkv_kv::parts::{Seen, Sibling, Siblings};
+use rkv_kv::{Engine, Keyspace, Strings, Write};
+use rkv_messages::request::{Reply, Request};
+use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
+use rkv_quorum::policy::{GetOptions, PutOptions};
+use rkv_server::plain_values;
+use serde::{Deserialize, Serialize};
+
+use super::Http;
+use super::awaited::answer_to;
+use super::error::ApiError;
+use super::input::Body;
+
+/// How bytes that are no text travel.
+pub(crate) const BASE64: GeneralPurpose = STANDARD;
+
+/// One operation. All three take the same fields; each looks at those that concern it.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct Operation {
+    key: Option<String>,
+    key_base64: Option<String>,
+    value: Option<String>,
+    value_base64: Option<String>,
+    keyspace: Option<String>,
+    n: Option<u32>,
+    r: Option<u32>,
+    w: Option<u32>,
+    pr: Option<u32>,
+    pw: Option<u32>,
+    timeout_ms: Option<u64>,
+    context: Option<String>,
+}
+
+/// What a put or a delete shows.
+#[derive(Debug, Serialize)]
+pub(crate) struct Written {
+    ok: bool,
+    reason: &'static str,
+    context: String,
+    replicas: Replicas,
+}
+
+/// What a get shows.
+#[derive(Debug, Serialize)]
+pub(crate) struct Got {
+    found: bool,
+    /// Null when not UTF-8.
+    value: Option<String>,
+    value_base64: Option<String>,
+    /// The version read, also that of a deletion; null when there never was any.
+    context: Option<String>,
+    reason: &'static str,
+    replicas: Replicas,
+    /// All values that were written side by side, the latest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    siblings: Vec<OneValue>,
+}
+
+/// One of several values.
+#[derive(Debug, Serialize)]
+struct OneValue {
+    /// Null when not UTF-8.
+    value: Option<String>,
+    value_base64: String,
+}
+
+/// `POST /v1/kv/get`
+pub(crate) async fn get(
+    State(http): State<Arc<Http>>,
+    Body(operation): Body<Operation>,
+) -> Result<Json<Got>, ApiError> {
+    let engine = &http.engine;
+    if let Some(keyspace) = operation.strong(engine) {
+        let request = Request::Get {
+            keyspace,
+            key: operation.key()?,
+            n: operation.n,
+            r: operation.r,
+            pr: operation.pr,
+        };
+        let (reply, value) = operation.ask_strong(&http, request, Bytes::new()).await?;
+        let found = matches!(reply, Reply::Got { found: true, .. });
+        return Ok(Json(show_value(found.then_some(&value))));
+    }
+    let (keyspace, key) = operation.target(engine)?;
+    let options = operation.get_options();
+    if keyspace.strings == Strings::Siblings {
+        let read = answer_to(|done| engine.get_siblings(&keyspace, &key, &options, done));
+        return Ok(Json(show_siblings(read.await??)));
+    }
+    let got = answer_to(|done| engine.get(&keyspace, &key, &options, done)).await??;
+    Ok(Json(show_got(got, engine.wall_ms())))
+}
+
+/// `POST /v1/kv/put`
+pub(crate) async fn put(
+    State(http): State<Arc<Http>>,
+    Body(operation): Body<Operation>,
+) -> Result<Json<Written>, ApiError> {
+    let (text, base64) = (operation.value.clone(), operation.value_base64.clone());
+    let body: Bytes = bytes_of("value", text, base64)?.into();
+    if let Some(keyspace) = operation.strong(&http.engine) {
+        let request = Request::Put {
+            keyspace,
+            key: operation.key()?,
+            ttl_ms: None,
+            n: operation.n,
+            w: operation.w,
+            pw: operation.pw,
+        };
+        operation.ask_strong(&http, request, body).await?;
+        return Ok(Json(written_by_majority()));
+    }
+    write(&http.engine, operation, Write::Value { body, at_ms: None }).await
+}
+
+/// `POST /v1/kv/delete`
+pub(crate) async fn delete(
+    State(http): State<Arc<Http>>,
+    Body(operation): Body<Operation>,
+) -> Result<Json<Written>, ApiError> {
+    if let Some(keyspace) = operation.strong(&http.engine) {
+        let request = Request::Delete {
+            keyspace,
+            key: operation.key()?,
+            n: operation.n,
+            w: operation.w,
+            pw: operation.pw,
+        };
+        operation.ask_strong(&http, request, Bytes::new()).await?;
+        return Ok(Json(written_by_majority()));
+    }
+    write(&http.engine, operation, Write::Delete).await
+}
+
+async fn write(
+    engine: &Arc<Engine>,
+    operation: Operation,
+    write: Write,
+) -> Result<Json<Written>, ApiError> {
+    let (keyspace, key) = operation.target(engine)?;
+    let options = operation.put_options();
+    if keyspace.strings == Strings::Siblings {
+        let sibling = Sibling::of(write, context_of(operation.context.as_deref())?);
+        let put = answer_to(|done| engine.put_sibling(&keyspace, &key, sibling, &options, done));
+        return Ok(Json(show_written(put.await??)));
+    }
+    let put = answer_to(|done| engine.put(&keyspace, &key, write, &options, done)).await??;
+    Ok(Json(show_written(put)))
+}
+
+/// Strong keyspaces do not tell which nodes have a write, and it has no version.
+fn written_by_majority() -> Written {
+    Written {
+        ok: true,
+        reason: FINISHED,
+        context: String::new(),
+        replicas: Replicas::new(),
+    }
+}
+
+impl Operation {
+    /// The keyspace, if that is a strong one.
+    fn strong(&self, engine: &Engine) -> Option<Option<String>> {
+        let name = self.keyspace.as_deref();
+        let name = name.filter(|name| plain_values::is_strong(engine, name));
+        name.map(|name| Some(name.to_owned()))
+    }
+
+    fn key(&self) -> Result<Bytes, ApiError> {
+        context_of(self.context.as_deref())?;
+        key_of(self.key.clone(), self.key_base64.clone()).map(Bytes::from)
+    }
+
+    async fn ask_strong(
+        &self,
+        http: &Http,
+        request: Request,
+        body: Bytes,
+    ) -> Result<(Reply, Bytes), ApiError> {
+        let engine = &http.engine;
+        let usual = engine.keyspace(None)?.defaults.timeout_ms;
+        let within_ms = self.timeout_ms.unwrap_or(usual).max(1);
+        let within_ms = u32::try_from(within_ms).unwrap_or(u32::MAX);
+        let strong = http.watched.strong.clone();
+        let answer = answer_to(|done| {
+            let done = move |reply, value| done((reply, value));
+            plain_values::begin(engine, strong, (request, body), within_ms, done);
+        });
+        match answer.await? {
+            (Reply::Refused(refused), _) => Err((*refused).into()),
+            answered => Ok(answered),
+        }
+    }
+
+    /// The key and its keyspace, when all that was given with them can be.
+    fn target(&self, engine: &Engine) -> Result<(Arc<Keyspace>, Vec<u8>), ApiError> {
+        let keyspace = engine.keyspace(self.keyspace.as_deref())?;
+        context_of(self.context.as_deref())?;
+        let key = key_of(self.key.clone(), self.key_base64.clone())?;
+        Ok((keyspace, key))
+    }
+
+    fn get_options(&self) -> GetOptions {
+        GetOptions {
+            n: self.n,
+            r: self.r,
+            pr: self.pr,
+            notfound_ok: None,
+            timeout_ms: self.timeout_ms,
+        }
+    }
+
+    fn put_options(&self) -> PutOptions {
+        PutOptions {
+            n: self.n,
+            w: self.w,
+            pw: self.pw,
+            timeout_ms: self.timeout_ms,
+        }
+    }
+}
+
+/// The key that was given, as text or in base64.
+pub(crate) fn key_of(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {
+    bytes_of("key", text, base64)
+}
+
+fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {
+    match (text, base64) {
+        (Some(text), None) => Ok(text.into_bytes()),
+        (None, Some(base64)) => BASE64.decode(base64).map_err(|error| {
+            ApiError::usage("bad_base64", format!("{name}_base64 is no base64: {error}"))
+        }),
+        (None, None) => {
+            let message = format!("give `{name}` or `{name}_base64`");
+            Err(ApiError::usage("missing_field", message))
+        }
+        (Some(_), Some(_)) => {
+            let message = format!("give `{name}` or `{name}_base64`, not both");
+            Err(ApiError::usage("bad_body", message))
+        }
+    }
+}
+
+fn context_of(text: Option<&str>) -> Result<Option<Seen>, ApiError> {
+    let text = text.filter(|text| !text.is_empty());
+    text.map(|text| {
+        text.parse().map_err(|_| {
+            let message = format!("{text:?} is no context: give what a get or a put returned");
+            ApiError::usage("bad_context", message)
+        })
+    })
+    .transpose()
+}
+
+fn show_written(put: PutOutcome) -> Written {
+    Written {
+        ok: true,
+        reason: put.reason,
+        context: put.stamp.to_string(),
+        replicas: put.replicas,
+    }
+}
+
+fn show_got(got: GetOutcome, wall_ms: u64) -> Got {
+    let object = got.object.as_ref();
+    let stamp = object.and_then(|object| object.version().stamp());
+    Got {
+        context: stamp.map(|stamp| stamp.to_string()),
+        reason: got.reason,
+        replicas: got.replicas,
+        ..show_value(object.and_then(|object| object.read(wall_ms)))
+    }
+}
+
+fn show_siblings(read: Siblings) -> Got {
+    let one = |value: &Bytes| OneValue {
+        value: str::from_utf8(value).ok().map(str::to_owned),
+        value_base64: BASE64.encode(value),
+    };
+    let context = read.seen.to_string();
+    Got {
+        context: Some(context).filter(|context| !context.is_empty()),
+        replicas: read.replicas,
+        siblings: read.values.iter().map(one).collect(),
+        ..show_value(read.values.first())
+    }
+}
+
+fn show_value(value: Option<&Bytes>) -> Got {
+    let text = value.and_then(|value| std::str::from_utf8(value).ok());
+    Got {
+        found: value.is_some(),
+        value: text.map(str::to_owned),
+        value_base64: value.map(|value| BASE64.encode(value)),
+        context: None,
+        reason: FINISHED,
+        replicas: Replicas::new(),
+        siblings: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_quorum::Object;
+    use rkv_quorum::clock::Stamp;
+    use rkv_quorum::outcome::{ReplicaResult, ResultWord};
+    use rkv_quorum::tally::Role;
+    use rkv_ring::Partition;
+    use serde_json::json;
+
+    use super::super::survey::fixture::json;
+    use super::*;
+
+    const STAMP: &str = "0000000000000001-0000000000000002-00000003";
+
+    fn stamp() -> Stamp {
+        STAMP.parse().unwrap()
+    }
+
+    fn replicas(role: Role, result: ResultWord) -> Replicas {
+        let node = "node1".into();
+        Replicas::from_iter([ReplicaResult {
+            node,
+            partition: Partition(3),
+            replica: 0,
+            role,
+            result,
+        }])
+    }
+
+    fn got(object: Option<Object>) -> serde_json::Value {
+        let replicas = Replicas::new();
+        let outcome = GetOutcome {
+            reason: FINISHED,
+            object,
+            replicas,
+        };
+        json(&show_got(outcome, 1_000))
+    }
+
+    /// Lost without it: scripts that read the promised fields find others.
+    #[test]
+    fn outcomes_read_as_promised() {
+        let written = show_written(PutOutcome {
+            reason: FINISHED,
+            stamp: stamp(),
+            replicas: replicas(Role::Fallback, ResultWord::Ok),
+        });
+        assert_eq!(
+            json(&written),
+            json!({
+                "ok": true, "reason": "finished", "context": STAMP, "replicas": [
+                    {"node": "node1", "partition": 3, "replica": 0, "role": "fallback", "result": "ok"},
+                ],
+            })
+        );
+        let text = Object::value(stamp(), Bytes::from_static(b"hello"));
+        assert_eq!(
+            got(Some(text)),
+            json!({
+                "found": true, "value": "hello", "value_base64": "aGVsbG8=", "context": STAMP,
+                "reason": "finished", "replicas": [],
+            })
+        );
+        let bytes = got(Some(Object::value(stamp(), Bytes::from_static(&[0xff]))));
+        assert_eq!(bytes["value"], json!(null));
+        assert_eq!(
+            (&bytes["found"], &bytes["value_base64"]),
+            (&json!(true), &json!("/w=="))
+        );
+    }
+
+    /// Lost without it: what was deleted or has ended would be shown.
+    #[test]
+    fn what_is_gone_is_not_found() {
+        let ended = Object::value_until(stamp(), Bytes::from_static(b"x"), 999);
+        for (object, context) in [
+            (None, json!(null)),
+            (Some(Object::tombstone(stamp())), json!(STAMP)),
+            (Some(ended), json!(STAMP)),
+        ] {
+            let shown = got(object);
+            assert_eq!(shown["found"], false);
+            assert_eq!(shown["value"], json!(null));
+            assert_eq!(shown["value_base64"], json!(null));
+            assert_eq!(shown["context"], context);
+        }
+    }
+
+    /// Lost without it: a key given twice or not at all would be written somewhere.
+    #[test]
+    fn keys_are_given_once() {
+        let key = |text: Option<&str>, base64: Option<&str>| {
+            key_of(text.map(str::to_owned), base64.map(str::to_owned)).ok()
+        };
+        assert_eq!(key(Some("a"), None), Some(b"a".to_vec()));
+        assert_eq!(key(None, Some("/w==")), Some(vec![0xff]));
+        assert_eq!(key(None, None), None);
+        assert_eq!(key(Some("a"), Some("YQ==")), None);
+        assert_eq!(key(None, Some("?")), None);
+        assert_eq!(context_of(Some("")), Ok(None));
+        assert_eq!(context_of(Some(STAMP)), Ok(Some(Seen(vec![stamp()]))));
+        assert!(context_of(Some("yesterday")).is_err());
+    }
+}

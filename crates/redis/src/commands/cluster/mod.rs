@@ -1,0 +1,170 @@
+//! Answers CLUSTER.
+//!
+//! The ring is shown as slots. Any node takes any key, so nothing is ever redirected; cluster clients go straight to the
+//! first live replica. Answers come from a [`Snapshot`] of the view that requests are routed by, made anew when that
+//! changed; the long ones are kept as bytes.
+
+mod snapshot;
+mod told;
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use bytes::Bytes;
+use rkv_kv::KvError;
+use rkv_resp::node::{changed_by_plan, unknown_node};
+use rkv_resp::slot::SlotKeys;
+use rkv_resp::{Arguments, CommandError, Reply};
+use rkv_ring::Slot;
+
+use self::snapshot::Snapshot;
+use super::super::lanes::Access;
+use super::super::operation::Ask;
+use super::super::server::Server;
+use super::super::session::Session;
+use super::{Family, Function, Work, count, failed, help};
+
+pub(super) const COMMANDS: Family = &[
+    ("readonly", ACCEPTED),
+    ("readwrite", ACCEPTED),
+    ("asking", ACCEPTED),
+    (
+        "cluster|slots",
+        Function::Session(|session, _| Ok(now(session).slots(session.protocol()))),
+    ),
+    (
+        "cluster|shards",
+        Function::Session(|session, _| Ok(now(session).shards(session.protocol()))),
+    ),
+    (
+        "cluster|nodes",
+        Function::Session(|session, _| Ok(now(session).nodes(session.protocol()))),
+    ),
+    (
+        "cluster|info",
+        Function::Session(|session, _| Ok(Reply::Verbatim(told::info(&now(session)).into()))),
+    ),
+    (
+        "cluster|myid",
+        Function::Session(|session, _| Ok(Reply::bulk(now(session).me().id.clone()))),
+    ),
+    (
+        "cluster|myshardid",
+        Function::Session(|session, _| Ok(Reply::bulk(now(session).me().shard.clone()))),
+    ),
+    (
+        "cluster|keyslot",
+        Function::Session(|_, args| Ok(count(Slot::of(&args.take(2)?).0))),
+    ),
+    (
+        "cluster|links",
+        Function::Session(|session, _| Ok(told::links(&now(session)))),
+    ),
+    (
+        "cluster|count-failure-reports",
+        Function::Session(count_failure_reports),
+    ),
+    ("cluster|replicas", Function::Session(replicas)),
+    ("cluster|slaves", Function::Session(replicas)),
+    (
+        "cluster|countkeysinslot",
+        Function::Store(|_, args| Ok(keys_in_slot(SlotKeys::count(args.from(2))?))),
+    ),
+    (
+        "cluster|getkeysinslot",
+        Function::Store(|_, args| Ok(keys_in_slot(SlotKeys::list(args.from(2))?))),
+    ),
+    ("cluster|help", Function::Session(help)),
+    ("cluster|meet", BY_PLAN),
+    ("cluster|forget", BY_PLAN),
+    ("cluster|setslot", BY_PLAN),
+    ("cluster|failover", BY_PLAN),
+    ("cluster|reset", BY_PLAN),
+    ("cluster|replicate", BY_PLAN),
+    ("cluster|addslots", BY_PLAN),
+    ("cluster|addslotsrange", BY_PLAN),
+    ("cluster|delslots", BY_PLAN),
+    ("cluster|delslotsrange", BY_PLAN),
+    ("cluster|flushslots", BY_PLAN),
+    ("cluster|bumpepoch", BY_PLAN),
+    ("cluster|saveconfig", BY_PLAN),
+    ("cluster|set-config-epoch", BY_PLAN),
+];
+
+/// Any node reads and takes any key.
+const ACCEPTED: Function = Function::Session(|_, _| Ok(Reply::OK));
+/// An operator's plan does what these do in Redis Cluster.
+const BY_PLAN: Function = Function::Store(|_, args| Err(changed_by_plan(args.name())));
+
+/// A node whose connection broke is left out for so long: within this time gossip says whether it is down. Clients ask
+/// again at once when a node dies, and would be sent to it once more.
+const LOST_MS: u64 = 2_000;
+
+/// The snapshot last made.
+#[derive(Default)]
+pub(crate) struct Snapshots {
+    last: ArcSwapOption<Snapshot>,
+}
+
+impl Snapshots {
+    /// That of the view by which requests are routed now.
+    fn now(&self, server: &Server) -> Arc<Snapshot> {
+        let view = server.engine.view();
+        let lost = server.engine.lost_lately(LOST_MS);
+        if let Some(last) = self.last.load_full()
+            && last.is_of(&view, &lost)
+        {
+            return last;
+        }
+        let own = if server.config.announced.is_empty() {
+            server.local.to_string()
+        } else {
+            server.config.announced.clone()
+        };
+        let made = Arc::new(Snapshot::of(view, lost, &own));
+        self.last.store(Some(made.clone()));
+        made
+    }
+}
+
+fn now(session: &Session) -> Arc<Snapshot> {
+    session.server.snapshots.now(&session.server)
+}
+
+fn count_failure_reports(
+    session: &mut Session,
+    args: &mut Arguments,
+) -> Result<Reply, CommandError> {
+    let id = args.take(2)?;
+    let snapshot = now(session);
+    let node = snapshot.node(&id).ok_or_else(|| unknown_node(&id))?;
+    Ok(Reply::Integer(i64::from(!node.is_up)))
+}
+
+/// REPLICAS and SLAVES: every node is a master.
+fn replicas(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+    let id = args.take(2)?;
+    match now(session).node(&id) {
+        Some(_) => Ok(Reply::EMPTY),
+        None => Err(unknown_node(&id)),
+    }
+}
+
+fn keys_in_slot(asked: SlotKeys) -> Work {
+    let (slot, most) = match asked {
+        SlotKeys::Count { slot } => (slot, None),
+        SlotKeys::List { most: 0, .. } => return Work::Reply(Reply::EMPTY),
+        SlotKeys::List { slot, most } => (slot, Some(most)),
+    };
+    Work::Alone(Ask::run(Access::Read, move |server, _, promise| {
+        let done = Box::new(move |found: Result<(u64, Vec<Bytes>), KvError>| {
+            promise.reply(match (found, most) {
+                (Ok((live, _)), None) => count(live),
+                (Ok((_, keys)), Some(_)) => Reply::bulks(keys),
+                (Err(error), _) => failed(&error),
+            });
+        });
+        let (engine, keyspace) = (&server.engine, &server.keyspace);
+        engine.keys_in_slot(keyspace, Slot(slot), most.unwrap_or(0), done);
+    }))
+}

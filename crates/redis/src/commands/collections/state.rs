@@ -1,0 +1,248 @@
+//! Evaluates a command on a collection over the parts that a quorum has returned.
+//!
+//! The parts are laid out as a keyspace of their own in memory, and `rkv-types` evaluates the command there, as the leader of a strong
+//! keyspace does: so replies and errors are the same on both.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rkv_kv::parts::{Change, Held, What};
+use rkv_kv::parts::{score_bytes, score_of};
+use rkv_quorum::object::Collection;
+use rkv_resp::Reply;
+use rkv_types::{Context, Evaluation};
+
+/// The error for a key that is of another type than the command.
+pub(crate) const WRONG_TYPE: &str =
+    "WRONGTYPE Operation against a key holding the wrong kind of value";
+
+/// Which parts of its keys a command looks at.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Looks {
+    /// These.
+    Named(Vec<Bytes>),
+    /// All, without their values.
+    Names,
+    /// All.
+    All,
+}
+
+/// The type that a command is for: its name begins with that.
+pub(super) fn type_of(name: &str) -> Collection {
+    match name.as_bytes()[0] {
+        b'h' => Collection::Hash,
+        b's' => Collection::Set,
+        _ => Collection::SortedSet,
+    }
+}
+
+/// Which parts a command looks at; its name is the first argument.
+pub(super) fn looks(name: &str, args: &[Bytes]) -> Looks {
+    let every = |from: usize, step| args.iter().skip(from).step_by(step).cloned().collect();
+    match name {
+        "hget" | "hexists" | "hstrlen" | "sismember" | "zscore" | "hmget" | "smismember"
+        | "zmscore" | "hdel" | "srem" | "zrem" | "sadd" => Looks::Named(every(2, 1)),
+        "hset" | "hmset" => Looks::Named(every(2, 2)),
+        "zadd" => Looks::Named(every(3, 2)),
+        "hkeys" | "hlen" | "zcard" => Looks::Names,
+        name if type_of(name) == Collection::Set => Looks::Names,
+        _ => Looks::All,
+    }
+}
+
+/// What a command came to.
+#[derive(Debug, PartialEq)]
+pub(super) struct Evaluated {
+    pub(super) reply: Reply,
+    /// What it writes; none: nothing.
+    pub(super) change: Option<Change>,
+}
+
+/// Evaluates a command over what its keys hold, as far as it looks at them; `seed` is for random picks.
+pub(super) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, Held)], seed: u64) -> Evaluated {
+    let of = type_of(name);
+    if let ("hlen" | "scard" | "zcard", [(_, held)]) = (name, keys)
+        && held.what == What::Collection(of)
+    {
+        let reply = Reply::Integer(i64::try_from(held.parts.len()).unwrap_or(i64::MAX));
+        return Evaluated {
+            reply,
+            change: None,
+        };
+    }
+    let table = BTreeMap::new();
+    let context = Context {
+        now_ms: 1,
+        seed,
+        ..Context::default()
+    };
+    let mut evaluation = Evaluation::new(&table, context);
+    let mut run = |command: &[Bytes]| match evaluation.run(command) {
+        Ok(reply) => reply,
+        // Memory can be read.
+        Err(error) => Reply::error(format!("ERR {error}")),
+    };
+    for (key, held) in keys {
+        laid_out(key, held, of)
+            .iter()
+            .for_each(|command| drop(run(command)));
+    }
+    let reply = run(args);
+    let change = match &reply {
+        Reply::Error(_) => None,
+        _ => written(name, args, |member| {
+            let score = run(&["ZSCORE".into(), args[1].clone(), member.clone()]);
+            match score {
+                Reply::Double(score) => score,
+                _ => 0.0,
+            }
+        }),
+    };
+    Evaluated { reply, change }
+}
+
+/// Commands that make a keyspace hold what a key does.
+fn laid_out(key: &Bytes, held: &Held, wanted: Collection) -> Vec<Vec<Bytes>> {
+    let of = match held.what {
+        What::Nothing => return Vec::new(),
+        What::String => return vec![vec!["SET".into(), key.clone(), Bytes::new()]],
+        What::Collection(of) => of,
+    };
+    let empty = (Bytes::new(), score_bytes(0.0));
+    let is_other = of != wanted;
+    // Of another type it is enough that something is there.
+    let parts = held.parts.iter().filter(|_| !is_other);
+    let parts = parts.chain(is_other.then_some(&empty));
+    let command = |(name, value): &(Bytes, Bytes)| match of {
+        Collection::Text => vec!["SET".into(), key.clone(), value.clone()],
+        Collection::Hash => vec!["HSET".into(), key.clone(), name.clone(), value.clone()],
+        Collection::Set => vec!["SADD".into(), key.clone(), name.clone()],
+        Collection::SortedSet => {
+            let score = score_of(value).to_string();
+            vec!["ZADD".into(), key.clone(), score.into(), name.clone()]
+        }
+    };
+    parts.map(command).collect()
+}
+
+/// The parts that a command writes; `score` gives that of a member behind a ZADD.
+fn written(name: &str, args: &[Bytes], mut score: impl FnMut(&Bytes) -> f64) -> Option<Change> {
+    let rest = || args.iter().skip(2);
+    // The last of several values for one field holds.
+    let parts: BTreeMap<Bytes, Option<Bytes>> = match name {
+        "hset" | "hmset" => {
+            let values = args.iter().skip(3).step_by(2).cloned().map(Some);
+            rest().step_by(2).cloned().zip(values).collect()
+        }
+        "sadd" => rest().map(|it| (it.clone(), Some(Bytes::new()))).collect(),
+        "zadd" => {
+            let members = args.iter().skip(3).step_by(2);
+            let part = |member: &Bytes| (member.clone(), Some(score_bytes(score(member))));
+            members.map(part).collect()
+        }
+        "hdel" | "srem" | "zrem" => rest().map(|it| (it.clone(), None)).collect(),
+        _ => return None,
+    };
+    Some(Change {
+        of: type_of(name),
+        parts: parts.into_iter().collect(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn words(line: &str) -> Vec<Bytes> {
+        let words = line.split(' ');
+        words
+            .map(|word| Bytes::copy_from_slice(word.as_bytes()))
+            .collect()
+    }
+
+    fn told(line: &str, what: What, parts: &[(&str, Bytes)]) -> Evaluated {
+        let args = words(line);
+        let parts = parts.iter();
+        let parts =
+            parts.map(|(name, value)| (Bytes::copy_from_slice(name.as_bytes()), value.clone()));
+        let held = Held {
+            what,
+            parts: parts.collect(),
+            ..Held::default()
+        };
+        let name = line.split(' ').next().unwrap().to_ascii_lowercase();
+        evaluate(&name, &args, &[(args[1].clone(), held)], 1)
+    }
+
+    #[test]
+    fn a_command_writes_what_it_names_and_counts_what_is_new() {
+        // Lost without it: HSET tells a wrong number, or the first of two values for one field is stored.
+        let hash = What::Collection(Collection::Hash);
+        let set = told("HSET h a 1 b 2 b 3", hash, &[("a", "0".into())]);
+        assert_eq!(set.reply, Reply::Integer(1));
+        let parts = [("a", "1"), ("b", "3")];
+        let parts = parts.map(|(name, value)| (Bytes::from(name), Some(Bytes::from(value))));
+        assert_eq!(set.change.unwrap().parts, parts);
+        let gone = told("HDEL h a b", hash, &[("a", "0".into())]);
+        assert_eq!(
+            (gone.reply, gone.change.unwrap().parts.len()),
+            (Reply::Integer(1), 2)
+        );
+        let odd = told("HSET h a 1 b", hash, &[]);
+        assert!(matches!(odd.reply, Reply::Error(_)) && odd.change.is_none());
+    }
+
+    #[test]
+    fn another_type_is_told_and_nothing_is_written() {
+        // Lost without it: a set is read as an empty hash, and written as one.
+        for what in [
+            What::String,
+            What::Collection(Collection::Set),
+            What::Collection(Collection::SortedSet),
+        ] {
+            let refused = told("HSET h a 1", what, &[]);
+            assert_eq!(refused.reply, Reply::error(WRONG_TYPE));
+            assert_eq!(refused.change, None);
+        }
+        assert_eq!(told("HGET h a", What::Nothing, &[]).reply, Reply::Null);
+    }
+
+    #[test]
+    fn scores_are_stored_in_their_order() {
+        // Lost without it: a score comes back as another one.
+        let scores = [
+            f64::NEG_INFINITY,
+            -2.5,
+            -1e-300,
+            0.0,
+            1e-300,
+            0.1,
+            17.0,
+            f64::INFINITY,
+        ];
+        let stored: Vec<Bytes> = scores.iter().map(|score| score_bytes(*score)).collect();
+        assert!(stored.is_sorted());
+        assert!(
+            scores
+                .iter()
+                .zip(&stored)
+                .all(|(score, bytes)| score_of(bytes) == *score)
+        );
+        assert_eq!(score_bytes(-0.0), score_bytes(0.0));
+        let zset = What::Collection(Collection::SortedSet);
+        let added = told("ZADD z 0.1 a inf b", zset, &[("a", score_bytes(3.0))]);
+        assert_eq!(added.reply, Reply::Integer(1));
+        let parts = added.change.unwrap().parts;
+        let expected = [("a", 0.1), ("b", f64::INFINITY)];
+        assert_eq!(
+            parts,
+            expected.map(|(name, score)| (name.into(), Some(score_bytes(score))))
+        );
+        let first = told(
+            "ZRANGE z 0 0",
+            zset,
+            &[("a", score_bytes(3.0)), ("b", score_bytes(-1.0))],
+        );
+        assert_eq!(first.reply, Reply::bulks(["b"]));
+    }
+}

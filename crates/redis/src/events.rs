@@ -1,0 +1,111 @@
+//! Publishes the keyspace events of strong keyspaces on all nodes.
+//!
+//! A group's leader finds them, and any node may lead. So CONFIG SET holds for the whole cluster: the latest wins, and is repeated for
+//! nodes that start or were cut off.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use rkv_messages::redis::RedisMessage;
+use rkv_types::EventClasses;
+use tokio::task::JoinHandle;
+
+use super::server::Server;
+
+/// How often the setting is repeated to one other node.
+const REPEAT_EVERY: Duration = Duration::from_millis(250);
+/// So many events travel in one message.
+const TOGETHER: usize = 256;
+
+/// `notify-keyspace-events`, behind the unix time in milliseconds of its CONFIG SET; 0: it is that of the configuration.
+#[derive(Default)]
+pub(crate) struct Setting(Mutex<(u64, EventClasses)>);
+
+impl Server {
+    /// Publishes from now on. The task repeats the setting until it is aborted.
+    pub(crate) fn start_events(self: &Arc<Self>) -> JoinHandle<()> {
+        if let Some(strong) = &self.config.strong {
+            let server = Arc::downgrade(self);
+            strong.listen(move |keyspace, events| {
+                if let Some(server) = server.upgrade() {
+                    for some in events.chunks(TOGETHER) {
+                        let mut texts = vec![Bytes::from(keyspace.to_owned())];
+                        texts.extend(some.iter().flat_map(|it| [it.name.into(), it.key.clone()]));
+                        server.publish_events(&texts);
+                        if let Some(peers) = &server.peers {
+                            peers.tell(&RedisMessage::Events, &texts);
+                        }
+                    }
+                }
+            });
+        }
+        self.adopt_event_classes(0, self.config.event_classes);
+        tokio::spawn(self.clone().repeat_event_classes())
+    }
+
+    async fn repeat_event_classes(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(REPEAT_EVERY).await;
+            let (set_ms, classes) = *self.events.0.lock();
+            if let Some(peers) = self.peers.as_ref().filter(|_| set_ms > 0) {
+                peers.tell_any(
+                    RedisMessage::EventClasses { set_ms },
+                    &[classes.to_string().into()],
+                );
+            }
+        }
+    }
+
+    pub(crate) fn event_classes(&self) -> EventClasses {
+        self.events.0.lock().1
+    }
+
+    /// CONFIG SET
+    pub(crate) fn set_event_classes(&self, classes: EventClasses) {
+        let set_ms = self.engine.wall_ms().max(self.events.0.lock().0 + 1);
+        self.adopt_event_classes(set_ms, classes);
+        if let Some(peers) = &self.peers {
+            peers.tell(
+                &RedisMessage::EventClasses { set_ms },
+                &[classes.to_string().into()],
+            );
+        }
+    }
+
+    /// These hold from now on, unless others were set later.
+    pub(crate) fn adopt_event_classes(&self, set_ms: u64, classes: EventClasses) {
+        let mut setting = self.events.0.lock();
+        if (set_ms, classes) > *setting {
+            *setting = (set_ms, classes);
+            if let Some(strong) = &self.config.strong {
+                strong.notify_of(classes);
+            }
+        }
+    }
+
+    /// Tells this node's subscribers; `texts` are those of [`RedisMessage::Events`].
+    pub(crate) fn publish_events(&self, texts: &[Bytes]) {
+        let Some((keyspace, events)) = texts.split_first() else {
+            return;
+        };
+        let classes = self.event_classes();
+        let databases = self.config.databases.iter().enumerate();
+        for (database, _) in databases.filter(|(_, name)| *keyspace == **name) {
+            let [of_key, of_event] =
+                ["keyspace", "keyevent"].map(|kind| format!("__{kind}@{database}__:"));
+            for [name, key] in events.as_chunks().0 {
+                for (letter, prefix, channel, text) in
+                    [(b'K', &of_key, key, name), (b'E', &of_event, name, key)]
+                {
+                    if classes.has(letter) {
+                        let channel = [prefix.as_bytes(), channel].concat().into();
+                        self.messages
+                            .publish(false, &channel, &Bytes::copy_from_slice(text));
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! The Redis front end: serves the store to any Redis client.
+//!
+//! **Invariant:** every request gets exactly one reply, and replies are sent in request order. The
+//! commands of one connection on one key take effect in the order sent. A client uses a bounded
+//! amount of memory whatever it sends or fails to read, and cannot affect other connections.
+//!
+//! Modules, in the order in which a request passes through them:
+//!
+//! - `listener` accepts the connection, `threads` picks its runtime, and `connection` drives it
+//! - `socket` and `secure` read and write bytes, in plaintext or over TLS
+//! - `prefetch` looks ahead at requests that are already buffered
+//! - `session` holds per-connection state; `credentials` authenticates the client
+//! - `commands` implements the commands, using `operation` for one key, `many` for several keys
+//!   and `transaction` for commands queued until EXEC
+//! - `strong` sends requests to strong keyspaces, `bundle` batches them, and `scripts` caches
+//!   scripts for EVALSHA
+//! - `pipeline` tracks requests in flight: `lanes` orders them per key, `inbox` collects results,
+//!   `slots` orders the replies, and `output` buffers them; `pace` limits slow clients
+//! - `messages`, `subscription` and `events` implement Pub/Sub and keyspace notifications;
+//!   `peers` connects them to the listeners of other nodes
+//!
+//! `server` holds the state that connections share: `client`, `stats`, `command_stats`, `slow_log`
+//! and `acl_log`. `info`, `settings` and `metrics` report on it.
+//!
+//! This crate is part of `rkv-node` and has no stable API of its own.
+
+mod acl_log;
+mod bundle;
+mod client;
+mod command_stats;
+mod commands;
+mod connection;
+mod credentials;
+mod events;
+mod inbox;
+mod info;
+mod lanes;
+mod listener;
+#[cfg(test)]
+#[path = "../../tls/tests/made/mod.rs"]
+mod made;
+mod many;
+mod messages;
+mod metrics;
+mod operation;
+mod output;
+mod pace;
+mod peers;
+mod pipeline;
+mod prefetch;
+mod scope;
+mod scripts;
+mod secure;
+mod server;
+mod session;
+mod settings;
+mod slots;
+mod slow_log;
+mod socket;
+mod stats;
+mod strong;
+mod subscription;
+#[cfg(test)]
+mod tests;
+mod threads;
+mod transaction;
+
+pub use listener::serve;
+pub use metrics::{Read, RedisFigures};
+pub use pace::Patience;
+pub use server::RedisConfig;
+pub use threads::Threads;

@@ -1,0 +1,72 @@
+//! What an operation works on: the server, and the keyspace that its connection was at when it was asked.
+//!
+//! SELECT and RKV.USE go to another one, and so do AUTH and HELLO of a user who has a keyspace of his own. What is under way
+//! stays where it was asked.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use rkv_kv::{Keyspace, KeyspaceTable, KvError};
+
+use super::server::Server;
+
+/// The server, seen from one keyspace.
+pub(crate) struct Scope {
+    server: Arc<Server>,
+    pub(crate) keyspace: Keyspace,
+    /// Its name if it is a strong one: then requests go to its group.
+    pub(crate) strong: Option<Arc<str>>,
+    /// Where the keyspace was looked up.
+    table: Arc<KeyspaceTable>,
+}
+
+impl Scope {
+    /// The keyspace of this name; one that is not there is told by each request.
+    pub(crate) fn new(server: &Arc<Server>, name: &str) -> Arc<Scope> {
+        let missing = || Keyspace::missing(name);
+        Scope::of(server, name).unwrap_or_else(|_| Scope::with(server, missing(), None))
+    }
+
+    /// The keyspace of this name, if there is one.
+    pub(crate) fn of(server: &Arc<Server>, name: &str) -> Result<Arc<Scope>, KvError> {
+        if let Some(strong) = server.strong(name) {
+            return Ok(Scope::with(server, Keyspace::missing(name), Some(strong)));
+        }
+        let table = server.engine.keyspaces();
+        let keyspace = Keyspace::clone(table.named(name)?);
+        Ok(Scope::with(server, keyspace, None))
+    }
+
+    /// The server itself.
+    pub(crate) fn server(&self) -> &Arc<Server> {
+        &self.server
+    }
+
+    /// The same server, seen from another keyspace.
+    pub(crate) fn elsewhere(&self, name: &str) -> Result<Arc<Scope>, KvError> {
+        Scope::of(&self.server, name)
+    }
+
+    fn with(server: &Arc<Server>, keyspace: Keyspace, strong: Option<Arc<str>>) -> Arc<Scope> {
+        Arc::new(Scope {
+            table: server.engine.keyspaces(),
+            server: server.clone(),
+            keyspace,
+            strong,
+        })
+    }
+
+    /// The same keyspace as it is now, if any has changed.
+    pub(crate) fn renewed(&self) -> Option<Arc<Scope>> {
+        let is_current = self.server.engine.has_keyspaces(&self.table);
+        (!is_current).then(|| Scope::new(&self.server, &self.keyspace.name))
+    }
+}
+
+impl Deref for Scope {
+    type Target = Server;
+
+    fn deref(&self) -> &Server {
+        &self.server
+    }
+}

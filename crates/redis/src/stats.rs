@@ -1,0 +1,164 @@
+//! Counts what the listener does.
+//!
+//! Each connection counts for itself and adds all of a turn at once, so shared counters are touched once a turn.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use rkv_kv::PerThread;
+
+use super::command_stats::{Called, CommandStats};
+
+/// Figures since the start. CONFIG RESETSTAT only changes what INFO shows: totals that sank would be taken for a restart by
+/// whoever reads them as `/metrics`.
+#[derive(Debug, Default)]
+pub(crate) struct Stats {
+    /// Connected now.
+    pub(crate) open: AtomicU64,
+    pub(crate) connections: AtomicU64,
+    pub(crate) rejected: AtomicU64,
+    pub(crate) by_command: CommandStats,
+    traffic: PerThread<Counters>,
+    /// The totals at the last CONFIG RESETSTAT.
+    reset_at: Mutex<Totals>,
+    rate: Mutex<Rate>,
+}
+
+#[derive(Debug, Default)]
+struct Counters {
+    commands: AtomicU64,
+    errors: AtomicU64,
+    hits: AtomicU64,
+    misses: AtomicU64,
+    input_bytes: AtomicU64,
+    output_bytes: AtomicU64,
+}
+
+impl Counters {
+    fn all(&self) -> [&AtomicU64; 6] {
+        [
+            &self.commands,
+            &self.errors,
+            &self.hits,
+            &self.misses,
+            &self.input_bytes,
+            &self.output_bytes,
+        ]
+    }
+}
+
+/// What all connections did together.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Totals {
+    pub(crate) connections: u64,
+    pub(crate) rejected: u64,
+    pub(crate) commands: u64,
+    /// Those answered with an error.
+    pub(crate) errors: u64,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+    pub(crate) input_bytes: u64,
+    pub(crate) output_bytes: u64,
+}
+
+/// What a connection has counted and not told yet: one tells all that it did in a turn at once.
+#[derive(Debug, Default)]
+pub(crate) struct Counted {
+    pub(crate) commands: u64,
+    pub(crate) errors: u64,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+    pub(crate) input_bytes: u64,
+    pub(crate) output_bytes: u64,
+    pub(crate) called: Called,
+}
+
+#[derive(Debug, Default)]
+struct Rate {
+    at_ms: u64,
+    commands: u64,
+    per_s: u64,
+}
+
+/// A rate is that over at least this time.
+const RATE_OVER_MS: u64 = 1_000;
+
+impl Stats {
+    /// Takes over what a connection has counted.
+    pub(crate) fn add(&self, counted: &mut Counted) {
+        self.by_command.add(&mut counted.called);
+        let counters = self.traffic.mine().all();
+        let counted = [
+            &mut counted.commands,
+            &mut counted.errors,
+            &mut counted.hits,
+            &mut counted.misses,
+            &mut counted.input_bytes,
+            &mut counted.output_bytes,
+        ];
+        for (total, more) in counters.into_iter().zip(counted) {
+            if *more > 0 {
+                total.fetch_add(std::mem::take(more), Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Since the start.
+    pub(crate) fn totals(&self) -> Totals {
+        let mut sums = [0; 6];
+        for counters in self.traffic.all() {
+            for (sum, counter) in sums.iter_mut().zip(counters.all()) {
+                *sum += counter.load(Ordering::Relaxed);
+            }
+        }
+        let [commands, errors, hits, misses, input_bytes, output_bytes] = sums;
+        Totals {
+            connections: self.connections.load(Ordering::Relaxed),
+            rejected: self.rejected.load(Ordering::Relaxed),
+            commands,
+            errors,
+            hits,
+            misses,
+            input_bytes,
+            output_bytes,
+        }
+    }
+
+    /// Since CONFIG RESETSTAT.
+    pub(crate) fn totals_since_reset(&self) -> Totals {
+        let before = *self.reset_at.lock();
+        let now = self.totals();
+        Totals {
+            connections: now.connections.saturating_sub(before.connections),
+            rejected: now.rejected.saturating_sub(before.rejected),
+            commands: now.commands.saturating_sub(before.commands),
+            errors: now.errors.saturating_sub(before.errors),
+            hits: now.hits.saturating_sub(before.hits),
+            misses: now.misses.saturating_sub(before.misses),
+            input_bytes: now.input_bytes.saturating_sub(before.input_bytes),
+            output_bytes: now.output_bytes.saturating_sub(before.output_bytes),
+        }
+    }
+
+    /// Commands a second since somebody last asked, a second ago or more.
+    pub(crate) fn commands_per_s(&self, now_ms: u64) -> u64 {
+        let commands = self.totals().commands;
+        let mut rate = self.rate.lock();
+        let passed_ms = now_ms.saturating_sub(rate.at_ms);
+        if passed_ms >= RATE_OVER_MS {
+            let more = commands.saturating_sub(rate.commands);
+            *rate = Rate {
+                at_ms: now_ms,
+                commands,
+                per_s: more.saturating_mul(1_000) / passed_ms,
+            };
+        }
+        rate.per_s
+    }
+
+    /// CONFIG RESETSTAT
+    pub(crate) fn reset(&self) {
+        *self.reset_at.lock() = self.totals();
+        self.by_command.reset();
+    }
+}

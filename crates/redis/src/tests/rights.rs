@@ -1,0 +1,147 @@
+//! Tests that users may do what their rules say.
+
+use rkv_resp::acl::User;
+
+use super::*;
+use rkv_resp::acl::Account;
+
+fn account(rules: &str) -> Account {
+    let user = User::parse(rules).unwrap();
+    Account {
+        passwords: user.passwords,
+        needs_no_password: user.needs_no_password,
+        is_off: user.is_off,
+        keyspace: None,
+        rules: Some(Arc::new(user.rules)),
+    }
+}
+
+async fn running() -> Running {
+    let ann = "on >hers ~cache:* %R~shared:* &news.* +get +set +mget +multi +exec +publish +subscribe +select +@hash +rkv.get \
+               +acl|whoami keyspace=default";
+    let config = RedisConfig {
+        users: [
+            ("ann".to_owned(), account(ann)),
+            ("default".to_owned(), account("nopass +ping +auth")),
+            ("root".to_owned(), "all".into()),
+        ]
+        .into(),
+        databases: vec!["default".to_owned(), "orders".to_owned()],
+        ..RedisConfig::default()
+    };
+    start(BackendKind::Memory, config, Bounds::default()).await
+}
+
+const COMMAND: &str = "-NOPERM this user has no permissions to run the";
+const KEY: &str =
+    "-NOPERM this user has no permissions to access one of the keys used as arguments";
+const CHANNEL: &str =
+    "-NOPERM this user has no permissions to access one of the channels used as arguments";
+
+/// Lost without it: an application reads or deletes what is another's, by a command that nobody thought of.
+#[tokio::test]
+async fn a_user_does_what_his_rules_say_and_no_more() {
+    let running = running().await;
+    let mut client = running.client().await;
+    for (line, expected) in [
+        ("PING", "+PONG"),
+        ("GET cache:1", &format!("{COMMAND} 'get' command")),
+        (
+            "AUTH ann his",
+            "-WRONGPASS invalid username-password pair or user is disabled.",
+        ),
+        ("AUTH ann hers", "+OK"),
+        ("ACL WHOAMI", "'ann'"),
+        ("SET cache:1 x", "+OK"),
+        ("GET cache:1", "'x'"),
+        ("GET other", KEY),
+        ("MGET cache:1 other", KEY),
+        ("GET shared:1", "nil"),
+        ("SET shared:1 x", KEY),
+        ("HSET cache:h a 1", "1"),
+        ("HGET other a", KEY),
+        ("DEL cache:1", &format!("{COMMAND} 'del' command")),
+        ("ACL LIST", &format!("{COMMAND} 'acl|list' command")),
+        ("RKV.GET other", KEY),
+        ("RKV.PUT cache:1 y", &format!("{COMMAND} 'rkv.put' command")),
+        (
+            "RKV.GET cache:1 KEYSPACE orders",
+            "-NOPERM this user has no permissions to access the keyspace 'orders'",
+        ),
+        (
+            "SELECT 1",
+            "-NOPERM this user has no permissions to access the keyspace 'orders'",
+        ),
+        ("PUBLISH news.a x", "0"),
+        ("PUBLISH other x", CHANNEL),
+        ("SUBSCRIBE other", CHANNEL),
+        (
+            "NOSUCH",
+            "-ERR unknown command 'NOSUCH', with args beginning with: ",
+        ),
+        ("GET", "-ERR wrong number of arguments for 'get' command"),
+    ] {
+        let said = client.say(line).await.remove(0);
+        assert_eq!(said, expected, "{line}");
+    }
+    let aborted = "-EXECABORT Transaction discarded because of previous errors.";
+    let multi = client
+        .say("MULTI\nSET cache:1 y\nGET other\nEXEC\nGET cache:1")
+        .await;
+    assert_eq!(multi, ["+OK", "+QUEUED", KEY, aborted, "'x'"]);
+    let again = client.say("RESET\nGET cache:1").await;
+    assert!(again[1].starts_with(COMMAND), "{again:?}");
+}
+
+/// Lost without it: an operator cannot find out what a user may do, or why his application fails.
+#[tokio::test]
+async fn operators_are_told_of_users_and_refusals() {
+    let running = running().await;
+    let mut client = running.client().await;
+    client
+        .say("AUTH ann hers\nGET other\nGET other\nMULTI\nDEL a\nEXEC")
+        .await;
+    let told = client
+        .say("AUTH root all\nACL USERS\nACL LIST\nACL GETUSER ann\nACL GETUSER bob")
+        .await;
+    assert_eq!(told[1], "['ann' 'default' 'root']");
+    assert!(
+        told[2].contains("'user root on ~* &* +@all'"),
+        "{}",
+        told[2]
+    );
+    assert!(
+        told[2].contains("'user default on nopass resetchannels -@all +ping +auth'"),
+        "{}",
+        told[2]
+    );
+    assert!(
+        told[3].contains("'keys' '~cache:* %R~shared:*'"),
+        "{}",
+        told[3]
+    );
+    assert_eq!(told[4], "nil");
+    let log = client.say("ACL LOG").await.remove(0);
+    assert_eq!(log.matches("'reason'").count(), 2, "{log}");
+    assert!(
+        log.contains(
+            "'count' 2 'reason' 'key' 'context' 'toplevel' 'object' 'other' 'username' 'ann'"
+        ),
+        "{log}"
+    );
+    assert!(log.contains("'context' 'multi' 'object' 'del'"), "{log}");
+    let dry = client
+        .say("ACL DRYRUN ann get cache:1\nACL DRYRUN ann get other\nACL DRYRUN bob get a\nACL DRYRUN ann nosuch a\nACL LOG RESET\nACL LOG")
+        .await;
+    let key = "'This user has no permissions to access the 'other' key'";
+    assert_eq!(dry[..2], ["+OK", key]);
+    assert_eq!(
+        dry[2..],
+        [
+            "-ERR User 'bob' not found",
+            "-ERR Command 'nosuch' not found",
+            "+OK",
+            "[]"
+        ]
+    );
+}
