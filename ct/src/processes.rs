@@ -1,6 +1,6 @@
 //! Runs real nodes for tests.
 //!
-//! The binary is `RKV_BIN`, else it is built once. Every node has free ports and a temporary folder, and ends when its
+//! [`binary`] is the program under test. Every node has free ports and a temporary folder, and ends when its
 //! cluster is dropped. Tests wait for conditions, never for a time. With `RKV_CT_KEEP` set, folders and logs stay.
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -22,33 +22,25 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 /// How long a node may take to answer what it answers at once.
 const ASKED_WITHIN: Duration = Duration::from_secs(5);
 
-/// The binary under test.
+/// The name under which this package builds `rkv`. Cargo builds a package's own binaries for its
+/// tests, but not those of its dependencies.
+pub const NODE_BINARY: &str = "rkv-ct-node";
+
+/// Returns the program under test: `RKV_BIN` if it is set, or else this package's build of `rkv`.
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
         if let Some(given) = std::env::var_os("RKV_BIN") {
             return given.into();
         }
-        built()
+        let mut directory = std::env::current_exe().expect("the running program has a path");
+        directory.pop();
+        // Test executables are one level below the package's binaries.
+        if directory.ends_with("deps") {
+            directory.pop();
+        }
+        directory.join(NODE_BINARY)
     })
-}
-
-fn built() -> PathBuf {
-    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let output = Command::new(cargo)
-        .args(["build", "--profile", "test", "--package", "rkv-node"])
-        .args(["--bin", "rkv", "--message-format", "json"])
-        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
-        .stderr(Stdio::inherit())
-        .output()
-        .expect("cargo runs");
-    assert!(output.status.success(), "rkv does not build");
-    let text = String::from_utf8_lossy(&output.stdout);
-    let executable = text.lines().rev().find_map(|line| {
-        let message: Value = serde_json::from_str(line).ok()?;
-        message["executable"].as_str().map(PathBuf::from)
-    });
-    executable.expect("cargo names what it built")
 }
 
 /// Waits until `holds`; says what it waited for when it gives up.

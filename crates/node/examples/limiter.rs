@@ -12,7 +12,7 @@ use rkv_node::{Cx, Machine, Merging, Node};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
-struct Limiter {
+pub(crate) struct Limiter {
     began_ms: u64,
     /// How many calls each node has let through since.
     calls: BTreeMap<String, u64>,

@@ -12,10 +12,10 @@ use rkv_node::{Cx, Machine, Node};
 use serde::{Deserialize, Serialize};
 
 #[derive(Default, Serialize, Deserialize)]
-struct Store(BTreeMap<String, String>);
+pub(crate) struct Store(BTreeMap<String, String>);
 
 #[derive(Serialize, Deserialize)]
-struct Put(String, String);
+pub(crate) struct Put(String, String);
 
 impl Machine for Store {
     type Command = Put;

@@ -15,7 +15,7 @@ pub(super) fn simulated(extent: Extent) -> Result<Vec<Line>> {
         let why = "it takes minutes, also in one round".to_owned();
         return Ok(vec![Line::Skipped { case: 18, why }]);
     }
-    let ring = simulate(&["--test", "large", "a_thousand_nodes_join_at_once"])?;
+    let ring = simulate(&["--test", "integration", "a_thousand_nodes_join_at_once"])?;
     let gossip = simulate(&["--lib", "the_table_of_simulated_clusters"])?;
     let ours = [
         last(&ring, "settled_ms")? / 1e3,

@@ -1,4 +1,4 @@
-//! A short chaos run: `cargo run -p rkv-ct --bin rkv-chaos` is the long one.
+//! A short chaos run: `cargo run -p rkv-ct -- chaos` is the long one.
 
 use std::time::Duration;
 

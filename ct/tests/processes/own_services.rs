@@ -18,14 +18,14 @@ const KEYS: u64 = 4;
 
 fn limiters(count: usize) -> Result<Processes> {
     // Who is killed has forgotten everything.
-    programs(count, "memory", env!("CARGO_BIN_EXE_rkv-limiter"))
+    programs(count, "memory")
 }
 
-fn programs(count: usize, backend: &str, binary: &str) -> Result<Processes> {
+fn programs(count: usize, backend: &str) -> Result<Processes> {
     let shape = Shape {
         backend: backend.to_owned(),
         durability: "batch".to_owned(),
-        binary: Some(binary.into()),
+        binary: Some(env!("CARGO_BIN_EXE_rkv-example-node").into()),
         ..Shape::default()
     };
     let cluster = Processes::start_shaped(count, shape)?;
@@ -184,7 +184,7 @@ impl Machine for Store {
 /// Lost without it: a state machine forgets what it acknowledged when its leader is killed, or operators cannot see or drop it.
 #[test]
 fn a_machine_outlives_its_leader_and_is_shown_and_dropped() -> Result<()> {
-    let mut cluster = programs(3, "fjall", env!("CARGO_BIN_EXE_rkv-store"))?;
+    let mut cluster = programs(3, "fjall")?;
     let runtime = Runtime::new()?;
     let store = runtime
         .block_on(client(&cluster))?

@@ -4,7 +4,7 @@
 //!
 //!     RKV_OLD=PROGRAM RKV_NAME=0.1.0 cargo test -p rkv-ct --test processes released:: -- --ignored
 //!
-//! PROGRAM may be `rkv-store` of that release, an example that has a machine: its state is written too.
+//! PROGRAM may be that release's `store` example; the state of its state machine is then written too.
 
 use std::path::Path;
 use std::process::Command;
@@ -111,7 +111,7 @@ fn open(folder: &Path, backend: &str, replies: &Value) -> Result<()> {
     let processes = nodes(backend)?;
     let mut node = processes.on_folder("keeper", folder.join(backend))?;
     if replies["machine"] == true {
-        node.program = Some(env!("CARGO_BIN_EXE_rkv-store").into());
+        node.program = Some(env!("CARGO_BIN_EXE_rkv-example-node").into());
     }
     node.start()?;
     let mut redis = node.redis()?;

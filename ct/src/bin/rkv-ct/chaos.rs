@@ -4,12 +4,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Result;
-use clap::Parser;
+use clap::Args;
 use rkv_ct::chaos::{Chaos, never};
 
-/// Harms a cluster of real nodes for some minutes; exit 1 when anything acknowledged is lost
-#[derive(Parser)]
-struct Options {
+#[derive(Args)]
+pub(crate) struct Options {
     /// For how long
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
@@ -33,8 +32,7 @@ struct Options {
     aloud: bool,
 }
 
-fn main() -> Result<ExitCode> {
-    let options = Options::parse();
+pub(crate) fn run(options: Options) -> Result<ExitCode> {
     let chaos = Chaos {
         lasts: Duration::try_from_secs_f64(options.minutes * 60.0)?,
         nodes: usize::from(options.nodes),

@@ -1,4 +1,4 @@
-//! Compares the replies of rkv with those of a real redis-server: `rkv-replies [FILE...]`, all of `ct/replies` when no file
+//! Compares the replies of rkv with those of a real redis-server: `rkv-ct replies [FILE...]`, all of `ct/replies` when no file
 //! is named.
 //!
 //! Exit code 0: all agree; 1: some do not. Without a redis-server it says so and ends with 0.
@@ -12,15 +12,12 @@ use rkv_ct::replies::script::Script;
 use rkv_ct::replies::server::RedisServer;
 use rkv_ct::replies::{self, Outcome};
 
-fn main() -> Result<ExitCode> {
+pub(crate) fn run(files: Vec<PathBuf>) -> Result<ExitCode> {
     if !RedisServer::is_installed() {
         println!("skipped: redis-server is not installed (apt-get install redis-server)");
         return Ok(ExitCode::SUCCESS);
     }
-    let files = match std::env::args_os().skip(1).map(PathBuf::from).collect() {
-        none if Vec::is_empty(&none) => scripts()?,
-        some => some,
-    };
+    let files = if files.is_empty() { scripts()? } else { files };
     let scripts = files.iter().map(|path| Script::read(path));
     let scripts = scripts.collect::<Result<Vec<Script>>>()?;
     let mut total = Outcome::default();

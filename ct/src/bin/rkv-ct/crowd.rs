@@ -1,17 +1,29 @@
-//! Connects many clients to one node and measures its memory: `rkv-crowd [IDLE] [BUSY] [SECONDS]`.
+//! Connects many clients to one node and measures its memory.
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
+use clap::Args;
 use rkv_ct::crowd::{Crowd, PIPELINE};
 
-fn main() -> Result<()> {
-    let mut numbers = std::env::args().skip(1).map(|arg| arg.parse::<usize>());
-    let mut next = |usual| numbers.next().unwrap_or(Ok(usual)).context("numbers only");
+#[derive(Args)]
+pub(crate) struct Options {
+    /// Number of idle clients
+    #[arg(default_value_t = 10_000)]
+    idle: usize,
+    /// Number of clients that send pipelines
+    #[arg(default_value_t = 1_000)]
+    busy: usize,
+    /// Duration of the load
+    #[arg(default_value_t = 10)]
+    seconds: u64,
+}
+
+pub(crate) fn run(options: &Options) -> Result<()> {
     let crowd = Crowd {
-        idle: next(10_000)?,
-        busy: next(1_000)?,
-        busy_for: Duration::from_secs(next(10)? as u64),
+        idle: options.idle,
+        busy: options.busy,
+        busy_for: Duration::from_secs(options.seconds),
     };
     let held = crowd.come()?;
     let each = |more: u64, less: u64, count: usize| {

@@ -1,21 +1,18 @@
 //! Compares the speed of rkv with that of others: what `scripts/compare` runs.
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use clap::Parser;
+use clap::Args;
 use rkv_ct::compare::{self, CASES, Extent, table};
 use serde_json::{Value, json};
 
 /// The cases that have rates.
 const WITH_RATES: std::ops::RangeInclusive<u8> = 1..=5;
 
-/// Runs rkv beside Redis, Redis Cluster and the scaled figures of Erlang rkv; starts all that on loopback.
-#[derive(Parser)]
-#[command(name = "scripts/compare")]
-struct Arguments {
+#[derive(Args)]
+pub(crate) struct Options {
     /// Rounds of each case; both sides are asked in each.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
@@ -33,56 +30,46 @@ struct Arguments {
     out: Option<PathBuf>,
 }
 
-fn main() -> ExitCode {
-    match compared(&Arguments::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("error: {error:#}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn compared(arguments: &Arguments) -> Result<()> {
+pub(crate) fn run(options: &Options) -> Result<()> {
     let given = std::env::var_os("RKV_BIN");
     ensure!(
         given.is_some_and(|path| Path::new(&path).is_file()),
         "RKV_BIN names no release binary of rkv: use scripts/compare, which builds it"
     );
-    if let Some(before) = &arguments.before {
+    if let Some(before) = &options.before {
         ensure!(before.is_file(), "{} is no file", before.display());
     }
     let started = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
-    let out = arguments.out.clone();
+    let out = options.out.clone();
     let out = out.unwrap_or_else(|| PathBuf::from(format!("tests/compare-{started}")));
     let extent = Extent {
-        rounds: if arguments.quick {
+        rounds: if options.quick {
             1
         } else {
-            arguments.rounds.into()
+            options.rounds.into()
         },
-        is_quick: arguments.quick,
+        is_quick: options.quick,
     };
     let mut lines = Vec::new();
     for case in CASES {
-        let is_wanted = match &arguments.cases[..] {
-            [] => arguments.before.is_none() || WITH_RATES.contains(&case.number),
+        let is_wanted = match &options.cases[..] {
+            [] => options.before.is_none() || WITH_RATES.contains(&case.number),
             cases => cases.contains(&case.number),
         };
         if !is_wanted {
             continue;
         }
-        let what = match (&arguments.before, case.what.split_once(", against")) {
+        let what = match (&options.before, case.what.split_once(", against")) {
             (Some(_), Some((what, _))) => what,
             _ => case.what,
         };
         eprintln!("case {}: {what}", case.number);
-        let came = match &arguments.before {
+        let came = match &options.before {
             Some(before) => compare::before::run(case.number, before, extent),
             None => compare::run(case.number, extent),
         };
         let came = came.with_context(|| format!("case {}: {what}", case.number))?;
-        if arguments.before.is_some()
+        if options.before.is_some()
             && let Some(ratio) = compare::before::summary(&came)
         {
             println!(
@@ -92,11 +79,11 @@ fn compared(arguments: &Arguments) -> Result<()> {
         }
         lines.extend(came);
         // what is known is kept, should the next case fail
-        write(&out, arguments, &lines, started)?;
+        write(&out, options, &lines, started)?;
     }
     print!("{}", table::markdown(&lines));
     println!("\n{}", machine_line());
-    if arguments.quick {
+    if options.quick {
         println!("quick: it works, and the figures mean nothing");
     }
     println!(
@@ -107,7 +94,7 @@ fn compared(arguments: &Arguments) -> Result<()> {
     Ok(())
 }
 
-fn write(out: &Path, arguments: &Arguments, lines: &[table::Line], started: u64) -> Result<()> {
+fn write(out: &Path, options: &Options, lines: &[table::Line], started: u64) -> Result<()> {
     let folder = || {
         format!(
             "{} takes no results; name another folder with --out",
@@ -118,8 +105,8 @@ fn write(out: &Path, arguments: &Arguments, lines: &[table::Line], started: u64)
     let document = json!({
         "command": std::env::args().collect::<Vec<_>>(),
         "started": started * 1000,
-        "quick": arguments.quick,
-        "rounds": arguments.rounds,
+        "quick": options.quick,
+        "rounds": options.rounds,
         "machine": machine(),
         "cases": table::document(lines),
     });

@@ -1,5 +1,5 @@
 //! Tries the Redis clients and applications that people have on three nodes, and the applications on one node too:
-//! `rkv-clients [NAME...]`, all when none is named.
+//! `rkv-ct clients [NAME...]`, all when none is named.
 //!
 //! Each client has a folder in `scripts/clients.d`: `install VERSION` puts it into the working folder, which is temporary;
 //! `run` uses it. What `run` prints is what is looked at:
@@ -76,8 +76,7 @@ const LINES: [&str; 27] = [
 /// What came of one client: its lines, or why it could not be installed.
 type Outcome = std::result::Result<BTreeMap<String, String>, String>;
 
-fn main() -> Result<ExitCode> {
-    let wanted: Vec<String> = std::env::args().skip(1).collect();
+pub(crate) fn run(wanted: &[String]) -> Result<ExitCode> {
     let alone = APPLICATIONS.iter().map(|name| format!("{name}{ALONE}"));
     let known = CLIENTS.iter().map(|(name, ..)| (*name).to_owned());
     let known: Vec<String> = known.chain(alone).collect();

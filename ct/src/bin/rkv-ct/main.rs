@@ -1,0 +1,72 @@
+//! Tools that test and measure clusters of real processes.
+
+mod chaos;
+mod clients;
+mod compare;
+mod crowd;
+mod replies;
+
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+
+use anyhow::{Context, Result, ensure};
+use clap::Parser;
+use rkv_ct::processes::NODE_BINARY;
+
+/// Test and measure clusters of real processes
+///
+/// The nodes run the program that RKV_BIN names. Without it, the node is built first.
+#[derive(Parser)]
+#[command(name = "rkv-ct")]
+enum Tool {
+    /// Inject faults and change members under load; exit 1 if an acknowledged write is lost
+    Chaos(chaos::Options),
+    /// Install Redis clients and applications, and run them against rkv
+    Clients {
+        /// Clients to run [default: all]
+        names: Vec<String>,
+    },
+    /// Compare performance with Redis, Redis Cluster and etcd on loopback; use scripts/compare
+    Compare(compare::Options),
+    /// Measure the memory of a node with many connections
+    Crowd(crowd::Options),
+    /// Compare replies with those of redis-server; exit 1 if any differ
+    Replies {
+        /// Files of commands [default: ct/replies/*.txt]
+        files: Vec<PathBuf>,
+    },
+}
+
+fn main() -> Result<ExitCode> {
+    let tool = Tool::parse();
+    // `compare` measures optimised binaries only, and rejects a missing RKV_BIN itself.
+    if std::env::var_os("RKV_BIN").is_none() && !matches!(tool, Tool::Compare(_)) {
+        build_node()?;
+    }
+    match tool {
+        Tool::Chaos(options) => chaos::run(options),
+        Tool::Clients { names } => clients::run(&names),
+        Tool::Compare(options) => compare::run(&options).map(|()| ExitCode::SUCCESS),
+        Tool::Crowd(options) => crowd::run(&options).map(|()| ExitCode::SUCCESS),
+        Tool::Replies { files } => replies::run(files),
+    }
+}
+
+/// Builds the node into this program's directory. `cargo run` builds only the binary that it runs,
+/// so the node would otherwise be missing or out of date.
+fn build_node() -> Result<()> {
+    let program = std::env::current_exe()?;
+    let directory = program.parent().context("the program has no directory")?;
+    let target = directory.parent().context("no target directory")?;
+    let profile = directory.file_name().filter(|name| *name != "debug");
+    let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        .args(["build", "--quiet", "--bin", NODE_BINARY, "--profile"])
+        .arg(profile.unwrap_or("dev".as_ref()))
+        .arg("--target-dir")
+        .arg(target)
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .status()
+        .context("failed to run cargo; set RKV_BIN to use an existing binary")?;
+    ensure!(status.success(), "failed to build {NODE_BINARY}");
+    Ok(())
+}
