@@ -1,6 +1,6 @@
 //! The functions that fuzzing calls, one for each target.
 //!
-//! The targets (`fuzz_targets`) and the test that replays their corpora (`tests/corpus.rs`) share them. Each asserts what
+//! The targets (`fuzz_targets`) and the test that replays their corpora (`tests/integration/corpus.rs`) share them. Each asserts what
 //! must hold whatever the bytes are; a panic is a finding.
 
 use bytes::{Bytes, BytesMut};

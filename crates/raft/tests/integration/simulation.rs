@@ -1,11 +1,9 @@
 //! Lives of a group under everything that may go wrong, and deliberate mistakes that must not go unseen.
 
-mod sim;
-
 use std::ops::Range;
 use std::panic::catch_unwind;
 
-use sim::{Counts, Fault, live};
+use crate::sim::{Counts, Fault, live};
 
 const STORM_MS: u64 = 3_000;
 

@@ -1,6 +1,6 @@
 //! Very many nodes that join at once: how long they take, and what they send.
 //!
-//!     cargo test --release -p rkv-ring --test large -- --ignored --nocapture
+//!     cargo test --release -p rkv-ring --test integration large:: -- --ignored --nocapture
 
 mod cost;
 mod network;

@@ -203,7 +203,7 @@ fn nobody_is_lost_when_the_form_changes() {
 
 /// Prints what a node sends at rest, and when everybody has heard of a fact and of a death, in both forms.
 ///
-/// `cargo test -p rkv-server --test gossip_of_many -- --ignored --nocapture`
+/// `cargo test -p rkv-server --test integration gossip_of_many:: -- --ignored --nocapture`
 #[test]
 #[ignore = "a table of measurements, not a check"]
 fn the_table_of_both_forms() {

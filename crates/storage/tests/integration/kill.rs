@@ -112,7 +112,7 @@ fn write_until_killed(store: &dyn Store) {
 
 fn acknowledged_until_killed(kind: &str, durability: Durability, dir: &Path) -> Vec<u64> {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child", "--nocapture"])
+        .args(["--exact", "kill::child", "--nocapture"])
         .env(CHILD, format!("{kind} {durability} {}", dir.display()))
         .stdout(Stdio::piped())
         .spawn()

@@ -111,7 +111,7 @@ fn too_few_open_files_are_no_damage() {
             let output = Command::new("sh")
                 .args([
                     "-c",
-                    &format!("ulimit -n {files}; exec \"$0\" --exact child --nocapture"),
+                    &format!("ulimit -n {files}; exec \"$0\" --exact refused::child --nocapture"),
                 ])
                 .arg(std::env::current_exe().unwrap())
                 .env(CHILD, format!("{kind} {}", store.display()))

@@ -1,12 +1,10 @@
 //! Collections whose parts are entries: what they cost, and that they hold what a plain one holds.
 
-mod common;
-
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::common::{Keyspace, words};
 use bytes::Bytes;
-use common::{Keyspace, words};
 use rkv_resp::Reply;
 use rkv_types::{Entry, Evaluation, Limits, Table, Unreadable};
 

@@ -1,11 +1,9 @@
 //! Random commands, several to an entry of the log, against a plain model and against a redis-server.
 
-mod common;
-
+use crate::common::model::Model;
+use crate::common::random::command;
+use crate::common::{Keyspace, Redis, shown, words};
 use bytes::Bytes;
-use common::model::Model;
-use common::random::command;
-use common::{Keyspace, Redis, shown, words};
 use proptest::prelude::*;
 use rkv_resp::Protocol;
 use rkv_types::{Limits, apply, sweep};
@@ -49,7 +47,7 @@ fn is_unordered(command: &[Bytes]) -> bool {
     command[0].starts_with(b"H") || command[0].starts_with(b"S")
 }
 
-/// `REDIS=127.0.0.1:PORT cargo test -p rkv-types --test random -- --ignored`
+/// `REDIS=127.0.0.1:PORT cargo test -p rkv-types --test integration random:: -- --ignored`
 #[test]
 #[ignore = "asks a redis-server, and empties it"]
 #[allow(clippy::disallowed_methods, reason = "the reference is a process")]

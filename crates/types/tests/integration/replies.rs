@@ -3,13 +3,11 @@
 //! A line is a command; below it, indented, stands its reply, and one of RESP3 where it differs. In front of a command may
 //! stand `[unordered]`: whatever the order in the reply, or `[differs]`: the reply is ours, for the reason given above it.
 //! `@wait 5` lets 5 ms pass. To write the replies anew, start a redis-server on a free port, which is emptied, and run
-//! `REDIS=127.0.0.1:PORT cargo test -p rkv-types --test replies -- --ignored`.
-
-mod common;
+//! `REDIS=127.0.0.1:PORT cargo test -p rkv-types --test integration replies:: -- --ignored`.
 
 use std::path::PathBuf;
 
-use common::{Keyspace, Redis, shown, words};
+use crate::common::{Keyspace, Redis, shown, words};
 use rkv_resp::Protocol;
 use rkv_types::Limits;
 

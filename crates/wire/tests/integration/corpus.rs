@@ -21,7 +21,7 @@ use rkv_ring::{
 };
 use rkv_wire::{Envelope, Message};
 
-#[path = "../fuzz/entry.rs"]
+#[path = "../../fuzz/entry.rs"]
 mod entry;
 
 fn folder(target: &str) -> PathBuf {

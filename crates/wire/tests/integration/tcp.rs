@@ -17,11 +17,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-#[path = "../../tls/tests/made/mod.rs"]
+#[path = "../../../tls/tests/made/mod.rs"]
 mod made;
-#[path = "tcp/sealed.rs"]
 mod sealed;
-#[path = "tcp/secure.rs"]
 mod secure;
 
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -17,8 +17,8 @@ use rkv_ring::cluster::{
 use rkv_ring::keeper::{Keeper, Outward, RingStore};
 use rkv_ring::{Addresses, ClusterId, Incarnation, NodeName, PartitionCount, Refusal, Ring};
 
-use crate::network::Network;
-use crate::transfers::{self, Transfers};
+use crate::large::network::Network;
+use crate::large::transfers::{self, Transfers};
 
 /// How long each is alone before it asks.
 const ALONE_MS: u64 = 1_000;

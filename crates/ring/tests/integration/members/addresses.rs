@@ -1,6 +1,6 @@
 //! The ring tells where members are reached, also after they came back elsewhere.
 
-use crate::network::{Network, STORM, name};
+use crate::members::network::{Network, STORM, name};
 use rkv_ring::cluster::{Event, Fault};
 use rkv_ring::{Addresses, boot};
 

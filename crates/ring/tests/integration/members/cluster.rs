@@ -1,6 +1,6 @@
 //! Nodes that join, change and leave a cluster, as conversations.
 
-use crate::network::{DETECTION_MS, Faults, Network, STORM, identity, name, settled_ring};
+use crate::members::network::{DETECTION_MS, Faults, Network, STORM, identity, name, settled_ring};
 use rkv_ring::cluster::{
     AdminReply, AdminRequest, Body, Cluster, ClusterMessage, Config, Effect, EncodedRing, Event,
     Facts, Fault, Stored, Target,

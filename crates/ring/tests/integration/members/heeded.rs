@@ -1,6 +1,6 @@
 //! A claimant that answers pings and does nothing else is replaced, and no other is.
 
-use crate::network::{DETECTION_MS, Network, name};
+use crate::members::network::{DETECTION_MS, Network, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
 
 /// More than the patience with a claimant and the longest wait of the first heir.

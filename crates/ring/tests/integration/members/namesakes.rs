@@ -1,6 +1,6 @@
 //! Another node of a member's name asks to join.
 
-use crate::network::{DETECTION_MS, Network, name};
+use crate::members::network::{DETECTION_MS, Network, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
 use rkv_ring::{Refusal, Ring};
 

@@ -1,6 +1,6 @@
 //! Tests that at most one ring is chosen for each epoch, and that one is chosen in the end.
 
-use crate::network::{DETECTION_MS, Network, STORM, name};
+use crate::members::network::{DETECTION_MS, Network, STORM, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
 use rkv_ring::{Epoch, NodeName, Refusal};
 

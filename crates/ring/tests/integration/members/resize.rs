@@ -1,6 +1,6 @@
 //! Another number of partitions, as a conversation.
 
-use crate::network::{Faults, Network, STORM, name};
+use crate::members::network::{Faults, Network, STORM, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
 use rkv_ring::{PartitionCount, Refusal, Ring, WITH_RESIZE};
 

@@ -38,7 +38,7 @@ impl Random {
 
 /// Compiles the recorder into `dir`.
 pub(crate) fn recorder(dir: &Path) -> PathBuf {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/power_cut/record.c");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/integration/power_cut/record.c");
     let library = dir.join("record.so");
     let mut compiler = Command::new("cc");
     compiler

@@ -15,7 +15,7 @@ use rkv_storage::{
     BackendKind, Batch, Durability, Error, Faults, Job, Op, Sizes, open_sized, start,
 };
 
-use crate::disk::{Random, Synced};
+use crate::power_cut::disk::{Random, Synced};
 
 const CHILD: &str = "RKV_POWER_CUT_CHILD";
 
@@ -99,7 +99,7 @@ impl Life {
             dir.display()
         );
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "writes::child", "--nocapture"])
+            .args(["--exact", "power_cut::writes::child", "--nocapture"])
             .env(CHILD, words)
             .env("LD_PRELOAD", library)
             .env("SYNCED", &synced.0)

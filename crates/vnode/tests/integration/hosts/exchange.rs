@@ -12,7 +12,7 @@ use rkv_storage::{Backend, Batch, Error, Scan, Space, Stats, StoreKey};
 use rkv_vnode::Service;
 use rkv_vnode::trial::{SETTINGS, Trial};
 
-use crate::two::{LARGEST, Largest, Two};
+use crate::hosts::two::{LARGEST, Largest, Two};
 
 /// The partition that is looked at, and how many slots it has.
 const PARTITION: Partition = Partition(0);

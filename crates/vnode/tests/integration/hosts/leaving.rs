@@ -10,7 +10,7 @@ use rkv_vnode::ping::Ping;
 use rkv_vnode::trial::{SETTINGS, Trial};
 use rkv_vnode::{Phase, Service};
 
-use crate::two::{LARGEST, Largest};
+use crate::hosts::two::{LARGEST, Largest};
 
 const ENTRIES: usize = 20;
 

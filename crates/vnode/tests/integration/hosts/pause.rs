@@ -4,7 +4,7 @@ use rkv_messages::message::{Answer, Role, TransferKind};
 use rkv_ring::Ring;
 use rkv_ring::handoff::{HandoffChange, PAUSED};
 
-use crate::two::Two;
+use crate::hosts::two::Two;
 
 /// Every node goes by a ring with `change` from now on; other than that it is the one before.
 fn say(two: &mut Two, change: HandoffChange) {

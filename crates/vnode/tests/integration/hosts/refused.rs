@@ -5,7 +5,7 @@ use rkv_ring::Ring;
 use rkv_storage::DiskFault;
 use rkv_vnode::Phase;
 
-use crate::two::{LARGEST, Two};
+use crate::hosts::two::{LARGEST, Two};
 
 /// Lost without it: a write is said not to be applied, its target has stored it, and it turns up when the move is done.
 #[test]

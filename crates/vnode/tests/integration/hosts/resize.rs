@@ -12,7 +12,7 @@ use rkv_vnode::Service;
 use rkv_vnode::ping::Ping;
 use rkv_vnode::trial::{SETTINGS, Trial};
 
-use crate::two::{LARGEST, Largest};
+use crate::hosts::two::{LARGEST, Largest};
 
 /// Three nodes with two copies of each partition, and an entry in every tenth slot.
 fn three() -> Trial {

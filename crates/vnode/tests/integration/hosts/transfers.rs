@@ -9,7 +9,7 @@ use rkv_vnode::ping::Ping;
 use rkv_vnode::trial::{SETTINGS, Trial};
 use rkv_vnode::{Service, Settings};
 
-use crate::two::{Largest, Two};
+use crate::hosts::two::{Largest, Two};
 
 /// Lost without it: nobody knows how far a move is, how long it takes, or that what moves nothing is no move.
 #[test]

@@ -1,0 +1,5 @@
+//! Tests the client against in-process clusters and a scripted server.
+
+mod cluster;
+mod strong;
+mod wire;

@@ -1,0 +1,5 @@
+//! Tests Raft groups with scripted message exchanges and in a seeded simulator.
+
+mod conversations;
+mod sim;
+mod simulation;

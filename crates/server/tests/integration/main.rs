@@ -1,0 +1,4 @@
+//! Tests gossip over real sockets.
+
+mod gossip;
+mod gossip_of_many;
