@@ -1,9 +1,11 @@
+# shellcheck shell=bash
 # What the scripts of rel/ share: where the three nodes are and how to tell whether one runs. To be sourced.
 
 set -euo pipefail
 
 root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
 rel=$root/_rel
+# shellcheck disable=SC2034 # used by the scripts that source this file
 nodes=(1 2 3)
 
 say() { printf '%s\n' "$*"; }
