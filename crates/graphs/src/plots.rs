@@ -66,14 +66,17 @@ fn time_axis(until_s: f64) -> Axis {
     }
 }
 
-/// Seconds since the run began.
-fn since(results: &Results, at_us: i64) -> f64 {
-    at_us.saturating_sub(results.started_us()) as f64 / 1e6
+/// Returns a function that converts a timestamp to seconds since the start of the run. The start is
+/// computed once, because without a summary that takes a pass over all samples.
+fn since_start(results: &Results) -> impl Fn(i64) -> f64 {
+    let started_us = results.started_us();
+    move |at_us| at_us.saturating_sub(started_us) as f64 / 1e6
 }
 
 fn marks(results: &Results) -> Vec<Mark> {
+    let since = since_start(results);
     let marks = results.events.iter().map(|event| Mark {
-        at: since(results, event.at_us),
+        at: since(event.at_us),
         label: event.label.clone(),
     });
     marks.collect()

@@ -1,6 +1,6 @@
 //! The latency of single operations over time.
 
-use super::{LEAST_US, latency_axis, marks, since, time_axis, told};
+use super::{LEAST_US, latency_axis, marks, since_start, time_axis, told};
 use crate::figure::{Color, Figure, Panel, Series, Shape, Stroke};
 use crate::results::Results;
 use crate::results::operation::Operation;
@@ -16,15 +16,11 @@ const STRETCHES: usize = 150;
 const STRETCH: usize = 500;
 
 pub(super) fn figure(results: &Results, operation: &Operation) -> Figure {
+    let since = since_start(results);
     let points: Vec<(f64, f64)> = operation
         .single
         .iter()
-        .map(|single| {
-            (
-                since(results, single.at_us),
-                single.latency_us.max(LEAST_US),
-            )
-        })
+        .map(|single| (since(single.at_us), single.latency_us.max(LEAST_US)))
         .collect();
     let until = points.iter().map(|point| point.0).fold(0.0, f64::max);
     let y = latency_axis("Latency", points.iter().map(|point| point.1));

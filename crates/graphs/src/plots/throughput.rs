@@ -2,7 +2,7 @@
 //!
 //! It comes from the file of seconds, which covers the whole run; where that is missing, single operations are counted.
 
-use super::{marks, since, time_axis, told};
+use super::{marks, since_start, time_axis, told};
 use crate::figure::scale::{Scale, Unit};
 use crate::figure::{Axis, Color, Figure, Panel, Series, Shape};
 use crate::results::Results;
@@ -73,8 +73,9 @@ fn from_windows(operation: &Operation) -> (Points, Points) {
 
 /// Whole windows only: what began in the last one may not have been kept.
 fn counted(results: &Results, operation: &Operation) -> Points {
+    let since = since_start(results);
     let times = operation.single.iter();
-    let times = times.map(|single| since(results, single.at_us).max(0.0));
+    let times = times.map(|single| since(single.at_us).max(0.0));
     let windows: Vec<usize> = times.map(|time| (time / WINDOW_S) as usize).collect();
     let last = windows.iter().copied().max().unwrap_or(0);
     let mut counts = vec![0_u64; last + 1];
