@@ -40,6 +40,8 @@ pub(super) struct ByChitchat {
     inbox: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
     /// While it is not spoken. It is not ended, since a second one of the same start would not be believed.
     is_silent: Arc<AtomicBool>,
+    /// The encoded and the decoded value of each node. Values are read every round and rarely change.
+    decoded: parking_lot::Mutex<BTreeMap<ChitchatId, (String, Arc<Published>)>>,
 }
 
 impl ByChitchat {
@@ -81,6 +83,7 @@ impl ByChitchat {
             handle: spawn_chitchat(config, first, &transport).await?,
             inbox,
             is_silent,
+            decoded: parking_lot::Mutex::default(),
         })
     }
 
@@ -128,15 +131,28 @@ impl ByChitchat {
     pub(super) async fn heard(&self) -> BTreeMap<Start, Heard> {
         let look = self.handle.with_chitchat(|chat| {
             let alive: BTreeSet<ChitchatId> = chat.live_nodes().cloned().collect();
-            let nodes = chat.node_states().iter();
-            let heard = nodes.filter_map(|(id, state)| {
+            let nodes = chat.node_states();
+            let mut decoded = self.decoded.lock();
+            decoded.retain(|id, (value, _)| {
+                nodes.get(id).and_then(|state| state.get(KEY)) == Some(value.as_str())
+            });
+            let heard = nodes.iter().filter_map(|(id, state)| {
+                let published = match decoded.get(id) {
+                    Some((_, published)) => published.clone(),
+                    None => {
+                        let value = state.get(KEY)?;
+                        let published = Arc::new(decode(value)?);
+                        decoded.insert(id.clone(), (value.to_owned(), published.clone()));
+                        published
+                    }
+                };
                 let start = Start {
                     name: (&*id.node_id).into(),
                     generation: id.generation_id,
                     address: id.gossip_advertise_addr,
                 };
                 let heard = Heard {
-                    published: Arc::new(decode(state.get(KEY)?)?),
+                    published,
                     is_alive: alive.contains(id),
                 };
                 Some((start, heard))
