@@ -187,9 +187,10 @@ mod tests {
             while !output.is_empty() {
                 let mut slices = [IoSlice::new(&[]); SLICES];
                 let count = output.slices(&mut slices);
-                let front: Vec<u8> = slices[..count].iter().flat_map(|s| s.to_vec()).collect();
-                let sent = front.len().min(step);
-                got.extend_from_slice(&front[..sent]);
+                let front = slices[..count].iter().flat_map(|slice| slice.iter());
+                let before = got.len();
+                got.extend(front.take(step).copied());
+                let sent = got.len() - before;
                 output.sent(sent);
             }
             assert!(got == expected, "in steps of {step}");

@@ -54,7 +54,8 @@ fn seeds_that_once_failed_pass() {
         }
     }
     assert!(!seeds.is_empty(), "no seeds in {}", folder.display());
-    keep_their_promises(seeds);
+    // The two tests above run the lower seeds.
+    keep_their_promises(seeds.into_iter().filter(|seed| *seed >= SEEDS));
 }
 
 /// Lost without it: a violation could not be lived again to be understood.

@@ -29,13 +29,16 @@ fn start(count: usize, backend: &str, disk: &BadDisk) -> Result<Processes> {
 /// A text that cannot be compressed by much, another for each number.
 fn value(number: usize) -> String {
     let mut state = number as u64 + 1;
-    let letters = (0..VALUE_BYTES).map(|_| {
+    let mut text = Vec::with_capacity(VALUE_BYTES);
+    while text.len() < VALUE_BYTES {
         state = state
             .wrapping_mul(6_364_136_223_846_793_005)
             .wrapping_add(1_442_695_040_888_963_407);
-        char::from(b'0' + (state >> 58) as u8)
-    });
-    letters.collect()
+        // Eight characters per step, from '0' to 'o': this test is built without optimisation.
+        let characters = ((state ^ state >> 32) & 0x3f3f_3f3f_3f3f_3f3f) + 0x3030_3030_3030_3030;
+        text.extend_from_slice(&characters.to_le_bytes());
+    }
+    String::from_utf8(text).expect("the characters are ASCII")
 }
 
 fn set(redis: &mut Redis, number: usize) -> Result<Reply> {

@@ -461,7 +461,8 @@ fn meet<T>(meetings: &[&[Deed]], begin: impl Fn(&Arc<Engine>) -> Receiver<T>) {
                 let (engine, is_sent) = (&engine, &is_sent);
                 scope.spawn(move || {
                     while engine.in_flight() == 0 && !is_sent.load(Ordering::Acquire) {
-                        std::hint::spin_loop();
+                        // With fewer cores than threads, spinning would starve the sender.
+                        std::thread::yield_now();
                     }
                     deed(engine, number);
                 });
