@@ -59,7 +59,16 @@ fn build_node() -> Result<()> {
     let directory = program.parent().context("the program has no directory")?;
     let target = directory.parent().context("no target directory")?;
     let profile = directory.file_name().filter(|name| *name != "debug");
-    let status = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+    let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    // `cargo run` sets these, and the build script of `ring` reruns when they change, which would
+    // recompile everything that depends on it.
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
+            cargo.env_remove(&name);
+        }
+    }
+    let status = cargo
         .args(["build", "--quiet", "--bin", NODE_BINARY, "--profile"])
         .arg(profile.unwrap_or("dev".as_ref()))
         .arg("--target-dir")
