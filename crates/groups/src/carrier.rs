@@ -83,6 +83,8 @@ type Keys = Box<dyn FnOnce(Vec<String>) + Send>;
 
 enum Order {
     Event(Event),
+    /// The wall clock minus the monotonic clock, in milliseconds.
+    ClockOffset(u64),
     Keys(Keys),
     End,
 }
@@ -192,6 +194,13 @@ impl Carrier {
     /// What the wall clock shows, if it is to be trusted.
     pub fn clock(&self, unix_ms: Option<u64>) {
         self.tell(Event::Clock(unix_ms));
+    }
+
+    /// Reports a trusted wall clock that showed `unix_ms` when [`Surroundings::now_ms`] showed
+    /// `at_ms`. Unlike with [`Carrier::clock`], time in the queue does not distort the reading.
+    pub fn clock_at(&self, at_ms: u64, unix_ms: u64) {
+        let offset = unix_ms.saturating_sub(at_ms);
+        self.inbox.send(Order::ClockOffset(offset));
     }
 
     /// See [`Event::NotifyOf`].
@@ -460,10 +469,12 @@ struct Run<S> {
 impl<S: Surroundings> Run<S> {
     /// Takes what has come and carries out what follows. Says how many requests there were.
     fn turn(&mut self) -> usize {
-        let now = self.around.now_ms();
         let orders = self.inbox.take(TOGETHER);
+        // Read after the orders, so that no request is evaluated at a time before it was sent.
+        let now = self.around.now_ms();
         let mut asked = 0;
-        let is_news = |order: &Order| !matches!(order, Order::Event(Event::Clock(_)));
+        let is_news =
+            |order: &Order| !matches!(order, Order::Event(Event::Clock(_)) | Order::ClockOffset(_));
         if orders.iter().any(is_news) {
             self.news_at = now;
         }
@@ -474,6 +485,7 @@ impl<S: Surroundings> Run<S> {
                     asked += usize::from(matches!(event, Event::Ask { .. }));
                     self.groups.take(now, event);
                 }
+                Order::ClockOffset(ms) => self.groups.take(now, Event::Clock(Some(now + ms))),
                 Order::Keys(done) => self.asked_for_keys.push((now + KEYS_MS, done)),
                 Order::End => self.is_over = true,
             }

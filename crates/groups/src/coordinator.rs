@@ -5,11 +5,13 @@
 //!
 //! What is about all keys of several shards is asked in parts, one of each.
 
+mod outage;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rkv_messages::groups::{Elsewhere, GroupAnswer, GroupMessage};
-use rkv_raft::{CommandId, GroupId, Site};
+use rkv_raft::{CommandId, Fault, GroupId, Site};
 use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
 
@@ -21,15 +23,18 @@ use crate::reach::{CROSSES_SLOTS, Reach};
 use crate::request::{Parcel, Request};
 use crate::routes::Routes;
 use crate::spanning;
+use outage::Outage;
 
 /// Who is asked and does not answer is asked again, or somebody else.
-const ANSWER_MS: u64 = 1_000;
+pub(crate) const ANSWER_MS: u64 = 1_000;
 /// Who says that a request waits there is asked again after this, in case that it does not any more.
 const WAITS_MS: u64 = 2_000;
 /// So much longer a request may take that runs a script.
 const SCRIPT_MS: u64 = 5_000;
 /// During an election the members are asked in turn.
 const TURN_MS: u64 = 25;
+/// The same for a probe, which no client waits for.
+const PROBE_TURN_MS: u64 = 250;
 /// How often the ring is asked to list a group.
 const BEGIN_MS: u64 = 500;
 
@@ -53,6 +58,10 @@ pub(crate) struct Coordinator {
     lanes: u32,
     /// Writes are refused.
     holds_writes: bool,
+    outages: BTreeMap<GroupId, Outage>,
+    /// See [`Coordinator::take_silent`].
+    silent: BTreeSet<NodeName>,
+    fault: Fault,
 }
 
 struct Open {
@@ -71,12 +80,18 @@ struct Open {
     tries: usize,
     /// Whether somebody was asked before who has not said that nothing was appended.
     is_unsure: bool,
+    /// Whether an unanswered attempt went to another node than the latest one.
+    has_moved: bool,
+    /// What the lack of a reply to the latest attempt means.
+    silence: Silence,
+    /// The group whose leader this request looks for, if it is a probe and has no client.
+    probes: Option<GroupId>,
     /// A request that waits has a session of its own: in that of the others it would hold up what may be forgotten.
     waits: Option<Waits>,
     /// It may run for seconds.
     is_script: bool,
-    /// A leader died that was to carry it out.
-    has_lost_leader: bool,
+    /// The last node that failed while it had the request.
+    lost_leader: Option<NodeName>,
     /// Any replica may answer it, the nearest first.
     is_stale: bool,
     /// What it is about, once that matters.
@@ -87,6 +102,15 @@ struct Open {
     parts: BTreeMap<u64, Option<Bytes>>,
     /// Whose requests these are, if several clients asked at once.
     company: Vec<Asking>,
+}
+
+/// The meaning of a timeout of one attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Silence {
+    /// The request blocks or runs long, so the same node is polled. A live leader acknowledges that.
+    Expected,
+    /// The node or the link to it has failed.
+    Failure,
 }
 
 /// Whom a request is for.
@@ -120,6 +144,11 @@ impl Open {
         at
     }
 
+    /// Returns the pause before the next attempt while no leader is known.
+    fn turn_ms(&self) -> u64 {
+        self.probes.map_or(TURN_MS, |_| PROBE_TURN_MS)
+    }
+
     /// Whether its leader may well be silent.
     fn is_patient(&self) -> bool {
         self.waits.is_some() || self.is_script
@@ -127,7 +156,7 @@ impl Open {
 }
 
 impl Coordinator {
-    pub(crate) fn new(identity: &Identity) -> Coordinator {
+    pub(crate) fn new(identity: &Identity, fault: Fault) -> Coordinator {
         Coordinator {
             life: identity.life.clone(),
             boot: identity.boot,
@@ -142,12 +171,20 @@ impl Coordinator {
             free_lanes: BTreeSet::new(),
             lanes: 0,
             holds_writes: false,
+            outages: BTreeMap::new(),
+            silent: BTreeSet::new(),
+            fault,
         }
     }
 
     /// Refuses writes from now on, or takes them again.
     pub(crate) fn hold_writes(&mut self, hold: bool) {
         self.holds_writes = hold;
+    }
+
+    /// Returns the nodes that left a request unanswered since the last call.
+    pub(crate) fn take_silent(&mut self) -> BTreeSet<NodeName> {
+        std::mem::take(&mut self.silent)
     }
 
     pub(crate) fn due(&self) -> Option<u64> {
@@ -217,9 +254,12 @@ impl Coordinator {
             named: None,
             tries: 0,
             is_unsure: false,
+            has_moved: false,
+            silence: Silence::Failure,
+            probes: None,
             waits,
             is_script: request.is_long,
-            has_lost_leader: false,
+            lost_leader: None,
             is_stale: request.is_stale,
             reach: None,
             part_of: None,
@@ -246,7 +286,9 @@ impl Coordinator {
         let Some(open) = self.remove(number) else {
             return;
         };
-        if let Some((whole, _)) = open.part_of {
+        if open.probes.is_some() {
+            return;
+        } else if let Some((whole, _)) = open.part_of {
             return self.part_ended(whole, number, result);
         } else if !open.company.is_empty() {
             return self.company_ended(open.company, result);
@@ -330,17 +372,31 @@ impl Coordinator {
         let Some(open) = open else {
             return;
         };
+        let is_latest = open.tries as u64 == attempt;
+        let (group, turn_ms) = (open.group.filter(|_| !open.is_stale), open.turn_ms());
+        let has_no_leader = matches!(answer, GroupAnswer::NotLeader { .. } | GroupAnswer::Unsure);
         match answer {
-            // That an earlier attempt has waited in vain says nothing of this one, which may take something just now.
-            GroupAnswer::Done if open.waits.is_some() && open.tries as u64 != attempt => {}
+            // A leader of an older version does not record that a blocked request timed out, so a
+            // later attempt could still take an element.
+            GroupAnswer::Done if open.waits.is_some() && !is_latest => {}
             GroupAnswer::Done => self.end(number, Ok(body)),
-            GroupAnswer::Refused { text } => self.end(number, Err(Failure::Refused(text))),
             // That nothing came of an earlier attempt says nothing of this one.
-            _ if open.tries as u64 != attempt || open.at.is_none() => {}
-            GroupAnswer::Waits => self.wake(number, now + WAITS_MS),
+            _ if !is_latest || open.at.is_none() => {}
+            // A rejection is not logged, so it says nothing about an attempt at another node.
+            GroupAnswer::Refused { .. } if open.is_write && open.has_moved => {
+                self.end(number, Err(Failure::Unknown));
+            }
+            GroupAnswer::Refused { text } => self.end(number, Err(Failure::Refused(text))),
+            GroupAnswer::Waits => {
+                open.silence = Silence::Expected;
+                if open.waits.is_some() && !body.is_empty() {
+                    open.body = body;
+                }
+                self.wake(number, now + WAITS_MS);
+            }
             GroupAnswer::Unsure => {
                 open.give_up();
-                self.wake(number, now + TURN_MS);
+                self.wake(number, now + turn_ms);
             }
             GroupAnswer::WrongShard { slots, others } => {
                 open.at = None;
@@ -371,12 +427,17 @@ impl Coordinator {
                 let pause = if is_news && open.tries % 4 != 0 {
                     0
                 } else {
-                    TURN_MS
+                    turn_ms
                 };
                 self.leaders.retain(|_, known| known != from);
                 open.named = leader.filter(|_| is_news);
                 self.wake(number, now + pause);
             }
+        }
+        match group.filter(|_| is_latest) {
+            Some(group) if has_no_leader => self.suspect(now, group),
+            Some(group) => self.end_outage(group),
+            None => {}
         }
     }
 
@@ -392,24 +453,30 @@ impl Coordinator {
 
     /// The client of a request is gone.
     pub(crate) fn forget(&mut self, ask: AskId, out: &mut Outbox) {
-        let found = self.open.iter().find(|(_, open)| open.ask == ask);
-        let Some((number, open)) = found.filter(|(_, open)| open.waits.is_some()) else {
+        let mut blocked = self.open.iter().filter(|(_, open)| open.waits.is_some());
+        let Some((&number, _)) = blocked.find(|(_, open)| open.ask == ask) else {
             return;
         };
-        let number = *number;
-        let id = self.id(number, open.waits);
-        if let Some((group, node)) = open.at.clone().and_then(|at| Some((open.group?, at))) {
-            out.send(node, GroupMessage::Forget { group, id }, Bytes::new());
-        }
+        self.cancel_at_leader(number, out);
         let text = "ERR the client is gone".to_owned();
         self.end(number, Err(Failure::Refused(text)));
+    }
+
+    /// Asks the node that has a blocked request to drop it.
+    fn cancel_at_leader(&self, number: u64, out: &mut Outbox) {
+        let open = &self.open[&number];
+        if let Some((group, node)) = open.group.zip(open.at.clone()) {
+            let id = self.id(number, open.waits);
+            out.send(node, GroupMessage::Forget { group, id }, Bytes::new());
+        }
     }
 
     fn id(&self, number: u64, waits: Option<Waits>) -> CommandId {
         let (node, lowest_open) = match waits {
             Some(Waits { lane, .. }) => (format!("{}~{lane}", self.life).as_str().into(), number),
             None => {
-                let mut open = self.open.iter().filter(|(_, open)| open.waits.is_none());
+                let is_in_session = |open: &Open| open.waits.is_none() && open.probes.is_none();
+                let mut open = self.open.iter().filter(|(_, open)| is_in_session(open));
                 let lowest = open.next().map_or(number, |(number, _)| *number);
                 (self.life.clone(), lowest)
             }
@@ -435,7 +502,8 @@ impl Coordinator {
         let there = there.filter(|(_, open)| open.at.as_ref() == Some(node));
         let there = there.map(|(number, open)| {
             open.give_up();
-            let had_lost_one = std::mem::replace(&mut open.has_lost_leader, true);
+            let lost = open.lost_leader.replace(node.clone());
+            let had_lost_one = lost.is_some_and(|lost| lost != *node);
             (*number, open.is_script && open.is_write && had_lost_one)
         });
         for (number, is_over) in there.collect::<Vec<(u64, bool)>>() {
@@ -482,6 +550,7 @@ impl Coordinator {
                 continue;
             };
             match self.way(view, number) {
+                Way::To(group, _) if self.fail_in_outage(now, number, group, out) => {}
                 Way::To(group, part) => self.send(now, number, (group, part), view, me, out),
                 Way::Parts(parts) => self.ask_parts(now, number, parts),
                 Way::Crosses => {
@@ -494,6 +563,24 @@ impl Coordinator {
         effects.append(&mut self.ended);
     }
 
+    /// Ends a new or blocked request if its group has long been out of reach. Returns whether it did.
+    fn fail_in_outage(&mut self, now: u64, number: u64, group: GroupId, out: &mut Outbox) -> bool {
+        let open = &self.open[&number];
+        if !self.fails_fast(now, group) || open.probes.is_some() || open.is_stale {
+            return false;
+        }
+        let failure = match (open.tries, open.waits) {
+            (0, _) => Failure::NoLeader,
+            (_, Some(_)) if self.fault == Fault::BlockedStayWithOldLeader => return false,
+            // This closes the client's connection, so that it can move to another node.
+            (_, Some(_)) => Failure::Unknown,
+            (_, None) => return false,
+        };
+        self.cancel_at_leader(number, out);
+        self.end(number, Err(failure));
+        true
+    }
+
     /// Whom a request is for, as far as this node knows.
     fn way(&mut self, view: &View, number: u64) -> Way {
         let Some(open) = self.open.get_mut(&number) else {
@@ -501,7 +588,9 @@ impl Coordinator {
         };
         let (routes, keyspace) = (&self.routes, &open.keyspace);
         let find = |slot: u16| routes.find(view, keyspace, slot);
-        if let Some((_, slots)) = open.part_of {
+        if let Some(group) = open.probes {
+            return Way::To(group, None);
+        } else if let Some((_, slots)) = open.part_of {
             let found = find(slots.0);
             return found.map_or(Way::Unlisted, |(group, _)| Way::To(group, Some(slots)));
         } else if let Some(only) = routes.only(view, keyspace) {
@@ -555,9 +644,12 @@ impl Coordinator {
             named: None,
             tries: 0,
             is_unsure: false,
+            has_moved: false,
+            silence: Silence::Failure,
+            probes: None,
             waits: None,
             is_script: open.is_script,
-            has_lost_leader: false,
+            lost_leader: None,
             is_stale: open.is_stale,
             reach: None,
             part_of: Some((whole, slots)),
@@ -589,22 +681,37 @@ impl Coordinator {
         let Some(open) = self.open.get_mut(&number) else {
             return;
         };
-        // Who was asked and is silent may be dead, before anybody has noticed.
         let is_patient = open.is_patient();
-        let silent = open.give_up().filter(|_| !is_patient);
+        let stays = self.fault == Fault::BlockedStayWithOldLeader && is_patient;
+        let previous = open.give_up();
+        // A silent node may be dead or unreachable before the failure detector has noticed.
+        let has_failed = open.silence == Silence::Failure && !stays;
+        let silent = previous.clone().filter(|_| has_failed);
         if let Some(silent) = &silent {
             self.leaders.retain(|_, leader| leader != silent);
+            self.silent.insert(silent.clone());
+            open.lost_leader.get_or_insert_with(|| silent.clone());
         }
-        // Whom somebody has just named, or who was asked for others last; if that does not help, everybody in turn.
+        // The node that has the request, the one just named as leader, or the cached leader. If
+        // that does not help, all replicas in turn.
         let is_there = |node: &&NodeName| **node == me.node || view.others.contains_key(*node);
         let known = self.leaders.get(&group).filter(is_there).cloned();
-        let to = open.named.take().or(known);
-        let to = to.filter(|_| is_patient || open.tries % 4 != 3);
+        let polled = previous.as_ref().filter(|_| !has_failed && !stays);
+        let polled = polled.filter(is_there).cloned();
+        let is_poll = polled.is_some();
+        let to = polled.or(open.named.take()).or(known);
+        let to = to.filter(|_| is_patient || is_poll || open.tries % 4 != 3);
         let to = to.filter(|_| !open.is_stale);
         let to = to.unwrap_or_else(|| {
             let nodes = self.routes.nodes(view, group);
             in_turn((group, nodes), view, me, open.tries, silent.as_ref())
         });
+        let is_repeat = previous.as_ref() == Some(&to);
+        open.has_moved |= open.is_unsure && (!is_repeat || has_failed);
+        open.silence = match is_patient && !is_repeat {
+            true => Silence::Expected,
+            false => Silence::Failure,
+        };
         open.tries += 1;
         open.at = Some(to.clone());
         let attempt = open.tries as u64;
@@ -621,6 +728,9 @@ impl Coordinator {
         };
         if !open.is_stale {
             self.leaders.insert(group, to.clone());
+            if silent.is_some() {
+                self.suspect(now, group);
+            }
         }
         out.send(to, message, body);
         self.wake(number, now + ANSWER_MS);
@@ -694,13 +804,14 @@ mod tests {
 
     /// Takes b for the leader, and has been asked for an INCR that lasts five seconds.
     fn asked() -> Coordinator {
-        let mut coordinator = Coordinator::new(&Identity {
+        let identity = Identity {
             node: "a".into(),
             life: "a".into(),
             boot: 1,
             seed: 1,
             may_lack: false,
-        });
+        };
+        let mut coordinator = Coordinator::new(&identity, Fault::None);
         coordinator
             .leaders
             .insert(view().groups[0].group, "b".into());
@@ -848,6 +959,21 @@ mod tests {
             )
         };
         assert!(effects.iter().any(is_unknown));
+    }
+
+    #[test]
+    fn rejection_does_not_settle_an_attempt_at_another_node() {
+        let mut coordinator = asked();
+        settle(&mut coordinator, 0);
+        settle(&mut coordinator, ANSWER_MS);
+        let text = "OOM".to_owned();
+        let (refused, second) = (GroupAnswer::Refused { text }, ((1, 1), 2));
+        coordinator.answered(ANSWER_MS, &"c".into(), second, refused, Bytes::new());
+        let effects = settle(&mut coordinator, ANSWER_MS);
+        let [Effect::Answer { result, .. }] = &effects[..] else {
+            panic!("one reply is expected");
+        };
+        assert_eq!(*result, Err(Failure::Unknown));
     }
 
     /// Lost without it: BLPOP is told that nothing came, and the copy of it that is on its way takes a job for nobody.

@@ -18,6 +18,7 @@ use crate::outcome::Outcome;
 use crate::own::Own;
 use crate::reach::{CROSSES_SLOTS, is_about_all, keys_of};
 use crate::request::{Answers, Published, Request, is_about_each_key};
+use crate::space::adds_data;
 use crate::watches::Token;
 
 /// What commands are told beside the table.
@@ -66,6 +67,8 @@ pub(crate) struct Evaluated {
     pub(crate) events: Vec<KeyEvent>,
     /// By how many keys slots have more.
     pub(crate) moved: Vec<(u16, i64)>,
+    /// Whether a command wrote that may add data.
+    pub(crate) adds_data: bool,
     /// Whether the last reply says that there is nothing.
     pub(crate) is_nothing: bool,
     /// Whether it is an error.
@@ -98,6 +101,7 @@ struct Run<'a> {
 #[derive(Default)]
 struct Done {
     empties: bool,
+    adds_data: bool,
     /// What was written before that, in bytes.
     bytes: usize,
     /// See [`rkv_types::Outcome::ended_ms`], before that.
@@ -227,6 +231,7 @@ pub(crate) fn evaluate_knowing(
         ended_ms: made.ended_ms.max(done.ended_ms),
         dropped: made.dropped,
         changed: done.changed,
+        adds_data: done.adds_data,
         events: done.events,
         moved: made.moved,
         next_args,
@@ -343,6 +348,7 @@ impl<'a> Run<'a> {
             false => self.on.run_found(spec, args)?,
         };
         if self.on.bytes() != before {
+            self.done.adds_data = self.done.adds_data || adds_data(spec.name, args);
             match spec.keys {
                 Keys::First(1) if self.done.changed.last() == Some(&args[1]) => {}
                 // Of most commands, without a list of its own.
@@ -508,6 +514,7 @@ impl<'a> Run<'a> {
         }
         self.on.take_over(made);
         self.done.bytes += done.bytes;
+        self.done.adds_data |= done.adds_data;
         self.done.ended_ms = self.done.ended_ms.max(done.ended_ms);
         self.done.changed.extend(done.changed);
         self.done.published.extend(done.published);

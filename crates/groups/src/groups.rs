@@ -2,14 +2,16 @@
 //!
 //! `wanted` what the ring wants of them · `balance` who leads · `stores` which store each node has · `outcasts` nodes that were removed ·
 //! `outlived` replicas of outdated generations · `shards` splits and merges, `policy` when · `anew` groups that lost a majority for good ·
-//! `told` what people are told · `versions` what the members' machines understand.
+//! `relay` detours around cut links · `space` full stores · `told` what people are told · `versions` what the members' machines understand.
 
 mod anew;
 mod balance;
 mod outcasts;
 mod outlived;
 mod policy;
+mod relay;
 mod shards;
+mod space;
 mod stores;
 mod told;
 mod versions;
@@ -45,6 +47,7 @@ use balance::Balance;
 use outcasts::Outcasts;
 use outlived::Keeping;
 use policy::Policies;
+use relay::Relays;
 use shards::Shards;
 
 /// How often it is looked whether something was forgotten: a message that was lost, a state that is not synced.
@@ -95,6 +98,9 @@ pub struct Groups {
     shards: Shards,
     policy: Policies,
     balance: Balance,
+    relays: Relays,
+    /// Whether the store rejects new data.
+    is_full: bool,
     /// The groups that others know to be held here.
     told: Vec<GroupId>,
     /// When it was looked last whether something was forgotten.
@@ -118,7 +124,7 @@ pub struct Groups {
     due_of: BTreeMap<GroupId, u64>,
     /// Replicas that something happened to.
     touched: BTreeSet<GroupId>,
-    clock: Option<u64>,
+    is_clock_trusted: bool,
     /// What the wall clock showed when it was trusted last, and when that was.
     wall: Option<(u64, u64)>,
     looks_at: u64,
@@ -166,7 +172,7 @@ impl Groups {
                 node: identity.node.clone(),
                 store: id,
             },
-            coordinator: Coordinator::new(identity),
+            coordinator: Coordinator::new(identity, options.fault),
             store,
             replicas: BTreeMap::new(),
             stones: BTreeMap::new(),
@@ -177,6 +183,8 @@ impl Groups {
             shards: Shards::default(),
             policy: Policies::default(),
             balance: Balance::default(),
+            relays: Relays::default(),
+            is_full: false,
             told: Vec::new(),
             looked_at: now,
             has_news: true,
@@ -189,7 +197,7 @@ impl Groups {
             dues: BTreeSet::new(),
             due_of: BTreeMap::new(),
             touched: BTreeSet::new(),
-            clock: None,
+            is_clock_trusted: false,
             wall: None,
             looks_at: now,
             lives: 0,
@@ -238,8 +246,16 @@ impl Groups {
         }
     }
 
+    /// Returns the wall clock, extrapolated from its last trusted reading.
+    fn wall_ms(&self, now: u64) -> Option<u64> {
+        let (at, unix_ms) = self.wall?;
+        Some(unix_ms + now.saturating_sub(at))
+    }
+
     fn add(&mut self, mut replica: Replica, now: u64) {
-        let unix_ms = self.clock;
+        // A stale reading would start the group's clock late, and keys would expire early when it
+        // is corrected.
+        let unix_ms = self.wall_ms(now).filter(|_| self.is_clock_trusted);
         replica.take(now, Happens::Clock { unix_ms });
         for (node, is_up) in self.view.iter().flat_map(|view| &view.others) {
             if !is_up {
@@ -344,7 +360,10 @@ impl Groups {
 
     /// Whether nothing waits for its time.
     pub(crate) fn rest(&self) -> bool {
-        self.dues.is_empty() && self.shards.step_at.is_none() && self.outcasts.are_none()
+        self.dues.is_empty()
+            && self.shards.step_at.is_none()
+            && self.outcasts.are_none()
+            && !self.coordinator.has_outages()
     }
 
     /// When something is to be done at the latest, with nothing else happening.
@@ -380,7 +399,7 @@ impl Groups {
             Event::Opened { by, to, entries } => self.opened(now, by, &to, entries),
             Event::View(view) => self.sees(now, view),
             Event::Clock(unix_ms) => {
-                self.clock = unix_ms;
+                self.is_clock_trusted = unix_ms.is_some();
                 self.wall = unix_ms.map(|unix_ms| (now, unix_ms)).or(self.wall);
                 for replica in self.replicas.values_mut() {
                     replica.take(now, Happens::Clock { unix_ms });
@@ -471,7 +490,18 @@ impl Groups {
         }
     }
 
-    fn hear(&mut self, now: u64, from: NodeName, message: GroupMessage, mut body: Bytes) {
+    fn hear(&mut self, now: u64, from: NodeName, message: GroupMessage, body: Bytes) {
+        self.hear_via(now, (from, None), message, body);
+    }
+
+    /// Handles a message of node `from` that arrived directly or through the relay `via`.
+    fn hear_via(
+        &mut self,
+        now: u64,
+        (from, via): (NodeName, Option<NodeName>),
+        message: GroupMessage,
+        mut body: Bytes,
+    ) {
         if self.outcasts.speaks(now, &from) {
             self.is_known_to_be(now, &from, true);
         }
@@ -490,6 +520,7 @@ impl Groups {
                 attempt,
                 part,
             } => {
+                self.relays.request_came(&from, via);
                 let to = from.clone();
                 let asked = (id.boot, id.number);
                 let taken = self.with(now, group, |replica, around| {
@@ -521,6 +552,9 @@ impl Groups {
             } => {
                 let asked = (asked, attempt);
                 self.coordinator.answered(now, &from, asked, answer, body);
+            }
+            GroupMessage::Relayed { from: origin, to } => {
+                self.receive_relayed(now, from, (origin, to), body);
             }
             GroupMessage::Shard(message) => self.hear_of_shards(now, from, message, body),
             GroupMessage::Page {
@@ -623,6 +657,8 @@ impl Groups {
 
     /// Says what follows from all that was taken in.
     pub fn settle(&mut self, now: u64, effects: &mut Vec<Effect>) {
+        let first_effect = effects.len();
+        self.watch_space(now);
         if now >= self.looks_at {
             let had_news = std::mem::take(&mut self.has_news);
             self.look(now, effects);
@@ -656,6 +692,11 @@ impl Groups {
                 self.hear(now, self.me.node.clone(), message, body);
             }
         }
+        for node in self.coordinator.take_silent() {
+            self.choose_relay(now, node);
+        }
+        let new_effects = &mut effects[first_effect..];
+        self.relays.reroute(&self.me.node, new_effects);
         if let Some(batch) = self.plots.step(now) {
             effects.push(Effect::Write {
                 by: Writer::Plots,
@@ -666,7 +707,18 @@ impl Groups {
     }
 
     fn settle_one(&mut self, now: u64, of: GroupId, effects: &mut Vec<Effect>) {
-        self.with(now, of, Replica::settle);
+        if self.is_full && self.replicas.contains_key(&of) {
+            // Its voters may have changed, or it is new.
+            let space = self.space_of(of);
+            self.with(now, of, |replica, _| replica.set_space(space));
+        }
+        let new_leader = self.with(now, of, |replica, around| {
+            replica.settle(around);
+            replica.take_new_leader()
+        });
+        if let Some(leader) = new_leader.flatten() {
+            self.coordinator.leader_changed(now, of, &leader);
+        }
         self.bear_all(now, of);
         self.touched.remove(&of);
         let Some(replica) = self.replicas.get(&of) else {
@@ -708,6 +760,9 @@ impl Groups {
         self.tell_news();
         self.tell_versions();
         self.look_after_outcasts(now);
+        self.test_direct_links();
+        self.review_space(now);
+        self.step_down_if_full(now);
         let before = std::mem::replace(&mut self.looked_at, now);
         let is_due = |(of, replica): &(&GroupId, &Replica)| {
             let turn = |at: u64| (of.number + at / 1_000) / SELDOM;
@@ -722,6 +777,7 @@ impl Groups {
             effects.extend(self.begin_anew(now, &view));
             effects.extend(self.look_at_policies(now, &view));
             self.balance_leaders(now, &view);
+            self.probe_leaders(now, &view);
         }
     }
 }

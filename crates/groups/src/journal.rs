@@ -138,19 +138,19 @@ impl Journal {
         self.flying.is_none() && self.next.is_empty()
     }
 
-    /// The next batch to submit, and whether it must be synced.
-    pub(crate) fn submit(&mut self, now: u64) -> Option<(Arc<Batch>, bool)> {
-        if let Some(flying) = &self.flying {
+    /// Returns the next batch to submit, and whether it must be synced. With `may_use_reserve`, a
+    /// full store accepts the batch.
+    pub(crate) fn submit(&mut self, now: u64, may_use_reserve: bool) -> Option<(Arc<Batch>, bool)> {
+        if self.flying.is_some() {
             self.again_at.take_if(|at| *at <= now)?;
-            return Some((flying.batch.clone(), flying.sync));
+        } else if !self.next.is_empty() {
+            self.flying = Some(std::mem::take(&mut self.next).into());
         }
-        if self.next.is_empty() {
-            return None;
+        let flying = self.flying.as_mut()?;
+        if may_use_reserve {
+            Arc::make_mut(&mut flying.batch).without_values = true;
         }
-        let flying = Flying::from(std::mem::take(&mut self.next));
-        let submitted = (flying.batch.clone(), flying.sync);
-        self.flying = Some(flying);
-        Some(submitted)
+        Some((flying.batch.clone(), flying.sync))
     }
 
     /// When a failed batch is to be written again.
@@ -181,11 +181,11 @@ mod tests {
     fn what_is_given_up_is_not_written_again() {
         let mut journal = Journal::default();
         journal.write([put(1), put(2)], true);
-        journal.submit(0).unwrap();
+        journal.submit(0, false).unwrap();
         journal.write([put(1)], true);
         journal.give_up(&[1]);
         assert_eq!(journal.ended(0, &Err(Error::Full)), None);
-        assert_eq!(journal.submit(AGAIN_MS).unwrap().0.ops[..], [put(2)]);
+        assert_eq!(journal.submit(AGAIN_MS, false).unwrap().0.ops[..], [put(2)]);
     }
 
     fn put(number: u8) -> Op {
@@ -200,18 +200,18 @@ mod tests {
         journal.write([put(1)], true);
         journal.then(After::Write(1));
         journal.sync();
-        let first = journal.submit(0).unwrap();
+        let first = journal.submit(0, false).unwrap();
         journal.write([put(2)], true);
-        assert_eq!(journal.submit(0), None);
+        assert_eq!(journal.submit(0, false), None);
         assert_eq!(journal.ended(0, &Err(Error::Full)), None);
-        assert_eq!(journal.submit(AGAIN_MS - 1), None);
-        assert_eq!(journal.submit(AGAIN_MS), Some(first));
-        assert_eq!(journal.submit(2 * AGAIN_MS), None);
+        assert_eq!(journal.submit(AGAIN_MS - 1, false), None);
+        assert_eq!(journal.submit(AGAIN_MS, false), Some(first));
+        assert_eq!(journal.submit(2 * AGAIN_MS, false), None);
         let landed = journal.ended(AGAIN_MS, &Ok(())).unwrap();
         assert_eq!(
             (landed.after, landed.is_synced),
             (vec![After::Write(1)], true)
         );
-        assert_eq!(journal.submit(AGAIN_MS).unwrap().0.ops[..], [put(2)]);
+        assert_eq!(journal.submit(AGAIN_MS, false).unwrap().0.ops[..], [put(2)]);
     }
 }

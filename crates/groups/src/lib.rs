@@ -11,7 +11,7 @@
 //! `apply` what is committed, `snapshot` sends and takes in states · [`job`] requests that may take seconds · [`machine`] machines of a program's own · `evaluate` commands over a table · `own` those that are about all keys or other commands · `watches` for WATCH · `request` and
 //! `outcome` what travels and what is logged · `shard` a group's slots, `step` entries that change them, `routes` who has which, `reach` and
 //! `spanning` commands about many · `layers` writes that the store does not show yet · `state` what is applied ·
-//! `journal` one batch at a time · `outbox` gathers messages · `layout` where all this lies in the store · `opening` reads it · `aside` what is kept of it where a later generation lacks it · `plots` where states lie ·
+//! `journal` one batch at a time · `space` full stores · `outbox` gathers messages · `layout` where all this lies in the store · `opening` reads it · `aside` what is kept of it where a later generation lacks it · `plots` where states lie ·
 //! [`carrier`] the thread.
 
 mod aside;
@@ -38,6 +38,7 @@ mod replica;
 pub mod request;
 mod routes;
 mod shard;
+mod space;
 mod spanning;
 mod state;
 mod step;

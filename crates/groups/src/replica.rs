@@ -31,6 +31,7 @@ use rkv_raft::{
     Effect, Event, Fault, Group, GroupId, Members, Message, Options, Position, Record, ReplicaId,
     RequestId, Role, Saved, Site, Stone,
 };
+use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Op, Store};
 use rkv_types::{EventClasses, Limits};
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,7 @@ use crate::machine::Machines;
 use crate::outbox::Outbox;
 use crate::plots::Plots;
 use crate::shard::Shard;
+use crate::space::Space;
 use crate::state::{State, damaged, packed};
 
 use brief::LongScripts;
@@ -109,6 +111,9 @@ pub(crate) struct Replica {
     outgoing: BTreeMap<ReplicaId, Outgoing>,
     /// Since when no leader is known.
     leaderless_since: Option<u64>,
+    /// See [`Replica::take_new_leader`].
+    new_leader: Option<NodeName>,
+    space: Space,
     /// It has begun its group alone, and until then leaves requests for when others have what it acknowledges.
     waits_until: u64,
     /// It takes no more events.
@@ -181,6 +186,8 @@ impl Replica {
             commands: 0,
             outgoing: BTreeMap::new(),
             leaderless_since: Some(now),
+            new_leader: None,
+            space: Space::default(),
             waits_until: 0,
             has_ended: false,
             has_left: false,
@@ -272,6 +279,27 @@ impl Replica {
         self.leaderless_since.is_some()
     }
 
+    /// Returns the leader if the replica has learned of one since the last call.
+    pub(crate) fn take_new_leader(&mut self) -> Option<NodeName> {
+        self.new_leader.take()
+    }
+
+    pub(crate) fn space(&self) -> &Space {
+        &self.space
+    }
+
+    pub(crate) fn set_space(&mut self, space: Space) {
+        self.group.set_store_full(space.is_local_full);
+        self.space = space;
+    }
+
+    /// Returns whether the next batch must be written even though the store is full. This holds only
+    /// while the leader accepts no new data, and never for a snapshot, so the excess is bounded.
+    fn may_use_reserve(&self) -> bool {
+        let is_needed = self.space.is_exhausted() || self.leads();
+        self.space.is_local_full && is_needed && self.incoming.is_none()
+    }
+
     /// The next generation of the group goes on from what it has: it takes no more events.
     pub(crate) fn end_for_successor(&mut self, around: &mut Around<'_>) {
         self.settle(around);
@@ -353,7 +381,7 @@ impl Replica {
     }
 
     /// The place of a member on this node, by the latest configuration.
-    pub(crate) fn site_of(&self, node: &rkv_ring::NodeName) -> Option<Site> {
+    pub(crate) fn site_of(&self, node: &NodeName) -> Option<Site> {
         let members = self.group.status().members;
         let found = members.all().find(|id| id.site.node == *node);
         found.map(|id| id.site.clone())
@@ -362,7 +390,9 @@ impl Replica {
     /// When it is to be settled at the latest.
     pub(crate) fn due(&self) -> Option<u64> {
         let group = self.group.due().filter(|_| !self.has_ended);
-        let waiting = self.ahead.as_ref().and_then(|it| it.waiting.due());
+        // Blocked requests do not time out while a script runs; its end settles the replica.
+        let idle = self.ahead.as_ref().filter(|it| !it.apart.is_busy());
+        let waiting = idle.and_then(|it| it.waiting.due());
         let wave = self.ahead.as_ref().and_then(|it| it.wave.due());
         let all = [group, waiting, wave, self.journal.due()];
         all.into_iter().flatten().min()
@@ -393,7 +423,7 @@ impl Replica {
         }
         self.note_applied();
         self.begin_sending(around);
-        if let Some((batch, sync)) = self.journal.submit(around.now) {
+        if let Some((batch, sync)) = self.journal.submit(around.now, self.may_use_reserve()) {
             if let Some(ahead) = self.ahead.as_mut().filter(|_| sync) {
                 ahead.wave.leaves(around.now);
             }
@@ -434,6 +464,10 @@ impl Replica {
         self.leaderless_since = match role {
             Role::Follower { leader: None } => self.leaderless_since.or(Some(around.now)),
             _ => None,
+        };
+        self.new_leader = match role {
+            Role::Leader => Some(self.id.site.node.clone()),
+            Role::Follower { leader } => leader.as_ref().map(|id| id.site.node.clone()),
         };
         let ahead = match role {
             Role::Leader => Some(Ahead {

@@ -279,10 +279,7 @@ impl Request {
 
     /// See [`Nature`].
     pub(crate) fn nature(&self) -> Nature {
-        let mut nature = Nature {
-            is_logged: self.waits_ms.is_some(),
-            ..Nature::default()
-        };
+        let mut nature = Nature::default();
         // A pipeline often repeats one command, whose name and arity say all.
         let is_like = |one: &Vec<Bytes>, other: &Vec<Bytes>| {
             (one.len(), one.first()) == (other.len(), other.first())

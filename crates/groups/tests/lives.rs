@@ -1,11 +1,17 @@
 //! Whole lives of a strong keyspace on four nodes, in simulated time: see `lives/world.rs`.
 
+#[path = "lives/blocking.rs"]
+mod blocking;
 #[path = "lives/clients.rs"]
 mod clients;
 #[path = "lives/counters.rs"]
 mod counters;
+#[path = "lives/full_store.rs"]
+mod full_store;
 #[path = "lives/jobs.rs"]
 mod jobs;
+#[path = "lives/partitions.rs"]
+mod partitions;
 #[path = "lives/world.rs"]
 mod world;
 

@@ -81,6 +81,15 @@ pub enum GroupMessage {
     },
     /// Splits and merges.
     Shard(ShardMessage),
+    /// An `Ask`, `Forget` or `Answer` on its way through a third node, because the direct link does
+    /// not work. The body is one item: the encoded message and its own body. Sent only to nodes
+    /// that announce [`Hello::relays`].
+    Relayed {
+        /// The original sender.
+        from: NodeName,
+        /// The final receiver.
+        to: NodeName,
+    },
 }
 
 /// What groups of one keyspace say to each other.
@@ -189,6 +198,12 @@ pub struct Hello {
     /// The machines of its program, each with the latest version of its commands that it understands.
     #[serde(default)]
     pub machines: BTreeMap<String, u32>,
+    /// Whether the node understands [`GroupMessage::Relayed`].
+    #[serde(default)]
+    pub relays: bool,
+    /// Whether the node's store is full.
+    #[serde(default)]
+    pub is_full: bool,
 }
 
 /// A replica with something in it.
@@ -250,7 +265,8 @@ pub struct Led {
 pub enum GroupAnswer {
     /// They were carried out: the replies are the body.
     Done,
-    /// The leader has them and will answer: they wait for something, or take long.
+    /// The leader has them and will answer: they wait for something, or take long. A non-empty body
+    /// is the request to send from now on, with `$` of `XREAD` resolved.
     Waits,
     /// Nothing was appended: ask the leader, if it is known.
     NotLeader {

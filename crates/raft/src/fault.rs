@@ -26,4 +26,12 @@ pub enum Fault {
     FoundersAtApply,
     /// A group that waits to be taken in opens again without asking. For the carrier to commit.
     SealForgotten,
+    /// A blocked request times out without confirming leadership or recording its reply.
+    EmptyWaitWithoutBarrier,
+    /// A coordinator keeps sending blocked requests to a leader that does not respond.
+    BlockedStayWithOldLeader,
+    /// A node that cannot reach the leader neither relays its requests nor reports the outage.
+    NoRelay,
+    /// A full store rejects the group's log writes, and the leader accepts new data regardless.
+    FullStoreBlocksGroup,
 }

@@ -68,6 +68,8 @@ pub struct Group {
     target: Vec<Site>,
     down: BTreeSet<NodeName>,
     is_asleep: bool,
+    /// See [`Group::set_store_full`].
+    is_store_full: bool,
     /// It left, or met what it cannot read.
     has_ended: bool,
     role: Role,
@@ -167,6 +169,7 @@ impl Group {
             target: Vec::new(),
             down: BTreeSet::new(),
             is_asleep: false,
+            is_store_full: false,
             has_ended: false,
             role: Role::Follower { leader: None },
             out: Vec::new(),
@@ -231,6 +234,12 @@ impl Group {
             self.tell_role();
         }
         effects.append(&mut self.out);
+    }
+
+    /// Sets whether the replica's store is full. While it is, the log is not retained for members
+    /// that are down; they get a snapshot when they return.
+    pub fn set_store_full(&mut self, is_full: bool) {
+        self.is_store_full = is_full;
     }
 
     /// The last index of its log: it rises with a proposal that is appended, and not with one that is refused.

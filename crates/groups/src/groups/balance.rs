@@ -72,6 +72,9 @@ impl Groups {
         let leads = |of| self.replicas.get(&of).is_some_and(|it| it.leads());
         let excess = self.balance.excess(now, view, &self.me.node, leads);
         for (of, to) in excess {
+            if self.is_node_full(&to) {
+                continue;
+            }
             self.with(now, of, |replica, around| replica.let_lead(&to, around));
         }
     }

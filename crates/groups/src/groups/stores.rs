@@ -27,6 +27,8 @@ impl Groups {
             leaves: self.leaves,
             accepts: self.accepted.clone(),
             machines: self.machines.versions(),
+            relays: true,
+            is_full: self.is_full,
         })
     }
 
@@ -64,6 +66,10 @@ impl Groups {
         let Some(view) = self.view.clone() else {
             return;
         };
+        if !hello.asks {
+            // It replies to a hello of this node, so the link works in both directions.
+            self.relays.link_works(&from);
+        }
         if hello.asks {
             let answer = self.hello(&view, false);
             self.out.send(from.clone(), answer, Bytes::new());
@@ -91,6 +97,9 @@ impl Groups {
         let before = self.hellos.insert(from, hello.clone());
         if before.as_ref().map(place) != Some(place(&hello)) {
             self.aim(now);
+        }
+        if before.as_ref().is_some_and(|it| it.is_full) != hello.is_full {
+            self.review_space(now);
         }
         if before.as_ref().map(groups) != Some(groups(&hello)) {
             self.end_those_that_are_over(now, &view);

@@ -13,7 +13,7 @@ use crate::replica::Replica;
 /// An election takes less.
 const LEADERLESS_MS: u64 = 3_000;
 
-/// A keyspace that serves nothing: its group has no leader.
+/// A shard that this node cannot serve, because it reaches no leader of its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaderless {
     /// Which.
@@ -82,36 +82,50 @@ impl Groups {
         staying.next().is_none() || !held.any(decides)
     }
 
-    /// The keyspaces without a leader, as far as this node has a part in them or reaches nobody who has.
+    /// Returns the keyspaces with a shard whose leader this node cannot reach, directly or through
+    /// a relay. The node is ready for strong requests if there is none.
+    pub fn unserved(&self) -> Vec<String> {
+        let all = self.leaderless(self.looked_at).into_iter();
+        Vec::from_iter(BTreeSet::from_iter(all.map(|it| it.keyspace)))
+    }
+
+    /// Returns the shards whose leader this node cannot reach, with the likely cause.
     pub fn leaderless(&self, now: u64) -> Vec<Leaderless> {
         let view = self.view.iter();
         let listed = view.flat_map(|view| view.groups.iter().map(move |listed| (view, listed)));
-        listed
-            .filter_map(|(view, listed)| self.leaderless_one(now, view, listed))
+        let unserved = listed.filter(|(_, it)| self.coordinator.is_unserved(now, it.group));
+        unserved
+            .map(|(view, listed)| self.leaderless_one(view, listed))
             .collect()
     }
 
-    fn leaderless_one(&self, now: u64, view: &View, listed: &Listed) -> Option<Leaderless> {
+    /// Probes the groups whose leader may be out of reach even though no request has failed.
+    pub(super) fn probe_leaders(&mut self, now: u64, view: &View) {
         let is_down = |node: &&NodeName| view.others.get(*node) == Some(&false);
+        for listed in view.groups.iter().filter(|listed| !listed.is_expected) {
+            let replica = self.replicas.get(&listed.group).filter(|it| it.holds());
+            let lacks_majority =
+                || 2 * listed.row.iter().filter(is_down).count() >= listed.row.len();
+            if replica.map_or_else(lacks_majority, Replica::is_leaderless) {
+                self.coordinator.suspect(now, listed.group);
+            }
+        }
+        self.coordinator.probe(now, &view.groups);
+    }
+
+    fn leaderless_one(&self, view: &View, listed: &Listed) -> Leaderless {
         let keyspace = listed.keyspace.clone();
         let replica = self.replicas.get(&listed.group).filter(|it| it.holds());
         let Some(replica) = replica else {
-            let others = listed.row.iter().filter(|node| **node != self.me.node);
-            let missing: BTreeSet<NodeName> = others.clone().filter(is_down).cloned().collect();
-            return (!missing.is_empty() && missing.len() == others.count()).then_some(
-                Leaderless {
-                    keyspace,
-                    replicas: listed.row.len(),
-                    missing,
-                    is_lost: false,
-                },
-            );
+            let is_down = |node: &&NodeName| view.others.get(*node) == Some(&false);
+            return Leaderless {
+                keyspace,
+                replicas: listed.row.len(),
+                missing: listed.row.iter().filter(is_down).cloned().collect(),
+                is_lost: false,
+            };
         };
         let members = replica.members();
-        let since = replica.leaderless_since()?;
-        if now < since + LEADERLESS_MS || !members.is_voter(&replica.id) {
-            return None;
-        }
         let is_missing = |site: &rkv_raft::Site| {
             let hello = self.hellos.get(&site.node);
             let is_there = hello.is_some_and(|hello| hello.store == site.store);
@@ -119,12 +133,12 @@ impl Groups {
         };
         let voters = members.voters.union(&members.incoming);
         let missing = voters.clone().filter(|id| is_missing(&id.site));
-        Some(Leaderless {
+        Leaderless {
             keyspace,
             replicas: voters.count(),
             missing: missing.map(|id| id.site.node.clone()).collect(),
             is_lost: self.majority_of(listed.group, replica, view) == Majority::Lost,
-        })
+        }
     }
 }
 

@@ -46,7 +46,10 @@ impl Groups {
     pub(super) fn is_known_to_be(&mut self, now: u64, node: &NodeName, is_up: bool) {
         if !is_up {
             self.hellos.remove(node);
+            self.relays.forget(node);
             self.coordinator.is_down(now, node);
+        } else {
+            self.coordinator.retry_outages(now);
         }
         for (of, replica) in &mut self.replicas {
             if !is_up {
@@ -56,6 +59,7 @@ impl Groups {
             replica.take(now, Happens::Peer { node, is_up });
             self.touched.insert(*of);
         }
+        self.review_space(now);
     }
 
     /// The keyspace was dropped, this node is in another cluster, or a later generation began. What this one has is kept until
@@ -133,7 +137,7 @@ impl Groups {
             // A store is in a group's beginning once: its own number names that replica.
             if self.create(of, self.me.store.0, now) {
                 // The group's time begins here: a late correction would end every key that has a deadline.
-                let unix_ms = self.wall.map(|(at, unix_ms)| unix_ms + (now - at));
+                let unix_ms = self.wall_ms(now);
                 self.with(now, of, |replica, around| {
                     replica.take(around.now, Happens::Clock { unix_ms });
                     let (first, end) = listed.slots;

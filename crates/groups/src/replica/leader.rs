@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rkv_messages::groups::{GroupAnswer, GroupMessage};
 use rkv_raft::{CommandId, Event, Fault, Proposal, Refusal, ReplicaId, RequestId, Standing};
-use rkv_resp::Reply;
 use rkv_ring::NodeName;
 use rkv_scripts::Scripts;
 use rkv_types::{KeyEvent, KnownBlocks};
@@ -24,7 +23,7 @@ use crate::evaluate::{Evaluated, Setting, evaluate, evaluate_knowing};
 use crate::job::Above;
 use crate::layers::Layer;
 use crate::outcome::Outcome;
-use crate::request::{Answers, Nature, Request};
+use crate::request::{Nature, Request};
 use crate::shard::Shard;
 use crate::state::Applied;
 use crate::watches::{Changed, have_changed};
@@ -171,6 +170,20 @@ impl Asked {
         around.out.send(self.from, message, replies);
     }
 
+    /// Reports that the request is in progress. `is_resolved`: its arguments no longer depend on
+    /// when it is evaluated, so the coordinator should send these from now on.
+    fn acknowledge(&self, attempt: u64, is_resolved: bool, around: &mut Around<'_>) {
+        let message = GroupMessage::Answer {
+            asked: (self.id.boot, self.id.number),
+            attempt,
+            answer: GroupAnswer::Waits,
+        };
+        let resolved = self.request.as_ref();
+        let resolved = resolved.filter(|_| is_resolved && !self.nature.is_write);
+        let body = resolved.map(Request::encode).unwrap_or_default();
+        around.out.send(self.from.clone(), message, body);
+    }
+
     pub(super) fn refuse(self, text: &str, around: &mut Around<'_>) {
         let text = text.to_owned();
         self.answer(GroupAnswer::Refused { text }, Bytes::new(), around);
@@ -196,15 +209,15 @@ impl Replica {
         if let Some((request, known)) = known {
             // It is under way, and will be answered.
             known.attempt = known.attempt.max(attempt);
-            if let Some(ahead) = &mut self.ahead {
-                ahead.waiting.heard(around.now, *request);
+            let waiting = self.ahead.as_mut().map(|ahead| &mut ahead.waiting);
+            let is_blocked = waiting.is_some_and(|it| it.heard(around.now, *request));
+            known.acknowledge(attempt, is_blocked, around);
+            if is_blocked && around.fault != Fault::BlockedStayWithOldLeader {
+                // A quiesced leader would not notice that it has lost its majority.
+                let request = RequestId(0);
+                self.take(around.now, Event::Read { request });
             }
-            let message = GroupMessage::Answer {
-                asked: (id.boot, id.number),
-                attempt,
-                answer: GroupAnswer::Waits,
-            };
-            return around.out.send(from, message, Bytes::new());
+            return;
         }
         let request = Request::decode(body);
         self.commands += request.as_ref().map_or(0, |it| it.commands.len() as u64);
@@ -282,6 +295,15 @@ impl Replica {
         self.judge(&mut reads, setting.now_ms);
         let table = self.state.table();
         match evaluate(&reads, &[&self.state.fresh], &table, setting, None) {
+            // `$` of XREAD is resolved here: after the read barrier and on committed state.
+            Ok(read) if read.is_nothing && reads.waits_ms.is_some() => {
+                if let Some(args) = read.next_args {
+                    reads.commands = vec![args];
+                }
+                asked.request = Some(reads);
+                asked.acknowledge(asked.attempt, true, around);
+                self.log(asked, around);
+            }
             // Another leader's clock could bring back what this one has seen as ended: first the log is to have its time.
             Ok(read) if read.ended_ms > Some(self.state.applied.time_ms) => {
                 asked.request = Some(reads);
@@ -333,6 +355,10 @@ impl Replica {
             return asked.answer(answer, Bytes::new(), around);
         }
         if let Some(wanted) = asked.request.as_ref().and_then(Request::machine) {
+            // The effect of a custom command is unknown before it is applied.
+            if let Some(rejection) = self.space.rejection() {
+                return asked.answer(rejection, Bytes::new(), around);
+            }
             return self.take_command(asked, wanted, around);
         }
         let is_busy = self.ahead.as_ref().is_some_and(|it| it.apart.is_busy());
@@ -394,46 +420,51 @@ impl Replica {
     /// Appends what came of a request; false: it cannot be appended. A request that waits and found nothing goes on waiting.
     pub(super) fn append(
         &mut self,
-        mut asked: Asked,
+        asked: Asked,
         mut evaluated: Evaluated,
         around: &mut Around<'_>,
     ) -> bool {
-        let request = asked.request.as_mut().filter(|_| evaluated.is_nothing);
-        if let Some((request, (keys, waits_ms))) = request.and_then(|it| {
-            let waits_for = it.waits_for()?;
-            Some((it, waits_for))
-        }) {
-            let protocol = request.protocol;
-            if let Some(args) = evaluated.next_args {
-                request.commands = vec![args];
-            }
+        let request = asked.request.as_ref().filter(|_| evaluated.is_nothing);
+        if let Some((keys, waits_ms)) = request.and_then(Request::waits_for) {
             let request = self.note(asked);
             if let Some(ahead) = &mut self.ahead {
-                let mut nothing = Answers::default();
-                nothing.push(&Reply::NullArray, protocol);
-                let waiting = &mut ahead.waiting;
-                waiting.add(around.now, request, keys, waits_ms, nothing.encode());
+                ahead.waiting.add(around.now, request, keys, waits_ms);
             }
             return true;
         }
+        if let Some(rejection) = self.space.rejection().filter(|_| evaluated.adds_data) {
+            asked.answer(rejection, Bytes::new(), around);
+            return false;
+        }
+        let index = self.propose(asked, &mut evaluated.outcome, around);
+        let Some((index, ahead)) = index.zip(self.ahead.as_mut()) else {
+            return false;
+        };
+        ahead.has_appended(index, evaluated);
+        true
+    }
+
+    /// Proposes the outcome of a request, whose reply is sent on commit. Returns the index of the
+    /// entry; `None` if it was not appended.
+    pub(super) fn propose(
+        &mut self,
+        mut asked: Asked,
+        outcome: &mut Outcome,
+        around: &mut Around<'_>,
+    ) -> Option<u64> {
         asked.request = None;
-        let mut id = Some(asked.id.clone());
-        let outcome = &mut evaluated.outcome;
-        if !outcome.changes() {
-            // It may as well be carried out again: only what it has seen must be committed before the reply leaves.
-            (id, asked.replies) = (None, Some(std::mem::take(&mut outcome.replies)));
+        // A write is recorded in its session even if it changed nothing, because a delayed
+        // duplicate could change something. A read may run twice, so its reply stays out of the log.
+        let id = (asked.nature.is_write || outcome.changes()).then(|| asked.id.clone());
+        if id.is_none() {
+            asked.replies = Some(std::mem::take(&mut outcome.replies));
         }
         let body = outcome.encode();
         let request = self.note(asked);
         let proposal = Proposal::Command { id, body };
         let before = self.group.last();
         self.take(around.now, Event::Propose { request, proposal });
-        let index = self.group.last();
-        let Some(ahead) = self.ahead.as_mut().filter(|_| index > before) else {
-            return false;
-        };
-        ahead.has_appended(index, evaluated);
-        true
+        Some(self.group.last()).filter(|index| *index > before)
     }
 
     /// None: this replica does not lead.

@@ -1,16 +1,22 @@
 //! The queue of blocked clients, as of BLPOP: first come, first served.
 //!
-//! Nothing of that is in the log. After a change of leaders, and now and then, the coordinators ask again; who does not is gone.
+//! The queue is not replicated. Coordinators poll their blocked requests and resend them to a new
+//! leader; a request that is no longer polled is dropped. Every reply goes through the log, a
+//! timeout too: that proves leadership and keeps a delayed duplicate from taking an element.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
 use rkv_messages::groups::GroupAnswer;
-use rkv_raft::{CommandId, RequestId};
+use rkv_raft::{CommandId, Fault, RequestId};
+use rkv_resp::Reply;
 use rkv_ring::{NodeName, Slot};
 
+use super::leader::Asked;
 use super::{Around, Replica};
+use crate::outcome::Outcome;
+use crate::request::Answers;
 
 /// Whose coordinator has not asked again for so long has died, with its client.
 const HEARD_MS: u64 = 8_000;
@@ -31,8 +37,6 @@ struct Waits {
     until_ms: u64,
     heard_ms: u64,
     due: u64,
-    /// The answer if nothing comes.
-    nothing: Bytes,
 }
 
 impl Waiting {
@@ -44,14 +48,7 @@ impl Waiting {
         self.all.contains_key(&request)
     }
 
-    pub(super) fn add(
-        &mut self,
-        now: u64,
-        request: RequestId,
-        keys: Vec<Bytes>,
-        waits_ms: u64,
-        nothing: Bytes,
-    ) {
+    pub(super) fn add(&mut self, now: u64, request: RequestId, keys: Vec<Bytes>, waits_ms: u64) {
         for key in &keys {
             self.by_key.entry(key.clone()).or_default().insert(request);
         }
@@ -61,17 +58,15 @@ impl Waiting {
             until_ms,
             heard_ms: now,
             due: until_ms.min(now + HEARD_MS),
-            nothing,
         };
         self.dues.insert((waits.due, request));
         self.all.insert(request, waits);
     }
 
-    /// Its coordinator has asked again.
-    pub(super) fn heard(&mut self, now: u64, request: RequestId) {
-        if let Some(waits) = self.all.get_mut(&request) {
-            waits.heard_ms = now;
-        }
+    /// Records a poll by the coordinator. Returns whether the request is blocked here.
+    pub(super) fn heard(&mut self, now: u64, request: RequestId) -> bool {
+        let waits = self.all.get_mut(&request);
+        waits.map(|waits| waits.heard_ms = now).is_some()
     }
 
     fn remove(&mut self, request: RequestId) -> Option<Waits> {
@@ -95,15 +90,15 @@ impl Waiting {
         }
     }
 
-    /// The next whose time is up, with its answer; none where its coordinator is gone.
-    fn next_over(&mut self, now: u64) -> Option<(RequestId, Option<Bytes>)> {
+    /// Removes the next request that has timed out (`true`) or is no longer polled (`false`).
+    fn next_over(&mut self, now: u64) -> Option<(RequestId, bool)> {
         loop {
             let (due, request) = *self.dues.first().filter(|(due, _)| *due <= now)?;
             let waits = self.all.get_mut(&request)?;
             if now >= waits.until_ms {
-                return self.remove(request).map(|it| (request, Some(it.nothing)));
+                return self.remove(request).map(|_| (request, true));
             } else if now >= waits.heard_ms + HEARD_MS {
-                return self.remove(request).map(|_| (request, None));
+                return self.remove(request).map(|_| (request, false));
             }
             waits.due = waits.until_ms.min(waits.heard_ms + HEARD_MS);
             let next = (waits.due, request);
@@ -130,22 +125,35 @@ impl Waiting {
 impl Replica {
     /// Gives those who wait what has come, and ends those whose time is up.
     pub(super) fn serve_waiting(&mut self, around: &mut Around<'_>) {
-        while let Some(ahead) = &mut self.ahead {
-            if let Some((request, nothing)) = ahead.waiting.next_over(around.now) {
-                match (self.asked.remove(&request), nothing) {
-                    (Some(asked), Some(nothing)) => {
-                        asked.answer(GroupAnswer::Done, nothing, around);
-                    }
-                    _ => tracing::debug!("a client that waited is gone"),
-                }
-            } else if ahead.apart.is_busy() {
-                return;
-            } else if let Some(key) = ahead.waiting.changed.pop_first() {
+        while let Some(ahead) = self.ahead.as_mut().filter(|it| !it.apart.is_busy()) {
+            // Changed keys come first: a timeout asserts that the keys are empty.
+            if let Some(key) = ahead.waiting.changed.pop_first() {
                 self.serve_from(&key, around);
+            } else if let Some((request, has_timed_out)) = ahead.waiting.next_over(around.now) {
+                match self.asked.remove(&request).filter(|_| has_timed_out) {
+                    Some(asked) => self.time_out(asked, around),
+                    None => tracing::debug!("dropped a blocked request that is no longer polled"),
+                }
             } else {
                 return;
             }
         }
+    }
+
+    fn time_out(&mut self, asked: Asked, around: &mut Around<'_>) {
+        let mut replies = Answers::default();
+        if let Some(request) = &asked.request {
+            replies.push(&Reply::NullArray, request.protocol);
+        }
+        let replies = replies.encode();
+        if around.fault == Fault::EmptyWaitWithoutBarrier {
+            return asked.answer(GroupAnswer::Done, replies, around);
+        }
+        let mut outcome = Outcome {
+            replies,
+            ..Outcome::default()
+        };
+        self.propose(asked, &mut outcome, around);
     }
 
     fn serve_from(&mut self, key: &Bytes, around: &mut Around<'_>) {
@@ -200,7 +208,7 @@ impl Replica {
         let Some(ahead) = &mut self.ahead else {
             return;
         };
-        let of_it = |(request, asked): (&RequestId, &super::Asked)| {
+        let of_it = |(request, asked): (&RequestId, &Asked)| {
             (asked.from == *node && ahead.waiting.holds(*request)).then_some(*request)
         };
         let gone: Vec<RequestId> = self.asked.iter().filter_map(of_it).collect();

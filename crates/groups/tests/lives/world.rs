@@ -1,5 +1,8 @@
 //! Nodes with disks and a network between them, and somebody who plays the ring.
 
+#[path = "world/probe.rs"]
+mod probe;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::{Arc, Mutex};
@@ -64,6 +67,7 @@ pub(crate) struct World {
     /// Nodes that were removed by force and run on.
     removed: BTreeSet<String>,
     cut: BTreeSet<String>,
+    probe: probe::Probe,
     /// They do not hear of another ring.
     pub(crate) blind: BTreeSet<String>,
     /// What outdated generations had, as the commands that make it.
@@ -115,6 +119,7 @@ impl World {
             row: row.iter().map(|&node| node.to_owned()).collect(),
             removed: BTreeSet::new(),
             cut: BTreeSet::new(),
+            probe: probe::Probe::default(),
             blind: BTreeSet::new(),
             asides: Arc::default(),
             loss_percent: 0,
@@ -599,6 +604,9 @@ impl World {
             Effect::Notify { .. } => unreachable!("no events are asked for"),
             Effect::Run(later) => counters::run(later),
             Effect::Send { to, message, body } => self.send(name, to.as_str(), message, body),
+            Effect::Answer { ask, result } if self.probe.replies.contains_key(&ask) => {
+                self.probe.replies.insert(ask, Some(result));
+            }
             Effect::Answer { ask, result } => match &mut self.asked {
                 Some((asked, answer)) if *asked == ask => *answer = Some(result),
                 _ if ask.0 >= u64::MAX / 2 => assert!(result.is_ok(), "{result:?}"),
@@ -630,6 +638,9 @@ impl World {
         if is_lost || self.cut.contains(from) || self.cut.contains(to) {
             return;
         }
+        let Some((message, body)) = self.probe.pass((from, to), message, body) else {
+            return;
+        };
         let after = self.rng.random_range(100..3_000);
         // As over the wire.
         let message = rmp_serde::to_vec_named(&message).unwrap();

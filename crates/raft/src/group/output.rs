@@ -73,6 +73,8 @@ impl Group {
             upto = self.synced;
         } else if self.log.bytes() > keep_bytes {
             upto = self.synced.min(self.kept_for_snapshots());
+        } else if self.is_store_full && self.has_member_down() {
+            upto = self.synced.min(self.kept_for_live_followers());
         }
         let enough = self.log.bytes() >= keep_bytes / CUT_PART;
         // After a restart the core learns only by and by what is committed.
@@ -83,6 +85,19 @@ impl Group {
             self.core.cut(upto);
             self.cut_at(base);
         }
+    }
+
+    fn has_member_down(&self) -> bool {
+        let mut members = self.log.members().all();
+        members.any(|id| self.down.contains(&id.site.node))
+    }
+
+    /// Returns the highest index that every follower which is up has stored.
+    fn kept_for_live_followers(&self) -> u64 {
+        let followers = self.leading.iter().flat_map(|it| it.followers.keys());
+        let live = followers.filter(|id| !self.down.contains(&id.site.node));
+        let matched = live.map(|id| self.core.matched(id.number));
+        matched.min().unwrap_or(u64::MAX)
     }
 
     /// Who receives a snapshot needs the log behind it afterwards.

@@ -1,0 +1,146 @@
+//! Relays client requests through a third node when the direct link to a leader does not work.
+//!
+//! A node that leaves a request unanswered is addressed through a relay from then on, and through
+//! the next one after each further timeout. A hello is sent over the direct link once a second, and
+//! its reply ends the detour. Replies return by the path of the latest request. Raft messages are
+//! never relayed: the group keeps its majority, and the replica catches up when the link returns.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rkv_messages::groups::GroupMessage;
+use rkv_messages::items::{one_item, read_items};
+use rkv_raft::Fault;
+use rkv_ring::NodeName;
+
+use super::Groups;
+use crate::coordinator::ANSWER_MS;
+use crate::event::Effect;
+
+/// The detours in use.
+#[derive(Debug, Default)]
+pub(super) struct Relays {
+    /// The relay for requests to each node, and when it was chosen.
+    requests: BTreeMap<NodeName, (NodeName, u64)>,
+    /// The relay for replies to each node.
+    replies: BTreeMap<NodeName, NodeName>,
+}
+
+impl Relays {
+    /// Sends requests to `node` directly again.
+    pub(super) fn link_works(&mut self, node: &NodeName) {
+        self.requests.remove(node);
+    }
+
+    /// Records the relay through which `node` sent its latest request; `None` if it came directly.
+    pub(super) fn request_came(&mut self, node: &NodeName, via: Option<NodeName>) {
+        match via {
+            Some(via) => self.replies.insert(node.clone(), via),
+            None => self.replies.remove(node),
+        };
+    }
+
+    /// Drops the detours to and through a node that went down or left.
+    pub(super) fn forget(&mut self, node: &NodeName) {
+        self.requests
+            .retain(|to, (via, _)| to != node && via != node);
+        self.replies.retain(|to, via| to != node && via != node);
+    }
+
+    /// Rewrites the messages among `effects` that need a detour.
+    pub(super) fn reroute(&self, me: &NodeName, effects: &mut [Effect]) {
+        if self.requests.is_empty() && self.replies.is_empty() {
+            return;
+        }
+        for effect in effects {
+            let Effect::Send { to, message, body } = effect else {
+                continue;
+            };
+            let via = match message {
+                GroupMessage::Ask { .. } | GroupMessage::Forget { .. } => {
+                    self.requests.get(to).map(|(via, _)| via)
+                }
+                GroupMessage::Answer { .. } => self.replies.get(to),
+                _ => None,
+            };
+            if let Some(via) = via {
+                let head = rmp_serde::to_vec_named(message).expect("a plain structure");
+                *body = one_item(&head, body);
+                let (from, to) = (me.clone(), std::mem::replace(to, via.clone()));
+                *message = GroupMessage::Relayed { from, to };
+            }
+        }
+    }
+}
+
+/// Returns the message inside a [`GroupMessage::Relayed`]; `None` if it is not one that is relayed.
+fn unwrap(body: Bytes) -> Option<(GroupMessage, Bytes)> {
+    let (head, body) = read_items(body).ok()?.pop()?;
+    let message = rmp_serde::from_slice(&head).ok()?;
+    let is_relayed = matches!(
+        message,
+        GroupMessage::Ask { .. } | GroupMessage::Forget { .. } | GroupMessage::Answer { .. }
+    );
+    is_relayed.then_some((message, body))
+}
+
+impl Groups {
+    fn can_relay(&self, node: &NodeName) -> bool {
+        self.hellos.get(node).is_some_and(|hello| hello.relays)
+    }
+
+    /// Chooses the next relay for a node that left a request unanswered.
+    pub(super) fn choose_relay(&mut self, now: u64, node: NodeName) {
+        let current = self.relays.requests.get(&node);
+        // The request was sent before the current relay was chosen.
+        let is_untried = current.is_some_and(|(_, chosen_at)| now < chosen_at + ANSWER_MS);
+        if is_untried || node == self.me.node || self.options.fault == Fault::NoRelay {
+            return;
+        }
+        let is_usable = |it: &&NodeName| {
+            **it != node && self.can_relay(it) && !self.relays.requests.contains_key(*it)
+        };
+        let mut usable = self.hellos.keys().filter(is_usable);
+        let is_next = |it: &&NodeName| current.is_some_and(|(via, _)| *it > via);
+        match usable.clone().find(is_next).or_else(|| usable.next()) {
+            Some(via) => self.relays.requests.insert(node, (via.clone(), now)),
+            None => self.relays.requests.remove(&node),
+        };
+    }
+
+    /// Tests the direct link to each node that is addressed through a relay.
+    pub(super) fn test_direct_links(&mut self) {
+        let Some(view) = &self.view else {
+            return;
+        };
+        let requests = &mut self.relays.requests;
+        requests.retain(|node, _| view.others.contains_key(node));
+        for node in self.relays.requests.keys() {
+            if view.others.get(node) == Some(&true) {
+                let hello = self.hello(view, true);
+                self.out.send(node.clone(), hello, Bytes::new());
+            }
+        }
+    }
+
+    /// Handles a relayed message that `sender` delivered, or passes it on.
+    pub(super) fn receive_relayed(
+        &mut self,
+        now: u64,
+        sender: NodeName,
+        (from, to): (NodeName, NodeName),
+        body: Bytes,
+    ) {
+        if to != self.me.node {
+            if sender == from && self.can_relay(&to) {
+                let message = GroupMessage::Relayed {
+                    from,
+                    to: to.clone(),
+                };
+                self.out.send(to, message, body);
+            }
+        } else if let Some((message, body)) = unwrap(body) {
+            self.hear_via(now, (from, Some(sender)), message, body);
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Decides what each group does when stores are full.
+//!
+//! Nodes announce a full store in their hello. As long as a majority of a group's voters is up and
+//! has space, the group works normally: a full leader transfers leadership, and a full follower
+//! falls behind. Otherwise the leader rejects commands that add data, and full voters write the
+//! remaining entries into the store's reserve, so that reads, deletes and expiry keep working.
+
+use rkv_raft::{Fault, GroupId, ReplicaId};
+use rkv_ring::NodeName;
+
+use super::Groups;
+use crate::space::Space;
+
+impl Groups {
+    /// Polls the local store and announces a change.
+    pub(super) fn watch_space(&mut self, now: u64) {
+        let is_blind = self.options.fault == Fault::FullStoreBlocksGroup;
+        let is_full = !is_blind && self.store.refusal().is_some();
+        if std::mem::replace(&mut self.is_full, is_full) != is_full {
+            self.greet(true);
+            self.review_space(now);
+        }
+    }
+
+    /// Returns whether a node's store is known to be full.
+    pub(super) fn is_node_full(&self, node: &NodeName) -> bool {
+        match *node == self.me.node {
+            true => self.is_full,
+            false => self.hellos.get(node).is_some_and(|hello| hello.is_full),
+        }
+    }
+
+    /// Updates each replica's [`Space`].
+    pub(super) fn review_space(&mut self, now: u64) {
+        let all = self.replicas.keys().map(|of| (*of, self.space_of(*of)));
+        let changed = all.filter(|(of, space)| self.replicas[of].space() != space);
+        for (of, space) in changed.collect::<Vec<_>>() {
+            self.with(now, of, |replica, _| replica.set_space(space));
+        }
+    }
+
+    fn has_space(&self, id: &ReplicaId) -> bool {
+        let node = &id.site.node;
+        let is_down = |view: &crate::View| view.others.get(node) == Some(&false);
+        !self.is_node_full(node) && !self.view.as_deref().is_some_and(is_down)
+    }
+
+    pub(super) fn space_of(&self, of: GroupId) -> Space {
+        let members = self.replicas[&of].members();
+        let nodes = members.voters.iter().map(|id| &id.site.node);
+        let full: Vec<NodeName> = nodes.filter(|it| self.is_node_full(it)).cloned().collect();
+        let is_exhausted = !full.is_empty() && !members.has_majority(|id| self.has_space(id));
+        Space {
+            is_local_full: self.is_full,
+            exhausted_on: if is_exhausted { full } else { Vec::new() },
+        }
+    }
+
+    /// Transfers leadership away from this node while it is full and the group can go on without it.
+    pub(super) fn step_down_if_full(&mut self, now: u64) {
+        if !self.is_full {
+            return;
+        }
+        let led = self.replicas.iter().filter(|(_, it)| it.leads());
+        let transfers = led.filter_map(|(of, replica)| {
+            let mut voters = replica.members().voters.iter();
+            let to = voters.find(|id| self.has_space(id) && replica.has_caught_up(id))?;
+            let is_needed = !replica.space().is_exhausted();
+            is_needed.then(|| (*of, to.site.node.clone()))
+        });
+        for (of, to) in transfers.collect::<Vec<_>>() {
+            self.with(now, of, |replica, around| replica.let_lead(&to, around));
+        }
+    }
+}

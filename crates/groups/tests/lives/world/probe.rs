@@ -1,0 +1,147 @@
+//! Lets a test send single commands to chosen nodes and stall single links.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rkv_groups::{AskId, Event, Failure, Groups, Replies, Request};
+use rkv_messages::groups::GroupMessage;
+use rkv_storage::Faults;
+use rkv_storage::direct::Direct;
+use rkv_storage::memory::Memory;
+
+use super::{MS, World};
+use crate::clients::request;
+
+const NODES: [&str; 3] = ["a", "b", "c"];
+/// The timeout that the Redis front end gives a request.
+const TIMEOUT_MS: u64 = 10_000;
+
+#[derive(Default)]
+pub(super) struct Probe {
+    pub(super) replies: BTreeMap<AskId, Option<Result<Bytes, Failure>>>,
+    /// The messages that wait in each stalled link, as in a TCP connection whose packets are lost.
+    stalled: BTreeMap<(String, String), Vec<(GroupMessage, Bytes)>>,
+}
+
+impl Probe {
+    /// Returns the message unless its link is stalled.
+    pub(super) fn pass(
+        &mut self,
+        (from, to): (&str, &str),
+        message: GroupMessage,
+        body: Bytes,
+    ) -> Option<(GroupMessage, Bytes)> {
+        match self.stalled.get_mut(&(from.to_owned(), to.to_owned())) {
+            Some(queue) => queue.push((message, body)),
+            None => return Some((message, body)),
+        }
+        None
+    }
+}
+
+impl World {
+    /// Returns three nodes with a running group and no background clients, and the nodes' names
+    /// with the leader first. `memory_bytes` limits each node's store.
+    pub(crate) fn idle(seed: u64, memory_bytes: [u64; 3]) -> (World, [&'static str; 3]) {
+        let mut world = World::new(seed, &NODES, 3);
+        world.asks = false;
+        for (name, bytes) in NODES.into_iter().zip(memory_bytes) {
+            world.crash(name);
+            let memory = Arc::new(Memory::with_room_for(bytes));
+            world.nodes.get_mut(name).unwrap().store =
+                Arc::new(Direct::new(memory, Faults::default()));
+            world.start(name);
+        }
+        assert_eq!(world.call("a", "set ready 1"), "+OK");
+        world.run(3_000 * MS);
+        let mut nodes = NODES;
+        nodes.sort_by_key(|name| world.groups(name).led().count() == 0);
+        (world, nodes)
+    }
+
+    pub(crate) fn groups(&self, name: &str) -> &Groups {
+        self.nodes[name].groups.as_ref().unwrap()
+    }
+
+    /// Reports the wall clock to all nodes, as the server does once a second.
+    pub(crate) fn report_clocks(&mut self) {
+        for name in NODES {
+            let unix_ms = 1_700_000_000_000 + self.now / MS;
+            self.step(name, Event::Clock(Some(unix_ms)));
+        }
+    }
+
+    /// Returns the bytes in a node's store.
+    pub(crate) fn stored_bytes(&self, name: &str) -> u64 {
+        self.nodes[name].store.stats().bytes
+    }
+
+    /// Holds back all messages in one direction. The failure detector does not notice.
+    pub(crate) fn stall(&mut self, from: &str, to: &str) {
+        let link = (from.to_owned(), to.to_owned());
+        self.probe.stalled.entry(link).or_default();
+    }
+
+    /// Stalls all links of a node in both directions.
+    pub(crate) fn isolate(&mut self, name: &str) {
+        for other in NODES.into_iter().filter(|other| *other != name) {
+            self.stall(name, other);
+            self.stall(other, name);
+        }
+    }
+
+    /// Delivers the held-back messages and restores all links.
+    pub(crate) fn resume_links(&mut self) {
+        for ((from, to), queue) in std::mem::take(&mut self.probe.stalled) {
+            for (message, body) in queue {
+                self.send(&from, &to, message, body);
+            }
+        }
+    }
+
+    /// Sends a command to a node without waiting for the reply.
+    pub(crate) fn submit(&mut self, name: &str, line: &str) -> AskId {
+        let request = request(&Vec::from_iter(line.split(' ')));
+        let waits_ms = rkv_types::command::waits_ms(&request.commands[0]);
+        let ask = AskId((1 << 50) + self.probe.replies.len() as u64);
+        self.probe.replies.insert(ask, None);
+        let event = Event::Ask {
+            ask,
+            keyspace: "strong".to_owned(),
+            request: Request {
+                waits_ms,
+                ..request
+            }
+            .into(),
+            until_ms: (self.now / MS + TIMEOUT_MS).saturating_add(waits_ms.unwrap_or(0)),
+        };
+        self.step(name, event);
+        ask
+    }
+
+    /// Runs until the request completes, for at most `timeout_ms`. Returns the reply on one line,
+    /// the name of the failure, or `pending`.
+    pub(crate) fn reply(&mut self, ask: AskId, timeout_ms: u64) -> String {
+        let deadline = self.now + timeout_ms * MS;
+        while self.probe.replies[&ask].is_none() && self.now < deadline {
+            self.run(MS);
+        }
+        match self.probe.replies[&ask].clone() {
+            None => "pending".to_owned(),
+            Some(Err(Failure::Refused(text))) => format!("-{text}"),
+            Some(Err(failure)) => format!("{failure:?}"),
+            Some(Ok(replies)) => {
+                let reply = Replies::decode(replies).unwrap().0.concat();
+                let reply = String::from_utf8(reply).unwrap();
+                reply.trim_end().replace("\r\n", " ")
+            }
+        }
+    }
+
+    /// Sends a command and returns its reply.
+    pub(crate) fn call(&mut self, name: &str, line: &str) -> String {
+        let ask = self.submit(name, line);
+        self.reply(ask, 2 * TIMEOUT_MS)
+    }
+}
