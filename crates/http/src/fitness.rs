@@ -66,7 +66,10 @@ fn is_well(http: &Http) -> bool {
 /// Whether a node with this trouble fails some of what is asked through it. One whose own disk takes nothing does not: it has the
 /// other owners store what is written through it, as any other node would.
 fn spoils(cause: Cause) -> bool {
-    matches!(cause, Cause::ClockOff | Cause::RingNotSaved)
+    matches!(
+        cause,
+        Cause::ClockOff | Cause::RingNotSaved | Cause::NoLeader
+    )
 }
 
 /// Why this node should not be asked; `None`: no other would do better.
@@ -190,6 +193,12 @@ mod tests {
             reason(&troubled(survey(founded(), &[]), "node1", Cause::ClockOff)),
             None
         );
+    }
+
+    #[test]
+    fn node_that_reaches_no_leader_is_not_ready() {
+        let survey = troubled(survey(cluster(3), &[]), "node1", Cause::NoLeader);
+        assert_eq!(reason(&survey), Some("no_leader"));
     }
 
     /// Lost without it: a node behind a cut gets requests that it cannot serve.

@@ -163,6 +163,7 @@ impl KvError {
     /// What a Redis client is told: the remedy first.
     pub fn redis_text(&self) -> String {
         match self {
+            KvError::Quorum(error) if is_store_full(error) => format!("OOM {}", error.message),
             KvError::Quorum(error) => error.to_string(),
             KvError::NotServing => format!("CLUSTERDOWN {self}"),
             KvError::Drift { .. }
@@ -177,5 +178,35 @@ impl KvError {
     /// Whether the deadline came first.
     pub fn is_timeout(&self) -> bool {
         matches!(self, KvError::Quorum(error) if error.kind == ErrorKind::Timeout)
+    }
+}
+
+/// Returns whether a write was not applied because a replica's store is full. Replicas send their
+/// errors as text.
+fn is_store_full(error: &QuorumError) -> bool {
+    let reports = |cause| error.message.contains(cause);
+    error.kind == ErrorKind::QuorumNotMet
+        && !error.maybe_applied
+        && (reports("the disk is full") || reports("memory is full"))
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_storage::Error;
+
+    use super::*;
+
+    #[test]
+    fn full_store_is_reported_as_oom() {
+        let code = |cause: Error, maybe_applied| {
+            let mut error = QuorumError::of_put(ErrorKind::QuorumNotMet, (0, 2), maybe_applied);
+            error.message += &format!("; node1, node2: {cause}");
+            let text = KvError::from(error).redis_text();
+            text.split(' ').next().unwrap().to_owned()
+        };
+        assert_eq!(code(Error::Full, false), "OOM");
+        assert_eq!(code(Error::MemoryFull { most: 1 }, false), "OOM");
+        assert_eq!(code(Error::Full, true), "UNKNOWN");
+        assert_eq!(code(Error::Closed, false), "TRYAGAIN");
     }
 }

@@ -34,6 +34,7 @@ mod credentials;
 mod events;
 mod inbox;
 mod info;
+mod isolation;
 mod lanes;
 mod listener;
 #[cfg(test)]

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinError, JoinSet};
 
 use super::connection::Connection;
+use super::isolation;
 use super::secure;
 use super::server::{RedisConfig, Server};
 use super::threads::{Moving, Threads};
@@ -41,6 +42,7 @@ pub async fn serve(
         peers.listen(Arc::downgrade(&server));
     }
     let events = server.start_events();
+    let isolation = tokio::spawn(isolation::watch(Arc::downgrade(&server)));
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
@@ -71,6 +73,7 @@ pub async fn serve(
     }
     drop(listener);
     events.abort();
+    isolation.abort();
     server.stop();
     while let Some(ended) = connections.join_next().await {
         look_at(ended, &threads, &mut connections);

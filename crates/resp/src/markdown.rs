@@ -22,7 +22,7 @@ What is different everywhere:
 - Any node takes any key: `MOVED`, `ASK` and `CROSSSLOT` are never sent. A command of several keys does each by itself.
 - A failure of a quorum begins with its remedy. `TRYAGAIN`: not applied anywhere, or a read without a quorum; retry freely.
   `UNKNOWN k of w answered; the write may have been applied`: look before writing again. `CLUSTERDOWN` and `NOREPLICAS`:
-  nothing was sent. `BUSY`: too much to do, nothing was applied.
+  nothing was sent. `BUSY`: too much to do, nothing was applied. `OOM`: disk or memory is full, nothing was applied.
 - What needs an answer that all replicas agree on (NX, XX, GETSET, APPEND, scripts, ...) is refused on database 0: of two writers who
   race, both would believe that they won. Database 1 serves it. Such errors name the remedy, whatever the arguments; COMMAND lists these
   commands too, so that cluster clients send them and their users read why.
@@ -86,8 +86,12 @@ counts for itself, and the number is the sum:
 - A strong keyspace with several shards (`rkv keyspace create accounts rule=strong shards=1..16`) answers `CROSSSLOT` to a command, transaction or
   script whose keys do not share a slot. DBSIZE, KEYS, RANDOMKEY and FLUSHDB ask each shard, and are not one atomic command there.
 - FLUSHALL empties database 1 alone there, and leaves it alone when it is asked of database 0.
-- While a majority is missing commands wait, up to 10 seconds. Then the error is `LOADING`, and nothing was applied: clients know that code of
-  Redis and try again. Where a command may have been applied and no answer came, the connection ends, as that to a Redis that dies.
+- While the node reaches no leader, commands wait up to 10 seconds. Then the error is `LOADING`, and nothing was applied: clients know
+  that code and retry. If a command may have been applied and no reply came, the connection closes, as it does when Redis dies.
+- After 10 seconds without a leader, new commands fail with `LOADING` immediately and blocked clients are disconnected. Subscribers of any
+  database are disconnected after 10 seconds without most of the members.
+- When no majority of the replicas has free space, a command, transaction or script that adds data fails as a whole with `OOM`. Reads,
+  deletes, pops, list moves and expiry keep working.
 - The first request begins the keyspace, once all members run a version that has it. Older versions cannot come back into the cluster from then on.
   That one takes up to three seconds longer, until a second node has a copy.
 

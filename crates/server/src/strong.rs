@@ -31,6 +31,9 @@ use crate::world::RealWorld;
 
 /// How often the groups are told the time of the wall clock.
 const CLOCK_MS: u64 = 1_000;
+/// A reading of the wall clock that took longer is discarded. The process was paused in between, and
+/// the reading would advance the groups' clocks by the length of the pause.
+const MAX_READING_MS: u64 = 2;
 
 /// Told the events of a keyspace.
 type Listener = Box<dyn Fn(&str, &[KeyEvent]) + Send + Sync>;
@@ -107,7 +110,12 @@ impl Strong {
             self.told_at.store(now, Ordering::Relaxed);
             // What it shows at first is believed: there is nothing better to begin with.
             let is_trusted = told_at == 0 || engine.drift().1;
-            self.carrier.clock(is_trusted.then(|| engine.wall_ms()));
+            let (before, unix_ms) = (engine.now_ms(), engine.wall_ms());
+            if !is_trusted {
+                self.carrier.clock(None);
+            } else if engine.now_ms() - before <= MAX_READING_MS || told_at == 0 {
+                self.carrier.clock_at(before, unix_ms);
+            }
             say_who_is_leaderless(engine, &self.carrier.told().leaderless);
         }
         let view = engine.view();
@@ -342,8 +350,8 @@ fn say_who_is_leaderless(engine: &Engine, all: &[Leaderless]) {
         )
     } else if nodes.is_empty() {
         (
-            format!("{which} has no leader, though all its replicas answer"),
-            "look at the logs of its nodes".to_owned(),
+            format!("{which} has no leader that this node can reach, though its replicas are up"),
+            "check the links between its nodes (TCP, listen.peer) and their logs".to_owned(),
         )
     } else {
         (

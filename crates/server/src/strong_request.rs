@@ -134,6 +134,9 @@ pub(crate) fn failed(failure: Failure) -> Reply {
             let text = "no answer came in time";
             refusal(Remedy::Unknown, "internal", "no_answer", text)
         }
+        Failure::Refused(text) if text.starts_with("OOM ") => {
+            refusal(Remedy::Again, "refused", "store_full", text)
+        }
         Failure::Refused(text) => refusal(Remedy::Yours, "refused", "refused_command", text),
     }
 }

@@ -142,7 +142,7 @@ fn told(reply: &Reply) -> Told {
     };
     let word = first_word(text);
     match word.as_str() {
-        "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "BUSY" => Told::NotApplied(word),
+        "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "BUSY" | "OOM" => Told::NotApplied(word),
         "UNKNOWN" => Told::Unknown(word),
         // Nothing that these writers send is theirs to mend: it is told in full.
         _ => Told::Unknown(text.clone()),

@@ -77,7 +77,9 @@ impl Caller<'_> {
             Err(Unheard::Lost) => (Fate::Unknown, "connection lost".to_owned()),
             Ok(Reply::Error(text)) => match first_word(text).as_str() {
                 // The latter of a node that is joining.
-                word @ ("CLUSTERDOWN" | "TRYAGAIN" | "LOADING") => (Fate::Nothing, word.to_owned()),
+                word @ ("CLUSTERDOWN" | "TRYAGAIN" | "LOADING" | "OOM") => {
+                    (Fate::Nothing, word.to_owned())
+                }
                 "UNKNOWN" => (Fate::Unknown, "UNKNOWN".to_owned()),
                 _ => {
                     history.end_oddly(number, text);

@@ -95,7 +95,10 @@ fn write_to_a_slow_disk(slow_ms: u64, span: Duration) -> Result<u64> {
                             Reply::Simple(_) => acknowledged.push(number),
                             Reply::Error(text) => {
                                 let code = text.split(' ').next().unwrap_or_default();
-                                ensure!(["UNKNOWN", "TRYAGAIN", "BUSY"].contains(&code), "{text}");
+                                ensure!(
+                                    ["UNKNOWN", "TRYAGAIN", "BUSY", "OOM"].contains(&code),
+                                    "{text}"
+                                );
                             }
                             other => bail!("no reply to a SET: {other:?}"),
                         }
@@ -266,7 +269,7 @@ fn expect_full(
         refusal != "OK" && !refusal.starts_with("UNKNOWN ")
     })?;
     ensure!(
-        refusal.starts_with("TRYAGAIN ") && refusal.contains(word),
+        refusal.starts_with("OOM ") && refusal.contains(word),
         "{refusal}"
     );
     expect(&mut redis, 0)?;

@@ -22,6 +22,7 @@ mod membership;
 mod messages;
 mod namesakes;
 mod nemesis;
+mod outages;
 mod overload;
 mod own_services;
 mod refusals;
