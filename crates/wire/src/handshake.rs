@@ -22,14 +22,21 @@
 //! without the secret no opening can be changed, so two ends that know keys always use them. The handshake itself can be
 //! read by others: names, addresses, versions.
 //!
+//! A client may log in as an ACL user instead of proving the secret: see [`crate::login`].
+//!
 //! Pure: nonces, keys and the remote address's nature come in, bytes go out.
 
-use std::fmt;
+mod user;
 
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
 use rkv_ring::{Incarnation, NodeName};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
+use crate::login::{Credentials, Verifier};
 use crate::seal::{End, Exchange, Keys};
 use rkv_messages::codec::read_header;
 use rkv_messages::message::Lane;
@@ -116,6 +123,8 @@ pub struct PeerInfo {
     pub cluster: String,
     /// The protocol version that both speak.
     pub version: u16,
+    /// The ACL user that a client has logged in as. `None` if it proved the secret of its role.
+    pub user: Option<Arc<str>>,
 }
 
 /// The keys of both roles.
@@ -123,6 +132,10 @@ pub struct PeerInfo {
 pub struct Secrets {
     peer: Key,
     client: Key,
+    /// On a client: used instead of the client secret.
+    credentials: Option<Credentials>,
+    /// On a node: the users that may log in.
+    verifier: Arc<Verifier>,
 }
 
 #[derive(Clone)]
@@ -137,6 +150,24 @@ impl Secrets {
         Secrets {
             peer: Key::new("rkv 2026 handshake key of a peer", peer),
             client: Key::new("rkv 2026 handshake key of a client", client),
+            credentials: None,
+            verifier: Arc::default(),
+        }
+    }
+
+    /// Makes a client log in as a user instead of proving the client secret.
+    pub fn with_credentials(self, credentials: Credentials) -> Secrets {
+        Secrets {
+            credentials: Some(credentials),
+            ..self
+        }
+    }
+
+    /// Makes a node accept logins of these users, besides proofs of the client secret.
+    pub fn with_verifier(self, verifier: Verifier) -> Secrets {
+        Secrets {
+            verifier: Arc::new(verifier),
+            ..self
         }
     }
 
@@ -218,6 +249,18 @@ pub enum HandshakeError {
         /// Whose secret is missing.
         role: Role,
     },
+    /// The user is unknown or disabled, or the password is wrong.
+    #[error("invalid user name or password, or the user is disabled")]
+    WrongPassword,
+    /// The node does not accept logins from the client's address.
+    #[error(
+        "the node accepts no login from this address: users need listen.redis off loopback to \
+         connect from another host, and cannot connect if tls.auth_clients applies to it"
+    )]
+    LoginNotAllowed,
+    /// The node's version has no logins.
+    #[error("the node's version does not support users: upgrade it, or use cluster.client_secret")]
+    LoginUnsupported,
     /// What the other end said was no step of a handshake.
     #[error("handshake not understood: {0}")]
     Malformed(&'static str),
@@ -264,6 +307,10 @@ struct Hello {
     /// For the encryption of what follows; versions that do not know it leave it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<[u8; 32]>,
+    /// The user that a client logs in as. A node that supports logins repeats it in its challenge;
+    /// older nodes ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -273,6 +320,8 @@ enum Say {
     Proof([u8; 32]),
     Accept([u8; 32]),
     Refuse(Refusal),
+    /// Replaces `Proof` after a challenge that repeats the user.
+    Login(Bytes),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -282,6 +331,9 @@ enum Refusal {
     Version((u16, u16)),
     NotLoopback,
     Malformed,
+    /// Sent only in reply to a login, as is the next.
+    WrongPassword,
+    LoginNotAllowed,
 }
 
 /// One end of one handshake.
@@ -307,6 +359,13 @@ enum State {
     AwaitProof { met: Met },
     /// Dialler: said Proof.
     AwaitVerdict { met: Met },
+    /// Acceptor: sent a challenge to a client that logs in as `user`.
+    AwaitLogin { met: Met, user: String },
+    /// Dialler: sent its password.
+    AwaitLoginVerdict {
+        met: Met,
+        session: Box<user::Session>,
+    },
     /// Done or failed.
     Over,
 }
@@ -340,9 +399,13 @@ impl Handshake {
         exchange: Option<Exchange>,
         remote: Remote,
     ) -> Result<(Handshake, Vec<u8>), HandshakeError> {
-        secrets.allow(identity.role, remote)?;
-        let exchange = exchange.filter(|_| secrets.key(identity.role).configured);
-        let hello = Say::Hello(hello(&identity, purpose, nonce, exchange.as_ref())).bytes();
+        let user = secrets.credentials.as_ref().map(|it| it.user().to_owned());
+        if user.is_none() {
+            secrets.allow(identity.role, remote)?;
+        }
+        let exchange = exchange.filter(|_| user.is_some() || secrets.key(identity.role).configured);
+        let hello = hello(&identity, purpose, nonce, exchange.as_ref());
+        let hello = Say::Hello(Hello { user, ..hello }).bytes();
         let state = State::AwaitChallenge {
             hello: hello.clone(),
             purpose,
@@ -393,6 +456,12 @@ impl Handshake {
             }
             (State::AwaitProof { met }, Say::Proof(mac)) => self.judge(met, mac),
             (State::AwaitVerdict { met }, Say::Accept(mac)) => self.conclude(met, mac),
+            (State::AwaitLogin { met, user }, Say::Login(proof)) => {
+                self.verify_login(met, user, &proof)
+            }
+            (State::AwaitLoginVerdict { met, session }, Say::Accept(mac)) => {
+                Handshake::conclude_login(met, *session, mac)
+            }
             _ => Err(HandshakeError::Malformed("a step out of turn")),
         };
         step.unwrap_or_else(refuse)
@@ -400,14 +469,18 @@ impl Handshake {
 
     fn challenge(&mut self, message: &[u8], theirs: Hello) -> Result<Step, HandshakeError> {
         let role = theirs.role;
-        self.secrets.allow(role, self.remote)?;
+        match &theirs.user {
+            Some(user) => self.allow_login(&theirs, user)?,
+            None => self.secrets.allow(role, self.remote)?,
+        }
         let purpose = theirs.purpose;
         let peer = self.meet(&theirs)?;
         let is_sealed = theirs.key.is_some() && self.secrets.key(role).configured;
-        self.exchange = self.exchange.take().filter(|_| is_sealed);
+        let user = theirs.user.clone();
+        self.exchange = self.exchange.take().filter(|_| is_sealed || user.is_some());
         let exchange = self.exchange.as_ref();
         let ours = hello(&self.identity, purpose, self.nonce, exchange);
-        let challenge = Say::Challenge(ours).bytes();
+        let challenge = Say::Challenge(Hello { user, ..ours }).bytes();
         let met = Met {
             peer,
             purpose,
@@ -415,7 +488,10 @@ impl Handshake {
             transcript: transcript(message, &challenge),
             key: theirs.key,
         };
-        self.state = State::AwaitProof { met };
+        self.state = match theirs.user {
+            Some(user) => State::AwaitLogin { met, user },
+            None => State::AwaitProof { met },
+        };
         Ok(Step::Send(challenge))
     }
 
@@ -436,6 +512,11 @@ impl Handshake {
             transcript: transcript(hello, message),
             key: theirs.key,
         };
+        if let Some(credentials) = self.secrets.credentials.clone() {
+            // No fallback to the secret: the user's rules would not apply.
+            theirs.user.ok_or(HandshakeError::LoginUnsupported)?;
+            return self.log_in(met, &credentials);
+        }
         let proof = self.mac(Direction::FromDialler, &met);
         self.state = State::AwaitVerdict { met };
         Ok(Step::Send(Say::Proof(proof.into()).bytes()))
@@ -495,6 +576,7 @@ impl Handshake {
             address: theirs.address.clone(),
             cluster: theirs.cluster.clone(),
             version,
+            user: None,
         })
     }
 
@@ -535,6 +617,12 @@ impl Handshake {
         };
         match refusal {
             Refusal::WrongSecret => HandshakeError::WrongSecret { role },
+            Refusal::WrongPassword => HandshakeError::WrongPassword,
+            Refusal::LoginNotAllowed => HandshakeError::LoginNotAllowed,
+            // Only a node that has ignored the user applies the rule for the secret.
+            Refusal::NotLoopback if self.secrets.credentials.is_some() => {
+                HandshakeError::LoginUnsupported
+            }
             Refusal::NotLoopback => HandshakeError::NotLoopback { role },
             Refusal::Version(theirs) => HandshakeError::Version {
                 ours: self.identity.protocol,
@@ -568,6 +656,7 @@ fn hello(
         purpose,
         nonce,
         key: exchange.map(Exchange::public),
+        user: None,
     }
 }
 
@@ -576,7 +665,9 @@ fn refuse(error: HandshakeError) -> Step {
         HandshakeError::WrongSecret { .. } => Refusal::WrongSecret,
         HandshakeError::Version { ours, .. } => Refusal::Version(*ours),
         HandshakeError::NotLoopback { .. } => Refusal::NotLoopback,
-        HandshakeError::Malformed(_) => Refusal::Malformed,
+        HandshakeError::WrongPassword => Refusal::WrongPassword,
+        HandshakeError::LoginNotAllowed => Refusal::LoginNotAllowed,
+        HandshakeError::Malformed(_) | HandshakeError::LoginUnsupported => Refusal::Malformed,
     };
     Step::Failed {
         send: Some(Say::Refuse(refusal).bytes()),
@@ -597,6 +688,7 @@ fn transcript(hello: &[u8], challenge: &[u8]) -> [u8; 32] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::login::{LoginScope, password_digest};
 
     fn identity(name: &str, role: Role) -> Identity {
         Identity {
@@ -671,7 +763,8 @@ mod tests {
         fn is_sealed(&self) -> bool {
             let role = self.dialler.role;
             let secrets = [&self.dialler_secrets, &self.acceptor_secrets];
-            let have_secret = secrets.iter().all(|it| it.key(role).configured);
+            let have_secret = secrets.iter().all(|it| it.key(role).configured)
+                || self.dialler_secrets.credentials.is_some();
             self.seals == (true, true) && have_secret
         }
 
@@ -926,6 +1019,81 @@ mod tests {
         let mut acceptor = ends.accept(2);
         assert!(failed(acceptor.step(b"")));
         assert!(failed(acceptor.step(&hello)));
+    }
+
+    /// Returns a client that logs in as `user`, and a node that knows `ann` with password `hers`.
+    fn login(user: &str, password: &str, scope: LoginScope) -> Ends {
+        let credentials = Credentials::new(user.into(), password.into()).unwrap();
+        let digests = [("ann".to_owned(), vec![password_digest(b"hers")])].into();
+        let node = secrets("s", "c").with_verifier(Verifier { digests, scope });
+        Ends::new(Secrets::none().with_credentials(credentials), node).client()
+    }
+
+    #[test]
+    fn user_logs_in_without_the_client_secret() {
+        // Over TLS neither end has a key exchange.
+        for seals in [(true, true), (false, false)] {
+            let mut ends = login("ann", "hers", LoginScope::Anywhere);
+            ends.seals = seals;
+            let (client, node) = ends.run();
+            assert_eq!(client.unwrap().0.user, None);
+            assert_eq!(node.unwrap().0.user.as_deref(), Some("ann"));
+        }
+        let ends = login("ann", "hers", LoginScope::Loopback).loopback();
+        assert!(matches!(ends.run(), (Ok(_), Ok(_))));
+    }
+
+    #[test]
+    fn login_fails_on_both_ends_for_the_same_reason() {
+        use HandshakeError::{LoginNotAllowed, WrongPassword};
+        for (ends, error) in [
+            (login("ann", "his", LoginScope::Anywhere), WrongPassword),
+            (login("bob", "hers", LoginScope::Anywhere), WrongPassword),
+            (login("ann", "hers", LoginScope::Loopback), LoginNotAllowed),
+            (
+                login("ann", "hers", LoginScope::Nowhere).loopback(),
+                LoginNotAllowed,
+            ),
+        ] {
+            assert_eq!(ends.run(), (Err(error.clone()), Err(error)));
+        }
+    }
+
+    #[test]
+    fn login_grants_neither_the_peer_role_nor_a_plaintext_connection() {
+        let mut as_peer = login("ann", "hers", LoginScope::Anywhere);
+        as_peer.dialler.role = Role::Peer;
+        assert!(matches!(as_peer.run(), (Err(_), Err(_))));
+        for seals in [(true, false), (false, true)] {
+            let mut ends = login("ann", "hers", LoginScope::Anywhere);
+            ends.seals = seals;
+            assert!(matches!(ends.run(), (Err(_), Err(_))), "{seals:?}");
+        }
+    }
+
+    #[test]
+    fn client_rejects_a_node_that_does_not_know_the_password() {
+        let ends = login("ann", "hers", LoginScope::Anywhere);
+        let (mut client, hello) = ends.dial().unwrap();
+        let Step::Send(challenge) = ends.accept(2).step(&hello) else {
+            panic!("no challenge");
+        };
+        assert!(matches!(client.step(&challenge), Step::Send(_)));
+        let step = client.step(&Say::Accept([0; 32]).bytes());
+        assert!(matches!(step, Step::Failed { .. }), "{step:?}");
+    }
+
+    #[test]
+    fn client_sends_no_password_to_a_node_without_logins() {
+        let ends = login("ann", "hers", LoginScope::Anywhere);
+        let challenge = Say::Challenge(hello(&ends.acceptor, Purpose::Bulk, [2; 32], None));
+        for reply in [challenge, Say::Refuse(Refusal::NotLoopback)] {
+            let step = ends.dial().unwrap().0.step(&reply.bytes());
+            let Step::Failed { error, .. } = step else {
+                panic!("{step:?}");
+            };
+            assert_eq!(error, HandshakeError::LoginUnsupported);
+        }
     }
 
     /// Lost without it: secrets in a log.

@@ -7,7 +7,7 @@
 //!
 //! In reading order:
 //!
-//! - [`handshake`]: mutual authentication
+//! - [`handshake`]: mutual authentication; [`login`]: its variant for ACL users
 //! - [`seal`]: encryption of the connection after the handshake
 //! - [`transport`]: the interface between a node and its transport
 //! - [`tcp`]: the TCP transport
@@ -16,6 +16,7 @@
 mod compat;
 pub mod faults;
 pub mod handshake;
+pub mod login;
 pub mod seal;
 pub mod tcp;
 pub mod transport;

@@ -54,26 +54,13 @@ impl Exchange {
         transcript: &[u8; 32],
         end: End,
     ) -> Option<Keys> {
+        Some(Keys::derive(secret, transcript, &self.shared(theirs)?, end))
+    }
+
+    /// Returns the X25519 result, or `None` if `theirs` is not a valid key.
+    pub(crate) fn shared(self, theirs: &[u8; 32]) -> Option<[u8; 32]> {
         let theirs = UnparsedPublicKey::new(&X25519, theirs);
-        agree_ephemeral(self.private, &theirs, |shared| {
-            let key = |context| {
-                let mut hasher = blake3::Hasher::new_derive_key(context);
-                // each has 32 bytes, so their borders are known
-                hasher.update(secret).update(transcript).update(shared);
-                key(hasher.finalize().as_bytes())
-            };
-            let from_dialler = key("rkv 2026 key of what the dialler of a connection sends");
-            let from_acceptor = key("rkv 2026 key of what the acceptor of a connection sends");
-            let (send, receive) = match end {
-                End::Dialler => (from_dialler, from_acceptor),
-                End::Acceptor => (from_acceptor, from_dialler),
-            };
-            Keys {
-                sealer: Sealer(Numbered::new(send)),
-                opener: Opener(Numbered::new(receive)),
-            }
-        })
-        .ok()
+        agree_ephemeral(self.private, &theirs, |shared| shared.try_into().ok()).ok()?
     }
 }
 
@@ -96,6 +83,33 @@ pub struct Keys {
     pub(crate) sealer: Sealer,
     /// Of what it receives.
     pub(crate) opener: Opener,
+}
+
+impl Keys {
+    /// Derives the keys of one end from a secret, the transcript and the X25519 result.
+    pub(crate) fn derive(
+        secret: &[u8; 32],
+        transcript: &[u8; 32],
+        shared: &[u8; 32],
+        end: End,
+    ) -> Keys {
+        let key = |context| {
+            let mut hasher = blake3::Hasher::new_derive_key(context);
+            // each has 32 bytes, so their borders are known
+            hasher.update(secret).update(transcript).update(shared);
+            key(hasher.finalize().as_bytes())
+        };
+        let from_dialler = key("rkv 2026 key of what the dialler of a connection sends");
+        let from_acceptor = key("rkv 2026 key of what the acceptor of a connection sends");
+        let (send, receive) = match end {
+            End::Dialler => (from_dialler, from_acceptor),
+            End::Acceptor => (from_acceptor, from_dialler),
+        };
+        Keys {
+            sealer: Sealer(Numbered::new(send)),
+            opener: Opener(Numbered::new(receive)),
+        }
+    }
 }
 
 impl fmt::Debug for Keys {

@@ -1,0 +1,108 @@
+//! The steps of a handshake in which the client logs in as a user. [`crate::login`] describes the
+//! protocol.
+
+use super::{Handshake, HandshakeError, Hello, MAX_TEXT, Met, Role, Say, State, Step};
+use crate::login::{Binding, Credentials};
+use crate::seal::{End, Keys};
+
+/// The result of a login on either end.
+pub(super) struct Session {
+    /// The MAC by which the node proves that it knows the password's digest.
+    accept: blake3::Hash,
+    /// `None` over TLS.
+    keys: Option<Keys>,
+}
+
+impl std::fmt::Debug for Session {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Session(***)")
+    }
+}
+
+impl Session {
+    fn new(key: &[u8; 32], binding: &Binding, is_encrypted: bool, end: End) -> Session {
+        let derive = || Keys::derive(key, &binding.transcript, &binding.shared, end);
+        Session {
+            accept: blake3::keyed_hash(key, b"acceptor"),
+            keys: is_encrypted.then(derive),
+        }
+    }
+}
+
+impl Handshake {
+    /// Node: fails unless the sender of `hello` may try to log in as `user`.
+    pub(super) fn allow_login(&self, hello: &Hello, user: &str) -> Result<(), HandshakeError> {
+        if hello.role != Role::Client || user.len() > MAX_TEXT {
+            return Err(HandshakeError::Malformed("invalid login"));
+        }
+        match self.secrets.verifier.scope.includes(self.remote) {
+            true => Ok(()),
+            false => Err(HandshakeError::LoginNotAllowed),
+        }
+    }
+
+    /// Client: replies to the challenge with the masked password.
+    pub(super) fn log_in(
+        &mut self,
+        met: Met,
+        credentials: &Credentials,
+    ) -> Result<Step, HandshakeError> {
+        let (binding, is_encrypted) = self.binding(&met)?;
+        let (key, proof) = credentials.prove(&binding);
+        let session = Box::new(Session::new(&key, &binding, is_encrypted, End::Dialler));
+        self.state = State::AwaitLoginVerdict { met, session };
+        Ok(Step::Send(Say::Login(proof.into()).bytes()))
+    }
+
+    /// Node: verifies the password.
+    pub(super) fn verify_login(
+        &mut self,
+        mut met: Met,
+        user: String,
+        proof: &[u8],
+    ) -> Result<Step, HandshakeError> {
+        let (binding, is_encrypted) = self.binding(&met)?;
+        let key = self.secrets.verifier.verify(&user, &binding, proof);
+        let key = key.ok_or(HandshakeError::WrongPassword)?;
+        let session = Session::new(&key, &binding, is_encrypted, End::Acceptor);
+        met.peer.user = Some(user.into());
+        Ok(Step::Done {
+            send: Some(Say::Accept(session.accept.into()).bytes()),
+            keys: session.keys,
+            peer: met.peer,
+            purpose: met.purpose,
+        })
+    }
+
+    /// Client: verifies the node.
+    pub(super) fn conclude_login(
+        met: Met,
+        session: Session,
+        mac: [u8; 32],
+    ) -> Result<Step, HandshakeError> {
+        // `blake3::Hash` compares in constant time.
+        if session.accept != mac {
+            return Err(HandshakeError::WrongPassword);
+        }
+        Ok(Step::Done {
+            send: None,
+            keys: session.keys,
+            peer: met.peer,
+            purpose: met.purpose,
+        })
+    }
+
+    /// Completes the key exchange, and returns whether there was one. Only TLS replaces it: a
+    /// login never continues in plaintext.
+    fn binding(&mut self, met: &Met) -> Result<(Binding, bool), HandshakeError> {
+        let exchange = self.exchange.take();
+        let is_encrypted = exchange.is_some();
+        let shared = match exchange {
+            Some(exchange) => met.key.and_then(|theirs| exchange.shared(&theirs)),
+            None => Some([0; 32]),
+        };
+        let shared = shared.ok_or(HandshakeError::Malformed("a login without a key exchange"))?;
+        let transcript = met.transcript;
+        Ok((Binding { transcript, shared }, is_encrypted))
+    }
+}
