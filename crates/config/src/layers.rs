@@ -133,7 +133,7 @@ impl Layers {
             Ok(table) => self.table("", table, path),
             Err(why) => self
                 .wrong
-                .push(format!("{shown}: {}", why.to_string().trim_end())),
+                .push(format!("{shown}: {}", syntax_error(&text, &why))),
         }
     }
 
@@ -281,6 +281,22 @@ impl Layers {
             origins,
         })
     }
+}
+
+/// Describes a syntax error by its position. The parser's own text quotes the line, which may hold
+/// a secret.
+fn syntax_error(text: &str, error: &toml::de::Error) -> String {
+    // Messages about numbers quote the value.
+    let message = match error.message() {
+        message if message.contains(|c: char| c.is_ascii_digit()) => "invalid value",
+        message => message.trim_end(),
+    };
+    let Some(before) = error.span().and_then(|span| text.get(..span.start)) else {
+        return format!("TOML syntax error: {message}");
+    };
+    let line = before.matches('\n').count() + 1;
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    format!("TOML syntax error at line {line}, column {column}: {message}")
 }
 
 /// The other way to set the same secret.
@@ -470,6 +486,48 @@ mod tests {
             let said = wrong(&sources(None, &[], &[&format!("{key}=hunter2")]));
             assert!(said.contains(&format!("{key}_file")), "{said}");
             assert!(!said.contains("hunter2"), "{said}");
+        }
+    }
+
+    #[test]
+    fn errors_in_the_configuration_file_do_not_quote_secrets() {
+        for (line, secret) in [
+            ("password = hunter2", "hunter2"),
+            ("password = \"hunter2", "hunter2"),
+            ("password: \"hunter2\"", "hunter2"),
+            ("password = \"hunter2\\q\"", "hunter2"),
+            ("password = “hunter2”", "hunter2"),
+            ("password = 'hunter2' x", "hunter2"),
+            ("password = 77777777777777777777777", "7777777"),
+            ("password = 7777777e7777777", "7777777"),
+            ("users = { ann = 'hunter2', ann = 'hunter2' }", "hunter2"),
+        ] {
+            let config = file(&format!("[redis]\r\n{line}\r\n"));
+            let error = wrong(&sources(Some(&config), &[], &[]));
+            assert!(!error.contains(secret), "{error}");
+            assert!(error.contains("line 2, column "), "{error}");
+        }
+    }
+
+    #[test]
+    fn errors_in_acl_rules_do_not_quote_passwords() {
+        for rules in [
+            "on (~cache:* +get >hunter2",
+            "on (~cache:* >hunter2)",
+            "on >hunter2 ~cache:* +nosuch",
+            "on >hunter2 +nosuch",
+        ] {
+            let users = file(&format!("user ann {rules}\n"));
+            let set = format!("redis.users_file={}", users.path().display());
+            let config = file(&format!("[redis.users]\nann = {{ rules = '{rules}' }}\n"));
+            for sources in [
+                sources(None, &[], &[&set]),
+                sources(Some(&config), &[], &[]),
+            ] {
+                let error = wrong(&sources);
+                assert!(!error.contains("hunter2"), "{error}");
+                assert!(error.contains("ann has a rule"), "{error}");
+            }
         }
     }
 

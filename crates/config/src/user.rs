@@ -45,13 +45,23 @@ struct Rules(String);
 
 impl Rules {
     fn shown(&self) -> String {
-        let hidden = |rule: &str| match rule.starts_with('>') {
-            true => format!(">{}", Secret::HIDDEN),
-            false => rule.to_owned(),
-        };
-        let rules = self.0.split_whitespace().map(hidden);
-        rules.collect::<Vec<_>>().join(" ")
+        hide_passwords(&self.0)
     }
+}
+
+/// Replaces the passwords and password hashes in a text that holds or quotes ACL rules.
+fn hide_passwords(text: &str) -> String {
+    let hidden = |word: &str| {
+        let rule = word.trim_start_matches(['\'', '(']);
+        let sign = word.len() - rule.len();
+        // An error message quotes the signs by themselves: '>'.
+        match rule.starts_with(['>', '<', '#', '!']) && !(sign > 0 && &rule[1..] == "'") {
+            true => format!("{}{}", &word[..=sign], Secret::HIDDEN),
+            false => word.to_owned(),
+        }
+    };
+    let words = text.split_whitespace().map(hidden);
+    words.collect::<Vec<_>>().join(" ")
 }
 
 impl fmt::Debug for Rules {
@@ -123,7 +133,8 @@ pub(crate) fn check(value: &Value) -> Result<(), String> {
         node_name(keyspace).map_err(|why| format!("has a keyspace whose name {why}"))?;
     }
     let rules = described.rules.as_ref().map_or("", |rules| &rules.0);
-    let user = acl::User::parse(rules).map_err(|why| format!("has a rule that is none: {why}"))?;
+    let invalid = |why: String| format!("has a rule that is none: {}", hide_passwords(&why));
+    let user = acl::User::parse(rules).map_err(invalid)?;
     let password = described.password.as_ref().map(Secret::expose);
     let has_password = password.is_some_and(|it| !it.is_empty()) || !user.passwords.is_empty();
     match has_password || user.needs_no_password || user.is_off {
@@ -136,7 +147,11 @@ pub(crate) fn check(value: &Value) -> Result<(), String> {
 pub(crate) fn line(line: &str) -> Option<(String, Value)> {
     let (name, rules) = line.strip_prefix(LINE)?.trim().split_once(' ')?;
     // `user ann:secret` has always been a user of that name.
-    if name.contains(':') || acl::User::parse(rules).is_err() {
+    // An ACL line with a mistake must not pass for `name:password`: the name would hold its password.
+    let is_rule = |word: &str| word.starts_with(['>', '#', '~', '%', '&', '+', '(']);
+    let before_colon = rules.split(':').next().unwrap_or(rules);
+    let is_acl = before_colon.split_whitespace().any(is_rule) || acl::User::parse(rules).is_ok();
+    if name.contains(':') || !is_acl {
         return None;
     }
     let rules = [("rules".to_owned(), Value::String(rules.trim().to_owned()))];
