@@ -569,6 +569,18 @@ pub struct ShardCounts {
 pub struct Keyspaces {
     /// By number.
     pub keyspaces: Vec<Keyspace>,
+    /// `None` from a node whose version does not list them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub custom: Option<Custom>,
+}
+
+/// The user-defined machines and services in the members' programs, by name.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Custom {
+    /// Raft-backed machines. Each has a keyspace from its first use on.
+    pub machines: Vec<String>,
+    /// Services and merging machines. Their data is in no keyspace.
+    pub services: Vec<String>,
 }
 
 /// The answer to a creation or a change.

@@ -10,7 +10,8 @@ use rkv_ring::Incarnation;
 use rkv_tls::Source;
 use rkv_tls::client::Files;
 use rkv_wire::faults::FaultSwitch;
-use rkv_wire::handshake::{Identity, PROTOCOL_MAX, PROTOCOL_MIN, Role, Secrets};
+use rkv_wire::handshake::{Identity, MAX_TEXT, PROTOCOL_MAX, PROTOCOL_MIN, Role, Secrets};
+use rkv_wire::login::{Credentials, MAX_PASSWORD_BYTES};
 use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings, Tls};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -32,6 +33,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Builder {
     seeds: Vec<String>,
     secret: Option<String>,
+    /// User name and password.
+    user: Option<(String, String)>,
     ca_file: Option<PathBuf>,
     name: String,
     timeout: Duration,
@@ -43,6 +46,7 @@ impl Builder {
         Builder {
             seeds: Vec::new(),
             secret: None,
+            user: None,
             ca_file: None,
             name: "client".to_owned(),
             timeout: TIMEOUT,
@@ -57,9 +61,21 @@ impl Builder {
         self
     }
 
-    /// What the nodes have as `cluster.client_secret`. Without one only loopback addresses are talked to.
+    /// What the nodes have as `cluster.client_secret`. Without it or a [`user`](Builder::user), only loopback addresses are talked to.
     pub fn secret(mut self, secret: impl Into<String>) -> Builder {
         self.secret = Some(secret.into());
+        self
+    }
+
+    /// Logs in as one of the nodes' `redis.users`, or as `default` with `redis.password`. The
+    /// client then needs no [`secret`](Builder::secret) and does not use one. The connection is
+    /// encrypted.
+    ///
+    /// A wrong password, or a node too old to have users, fails [`build`](Builder::build) with
+    /// [`Error::TurnedAway`]. A request that the user's ACL rules forbid fails with
+    /// [`Error::Invalid`] and the reason `no_permission`.
+    pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Builder {
+        self.user = Some((name.into(), password.into()));
         self
     }
 
@@ -98,7 +114,7 @@ impl Builder {
         let calls = Arc::new(Calls::default());
         let transport = TcpTransport::new(TcpConfig {
             identity: self.identity()?,
-            secrets: Secrets::new(None, self.secret.as_deref()),
+            secrets: self.secrets()?,
             tls: self.tls()?,
             timings: Timings::default(),
             faults: Arc::new(FaultSwitch::new()),
@@ -121,6 +137,19 @@ impl Builder {
             timeout: self.timeout,
             scout,
         }))
+    }
+
+    fn secrets(&self) -> Result<Secrets, Error> {
+        let Some((name, password)) = self.user.clone() else {
+            return Ok(Secrets::new(None, self.secret.as_deref()));
+        };
+        let credentials = Credentials::new(name, password).ok_or_else(|| {
+            let message = format!(
+                "a user name has 1 to {MAX_TEXT} bytes, and a password at most {MAX_PASSWORD_BYTES}"
+            );
+            Error::invalid("bad_user", message)
+        })?;
+        Ok(Secrets::none().with_credentials(credentials))
     }
 
     fn tls(&self) -> Result<Option<Tls>, Error> {

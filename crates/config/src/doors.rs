@@ -86,6 +86,16 @@ impl Config {
         }
         Ok(())
     }
+
+    /// Returns the configured names of the HTTP listener, or `None` if it accepts every name.
+    pub fn http_hosts(&self) -> Option<Vec<String>> {
+        let allowed = &self.http.allowed_hosts;
+        if self.http.token.is_some() && allowed.is_empty() {
+            return None;
+        }
+        let own = self.advertise.http.iter().chain([&self.listen.http]);
+        Some(allowed.iter().chain(own).cloned().collect())
+    }
 }
 
 fn ip(address: &str) -> Option<IpAddr> {
@@ -172,6 +182,17 @@ mod tests {
         assert_eq!(open(locked), Ok(()));
         assert_eq!(open(|c| c.listen.redis = "[::1]:0".into()), Ok(()));
         assert_eq!(open(|c| c.listen.redis = "localhost:0".into()), Ok(()));
+    }
+
+    #[test]
+    fn host_names_are_checked_without_a_token_or_with_a_list() {
+        let mut config = Config::default();
+        config.advertise.http = Some("db1:8098".into());
+        assert_eq!(config.http_hosts().unwrap(), ["db1:8098", "127.0.0.1:8098"]);
+        config.http.token = Some("x".into());
+        assert_eq!(config.http_hosts(), None);
+        config.http.allowed_hosts.push("proxy".into());
+        assert_eq!(config.http_hosts().unwrap()[..2], ["proxy", "db1:8098"]);
     }
 
     /// Lost without it: a configuration that was checked does not start, for want of a port.

@@ -34,6 +34,8 @@ pub enum Kind {
     Address,
     /// A list of `host:port`.
     Addresses,
+    /// A list of DNS names, which may be empty. A port is tolerated.
+    Hosts,
     /// A list of texts.
     Names,
     /// A whole number within these.
@@ -96,6 +98,7 @@ pub const KEYS: &[Key] = &[
     may("redis.users_file", Kind::Path),
     may("http.token", Kind::Secret),
     may("http.token_file", Kind::Path),
+    must("http.allowed_hosts", Kind::Hosts),
     may("tls.cert_file", Kind::Path),
     may("tls.key_file", Kind::Path),
     may("tls.ca_file", Kind::Path),
@@ -182,11 +185,14 @@ impl Kind {
                 address(&it)?;
                 Ok(Value::String(it))
             }
-            (Kind::Addresses | Kind::Names, Value::String(it)) => match read_list(&it) {
-                list @ Value::Array(_) => self.check(list),
-                other => Err(instead(&self.allowed(), &other)),
-            },
+            (Kind::Addresses | Kind::Hosts | Kind::Names, Value::String(it)) => {
+                match read_list(&it) {
+                    list @ Value::Array(_) => self.check(list),
+                    other => Err(instead(&self.allowed(), &other)),
+                }
+            }
             (Kind::Addresses, Value::Array(list)) => check_all(list, |it| address(it).map(|_| ())),
+            (Kind::Hosts, Value::Array(list)) => check_all(list, host_name),
             (Kind::Names, Value::Array(list)) if !list.is_empty() => check_all(list, node_name),
             (Kind::Number(least, most), it) => self.within(meant::number(&it), &it, least..=most),
             (Kind::Bytes(least, most), it) => self.within(meant::size(&it), &it, least..=most),
@@ -254,6 +260,7 @@ impl Kind {
             Kind::Path => "a path".into(),
             Kind::Address => "`host:port`, such as \"127.0.0.1:6379\"".into(),
             Kind::Addresses => "a list of `host:port`, such as [\"10.0.0.1:7379\"]".into(),
+            Kind::Hosts => "a list of DNS names without scheme or wildcard, such as [\"db1.example.com\"]".into(),
             Kind::Names => "a list of names, such as [\"default\"]".into(),
             Kind::Number(least, i64::MAX) => format!("a whole number from {least}"),
             Kind::Number(least, most) => format!("a whole number from {least} to {most}"),
@@ -357,6 +364,16 @@ pub fn node_name(name: &str) -> Result<(), String> {
         Ok(())
     } else {
         Err(instead(&Kind::Name.allowed(), &format!("{name:?}")))
+    }
+}
+
+/// Fails unless `text` is a DNS name or an address with a port.
+fn host_name(text: &str) -> Result<(), String> {
+    let host = address(text).map_or(text, |(host, _)| host);
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    match !host.is_empty() && host.chars().all(is_allowed) {
+        true => Ok(()),
+        false => Err(instead(&Kind::Hosts.allowed(), &format!("{text:?}"))),
     }
 }
 
@@ -483,6 +500,10 @@ mod tests {
             ("cluster.seeds", "a:1,b:2", true),
             ("cluster.seeds", "a", false),
             ("cluster.seeds", r#"["a:1"]"#, true),
+            ("http.allowed_hosts", "", true),
+            ("http.allowed_hosts", "DB1.test., proxy.test:443", true),
+            ("http.allowed_hosts", "http://db1.test", false),
+            ("http.allowed_hosts", "*.test", false),
             ("redis.users", "ann:one,bob:two", true),
             ("redis.users", "ann", false),
             ("log.level", "info,rkv_wire=debug", true),

@@ -8,6 +8,7 @@
 
 pub mod doors;
 pub mod duration;
+mod exposure;
 pub mod keys;
 pub mod layers;
 mod meant;
@@ -282,6 +283,9 @@ pub struct Http {
     pub token: Option<Secret>,
     /// The file that holds it. Default none.
     pub token_file: Option<PathBuf>,
+    /// DNS names accepted in the `Host` header, besides `localhost`, IP literals and the hosts of
+    /// `listen.http` and `advertise.http`. Default empty, which with a token accepts every name.
+    pub allowed_hosts: Vec<String>,
 }
 
 /// `[tls]`: how clients come in over TLS.

@@ -138,6 +138,18 @@ impl ApiError {
         }
     }
 
+    /// The `Host` header has a name that is not configured.
+    pub(crate) fn unknown_host(host: &str) -> ApiError {
+        let message = format!(
+            "this node does not accept requests for the host name {host:?}: use localhost or an IP \
+             address, or add the name to `http.allowed_hosts`"
+        );
+        ApiError {
+            status: StatusCode::FORBIDDEN,
+            ..ApiError::refused("unknown_host", message)
+        }
+    }
+
     /// There is nothing there.
     pub(crate) fn unknown_path() -> ApiError {
         let message = "there is no such path: /health/live, /health/ready, /health/cluster and /v1 are served";

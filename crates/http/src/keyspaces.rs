@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
+use rkv_api::documents::Custom;
 use rkv_groups::MERGE_BYTES;
 use rkv_kv::{Engine, KvError};
 use rkv_ring::cluster::AdminRequest;
@@ -121,6 +122,7 @@ fn typed(text: String) -> Value {
 #[derive(Debug, Serialize)]
 pub(crate) struct All {
     keyspaces: Vec<Shown>,
+    custom: Custom,
 }
 
 /// `GET /v1/keyspaces`
@@ -131,7 +133,9 @@ pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<All>, Api
         // One that is dropped just now is not there.
         keyspaces.extend(shown(&http, number, listed).await.ok());
     }
-    Ok(Json(All { keyspaces }))
+    let (machines, services) = rkv_server::custom_names(&http.engine.view());
+    let custom = Custom { machines, services };
+    Ok(Json(All { keyspaces, custom }))
 }
 
 /// `GET /v1/keyspaces/NAME`

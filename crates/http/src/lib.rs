@@ -7,8 +7,8 @@
 //! In reading order:
 //!
 //! - `listener`, `stream`: accept connections and time them out
-//! - `door`: authentication; `input`: request parsing; `error`: the error format; `awaited`: waits
-//!   for the node core
+//! - `hosts`: the `Host` check; `door`: authentication; `input`: request parsing; `error`: the error
+//!   format; `awaited`: waits for the node core
 //! - `survey`: this node's view of the cluster; `troubles`: its alarms; `fitness` and `health`:
 //!   readiness
 //! - `standing`, `members`, `settled`, `plan`, `ring`, `transfers`, `can_stop`, `repair`: one
@@ -31,6 +31,7 @@ mod faults;
 mod fitness;
 mod handoff;
 mod health;
+mod hosts;
 mod import;
 mod input;
 mod keyspaces;
@@ -62,6 +63,7 @@ use tokio::sync::Semaphore;
 
 pub use faults::FaultsHandle;
 pub use health::NodeState;
+pub use hosts::AllowedHosts;
 pub use listener::{Patience, serve};
 pub use metrics::Watched;
 
@@ -115,8 +117,8 @@ impl Http {
     }
 }
 
-/// All paths.
-pub fn router(http: Arc<Http>) -> Router {
+/// Returns all routes, for requests whose `Host` is among `hosts`.
+pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
     let v1 = Router::new()
         .route("/status", get(standing::show))
         .route("/cluster/members", get(members::show))
@@ -190,4 +192,8 @@ pub fn router(http: Arc<Http>) -> Router {
         .with_state(http)
         .merge(metrics)
         .nest("/v1", v1)
+        .layer(axum::middleware::from_fn_with_state(
+            Arc::new(hosts),
+            hosts::check,
+        ))
 }

@@ -156,12 +156,13 @@ async fn served_with(token: Option<&str>, with_faults: bool, patience: Patience)
     let base = format!("http://{}", listener.local_addr().unwrap());
     let (stop, stopped) = oneshot::channel();
     let until = async { drop(stopped.await) };
+    let router = router(http, AllowedHosts::Only(Vec::new()));
     Served {
         base,
         engine,
         state,
         stop,
-        serving: tokio::spawn(serve(listener, None, router(http), patience, until)),
+        serving: tokio::spawn(serve(listener, None, router, patience, until)),
         _dir: dir,
     }
 }
@@ -584,7 +585,7 @@ async fn slow_clients_lose_their_places() {
     assert_eq!(rude(&node, b"", nothing).await, "");
     rude(
         &node,
-        b"GET /health/live HTTP/1.1\r\nHost: x\r\nX-Endless: a",
+        b"GET /health/live HTTP/1.1\r\nHost: localhost\r\nX-Endless: a",
         async |stream| {
             // byte by byte, until it is not heard any more
             while stream.write_all(b"a").await.is_ok() {
@@ -598,7 +599,7 @@ async fn slow_clients_lose_their_places() {
         let _ = stream.write_all(&endless).await;
     });
     assert!(!refused.await.contains("200 OK"));
-    let announced = b"POST /v1/kv/get HTTP/1.1\r\nHost: x\r\nContent-Length: 99\r\n\r\n{";
+    let announced = b"POST /v1/kv/get HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99\r\n\r\n{";
     let told = rude(&node, announced, nothing).await;
     assert!(
         told.starts_with("HTTP/1.1 400") && told.contains("slow_body"),
@@ -606,7 +607,7 @@ async fn slow_clients_lose_their_places() {
     );
     let idle = rude(
         &node,
-        b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n",
+        b"GET /health/live HTTP/1.1\r\nHost: localhost\r\n\r\n",
         nothing,
     );
     assert!(idle.await.starts_with("HTTP/1.1 200"));
@@ -627,7 +628,7 @@ async fn clients_that_never_read_lose_their_places() {
     let asking = tokio::time::timeout(std::time::Duration::from_secs(60), async {
         // until nothing is taken any more because nothing is answered any more, and then until the end
         while stream
-            .write_all(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
+            .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")
             .await
             .is_ok()
         {}

@@ -107,7 +107,18 @@ impl Node {
 
     /// Carries out the command line, as `rkv` does: `start` runs the node until it is told to stop.
     pub fn main(self) -> ExitCode {
-        rkv_cli::main(Box::new(|options| {
+        self.run(|| {})
+    }
+
+    /// The entry point of `rkv` itself: [`main`](Node::main), but `start` sets the umask to 077.
+    #[doc(hidden)]
+    pub fn main_with_private_umask(self) -> ExitCode {
+        self.run(rkv_server::permissions::restrict_umask)
+    }
+
+    fn run(self, before_start: fn()) -> ExitCode {
+        rkv_cli::main(Box::new(move |options| {
+            before_start();
             log::init(&options.config.log);
             for warning in &options.warnings {
                 tracing::warn!(target: "rkv_node::command_line", "{warning}");

@@ -20,9 +20,10 @@ use tokio::sync::watch;
 use crate::signals::{Signals, outlive_the_terminal};
 use crate::tls;
 use rkv_config::{Config, Secret, Speaks};
-use rkv_http::{FaultsHandle, Http, NodeState, Patience, Watched};
+use rkv_http::{AllowedHosts, FaultsHandle, Http, NodeState, Patience, Watched};
 use rkv_redis::{RedisConfig, Threads};
 use rkv_server::process;
+use rkv_server::users::Users;
 
 /// How long a node that is told to stop serves on: `/health/ready` says 503 and the other nodes have heard of it, so that whoever
 /// has a choice goes elsewhere before connections close.
@@ -91,6 +92,7 @@ async fn serve(
     is_first: bool,
 ) -> anyhow::Result<Then> {
     outlive_the_terminal()?;
+    let hosts = config.http_hosts();
     let certificates = config.certificates()?.map(Arc::new);
     let Listeners {
         redis: redis_listener,
@@ -115,6 +117,10 @@ async fn serve(
     let folder = settings.data_dir.clone();
     let space = move || process::disk_space(&folder);
     node.engine().host().knows_disk(Box::new(space));
+    for warning in config.security_warnings() {
+        tracing::warn!("{warning}");
+        node.engine().host().note(warning);
+    }
 
     let state = Arc::new(NodeState::default());
     let (stop, stopped) = watch::channel(false);
@@ -139,7 +145,7 @@ async fn serve(
         watched,
         Patience::default(),
     );
-    let router = rkv_http::router(http);
+    let router = rkv_http::router(http, hosts.map_or(AllowedHosts::Any, AllowedHosts::Only));
     let mut http_stop = stopped.clone();
     let http = tokio::spawn(rkv_http::serve(
         http_listener,
@@ -251,6 +257,10 @@ fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
         cluster: config.cluster.name.clone(),
         secret: config.cluster.secret.as_ref().map(expose),
         client_secret: config.cluster.client_secret.as_ref().map(expose),
+        users: Users {
+            accounts: config.login_accounts(),
+            scope: config.login_scope(),
+        },
         tls: None,
         seeds: config.cluster.seeds.clone(),
         gossip_interval: Duration::from_millis(config.cluster.gossip_interval_ms),

@@ -36,7 +36,7 @@ pub(crate) fn keep_in(data_dir: &Path, engine: Weak<Engine>) -> Keep {
 }
 
 fn write(folder: &Path, aside: &Aside) -> io::Result<PathBuf> {
-    fs::create_dir_all(folder)?;
+    crate::permissions::create_dir(folder)?;
     let (keyspace, group) = (&aside.keyspace, aside.group);
     let shard = group.number & u64::from(u32::MAX);
     let kind = if aside.is_machine() { STATES } else { "resp" };

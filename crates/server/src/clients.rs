@@ -22,6 +22,7 @@ use crate::plain_values;
 use crate::request::{begin, refusal};
 use crate::siblings_request;
 use crate::strong_request;
+use crate::users::Users;
 use crate::world::RealWorld;
 
 /// Most requests of one client's connection that are under way.
@@ -32,6 +33,7 @@ pub const MAX_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 /// The requests of all clients of a node.
 pub(crate) struct Clients {
     world: Arc<RealWorld>,
+    users: Users,
     /// About to stop: clients are sent elsewhere.
     draining: AtomicBool,
     /// By connection, those that have requests under way.
@@ -58,9 +60,10 @@ impl Load {
 }
 
 impl Clients {
-    pub(crate) fn new(world: Arc<RealWorld>) -> Clients {
+    pub(crate) fn new(world: Arc<RealWorld>, users: Users) -> Clients {
         Clients {
             world,
+            users,
             draining: AtomicBool::new(false),
             loads: Mutex::default(),
         }
@@ -102,6 +105,13 @@ impl Clients {
             let text = "this node is in another cluster than the one that was meant; ask another";
             let other = refusal(Remedy::Elsewhere, "refused", "other_cluster", text);
             return reply(other, Bytes::new());
+        }
+        let is_led = |name: &str| machine_request::is_led(engine, name);
+        if let Some(user) = &from.user
+            && let Err(text) = self.users.authorize(user, &request, &body, is_led)
+        {
+            let denied = refusal(Remedy::Yours, "refused", "no_permission", text);
+            return reply(denied, Bytes::new());
         }
         let bytes = body.len();
         if !self.take_on(&from.name, bytes) {

@@ -7,6 +7,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use crate::permissions;
+
 const MAGIC: &[u8; 4] = b"rkv\x01";
 const HEAD: usize = 4 + 8 + 32;
 
@@ -57,7 +59,8 @@ pub fn write(path: &Path, content: &[u8]) -> Result<(), FileError> {
 
 fn write_by(temporary: &Path, path: &Path, content: &[u8]) -> Result<(), FileError> {
     let folder = path.parent().unwrap_or(Path::new("."));
-    let mut file = File::create_new(temporary).map_err(FileError::io(temporary))?;
+    let file = permissions::file_options().create_new(true).open(temporary);
+    let mut file = file.map_err(FileError::io(temporary))?;
     let mut bytes = Vec::with_capacity(HEAD + content.len());
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&(content.len() as u64).to_le_bytes());

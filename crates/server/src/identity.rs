@@ -10,6 +10,7 @@ use rkv_ring::{Incarnation, NodeName, boot};
 use serde::{Deserialize, Serialize};
 
 use crate::files::{self, FileError};
+use crate::permissions;
 
 /// Why a folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -83,9 +84,9 @@ pub struct Identity {
 impl Identity {
     /// Locks the folder, making it if need be, and counts this start.
     pub fn open(dir: &Path, name: &NodeName) -> Result<Identity, IdentityError> {
-        fs::create_dir_all(dir).map_err(FileError::io(dir))?;
+        permissions::create_dir(dir).map_err(FileError::io(dir))?;
         let lock_path = dir.join("lock");
-        let lock = File::create(&lock_path).map_err(FileError::io(&lock_path))?;
+        let lock = permissions::create_file(&lock_path).map_err(FileError::io(&lock_path))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => return Err(IdentityError::InUse(dir.to_owned())),

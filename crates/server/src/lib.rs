@@ -8,12 +8,12 @@
 //! gossip.
 //!
 //! In reading order: [`settings`] a node's settings · `services` what runs on its ring · [`node`] how its parts start and stop · `opening` the folder and the
-//! machines on it · [`identity`] whose folder it is · [`ring_file`] the ring on disk · [`files`] how small files are written · [`gossip`]
+//! machines on it · [`identity`] whose folder it is · [`ring_file`] the ring on disk · [`files`] how small files are written · [`permissions`] file modes · [`gossip`]
 //! what nodes publish · `twins` whether another process has that folder's identity · `comeback` what follows from that ·
 //! `hearing` events from gossip · `routine` periodic work · `membership` whether the cluster goes by this node · `seeds`
 //! which node it asks to join · `reached` whether addresses lead to members · `ring_disk` makes the ring's files fail on
 //! purpose · `world` sockets and clocks · [`process`] resource usage and limits · `strong` the strong keyspaces, `asides` what is kept of theirs · `redis_peers` what Redis listeners tell each other · `inbox` messages that arrive ·
-//! [`clients`] which requests of clients are accepted · `request` carries them out, `strong_request` those to strong keyspaces, [`plain_values`] gets and puts there, `keyspace_request` those about them, `siblings_request` those about values side by side.
+//! [`clients`] which requests of clients are accepted · [`users`] ACL rules for them · `request` carries them out, `strong_request` those to strong keyspaces, [`plain_values`] gets and puts there, `keyspace_request` those about them, `siblings_request` those about values side by side.
 
 mod asides;
 pub mod clients;
@@ -28,6 +28,7 @@ mod machine_request;
 mod membership;
 pub mod node;
 mod opening;
+pub mod permissions;
 pub mod plain_values;
 mod presence;
 pub mod process;
@@ -44,12 +45,13 @@ mod siblings_request;
 mod strong;
 mod strong_request;
 mod twins;
+pub mod users;
 mod world;
 
 pub use node::{Ending, Node};
 pub use redis_peers::RedisPeers;
 pub use rkv_raft::GroupId;
-pub use services::{Services, led};
+pub use services::{Services, custom_names, led};
 pub use settings::{Settings, Switches};
 pub use strong::{Strong, seen_by_groups};
 pub use twins::Twin;

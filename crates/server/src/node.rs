@@ -75,7 +75,7 @@ impl Node {
     ) -> anyhow::Result<Node> {
         let (end, ending) = watch::channel(None);
         let parts = open(settings, &listener, switches, end).await?;
-        let clients = Arc::new(Clients::new(parts.world.clone()));
+        let clients = Arc::new(Clients::new(parts.world.clone(), settings.users.clone()));
         let engine = Arc::downgrade(&parts.engine);
         let redis = Arc::new(RedisPeers::new(parts.world.clone(), engine));
         let inbox = Inbox {

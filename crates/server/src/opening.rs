@@ -25,6 +25,7 @@ use crate::gossip::Chat;
 use crate::hearing::{Speaker, chat};
 use crate::identity::{self, Identity};
 use crate::node::Ending;
+use crate::permissions::restrict_data_dir;
 use crate::ring_disk::RingDisk;
 use crate::ring_file::RingFile;
 use crate::routine::{Pulse, TICK, keep};
@@ -121,7 +122,8 @@ pub(crate) async fn open(
         secrets: Secrets::new(
             settings.secret.as_deref(),
             settings.client_secret.as_deref(),
-        ),
+        )
+        .with_verifier(settings.users.verifier()),
         tls: settings.tls.clone(),
         timings: Timings::default(),
         faults: switches.links.clone(),
@@ -130,6 +132,7 @@ pub(crate) async fn open(
     identity.moves_to(&settings.addresses.peer)?;
     let comeback = come_back(settings, &mut identity, &stored.ring, &storage_dir)?;
     let mut opened = rkv_storage::open(settings.backend, &storage_dir)?;
+    restrict_data_dir(dir).map_err(crate::files::FileError::io(dir))?;
     if let Some(aside) = &opened.set_aside {
         tracing::warn!(folder = %aside.display(), "storage did not open and was set aside; the copies are filled again from the other nodes");
     }

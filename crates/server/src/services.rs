@@ -1,5 +1,6 @@
 //! The services on a node's ring: rkv's own, and those that a program brings.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use rkv_messages::request::STRONG_SERVICE;
 use rkv_ring::keyspace::{DEFAULT_NAME, is_name};
 use rkv_ring::{KeyspaceChange, Keyspaces};
 use rkv_vnode::ping::Ping;
-use rkv_vnode::{Offered, Service};
+use rkv_vnode::{Offered, Service, View};
 
 use crate::settings::Settings;
 
@@ -92,6 +93,23 @@ pub(crate) fn check(services: &[Arc<dyn Service>]) -> anyhow::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Returns the names of the user-defined Raft-backed machines, and those of all other user-defined
+/// services, in the programs of this node and of the members that it has heard from.
+pub fn custom_names(view: &View) -> (Vec<String>, Vec<String>) {
+    let members = view.ring().members.keys();
+    let offered = members.filter_map(|member| view.offered(member)).flatten();
+    let custom = offered.filter(|(id, _)| id.0 >= FIRST_FREE);
+    let names: BTreeSet<&String> = custom.map(|(_, name)| name).collect();
+    let (mut machines, mut services) = (Vec::new(), Vec::new());
+    for name in names {
+        match name.strip_prefix(LED) {
+            Some(machine) => machines.push(machine.to_owned()),
+            None => services.push(name.clone()),
+        }
+    }
+    (machines, services)
 }
 
 /// Refuses machines whose keyspaces could not begin.

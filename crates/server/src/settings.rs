@@ -15,6 +15,7 @@ use rkv_wire::tcp::Tls;
 
 use crate::gossip::SMALL;
 use crate::services::Services;
+use crate::users::Users;
 
 /// All that one node is told.
 #[derive(Debug, Clone)]
@@ -35,6 +36,8 @@ pub struct Settings {
     pub secret: Option<String>,
     /// `cluster.client_secret`
     pub client_secret: Option<String>,
+    /// The ACL users that Rust clients may log in as.
+    pub users: Users,
     /// How connections between nodes use TLS; none: not at all.
     pub tls: Option<Tls>,
     /// `cluster.seeds`
@@ -89,6 +92,7 @@ impl Settings {
             cluster: "test".to_owned(),
             secret: None,
             client_secret: None,
+            users: Users::default(),
             tls: None,
             seeds: Vec::new(),
             gossip_interval: Duration::from_millis(50),

@@ -32,7 +32,7 @@ fn a_second_interrupt_ends_a_node_at_once() -> Result<()> {
     // A request that never comes to its end: a stop waits for it for seconds.
     let mut request = TcpStream::connect(("127.0.0.1", node.http))?;
     request.write_all(
-        b"POST /v1/kv/put HTTP/1.1\r\nhost: x\r\nexpect: 100-continue\r\ncontent-length: 9\r\n\r\n",
+        b"POST /v1/kv/put HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 9\r\n\r\n",
     )?;
     let mut taken_on = [0; 12];
     request.read_exact(&mut taken_on)?;

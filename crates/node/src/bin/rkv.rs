@@ -7,5 +7,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    rkv_node::Node::default().main()
+    rkv_node::Node::default().main_with_private_umask()
 }

@@ -1,0 +1,159 @@
+//! Keeps one listener from bypassing the authentication of another, or warns where it does.
+
+use std::collections::BTreeMap;
+
+use rkv_resp::acl::Account;
+use rkv_server::users::LoginScope;
+
+use crate::doors::is_loopback;
+use crate::{AuthClients, Config, Speaks};
+
+impl Config {
+    /// Returns a warning for each listener that is less protected than the rest of the
+    /// configuration suggests. A node without any secret is open on purpose and gets none.
+    pub fn security_warnings(&self) -> Vec<String> {
+        let mut warnings = self.missing_secrets();
+        warnings.extend(self.unchecked_certificates());
+        warnings
+    }
+
+    fn missing_secrets(&self) -> Vec<String> {
+        let has_client_secret = self.cluster.client_secret.is_some();
+        let has_cluster_secret = self.cluster.secret.is_some();
+        let has_password = self.redis.password.is_some() || !self.redis.users.is_empty();
+        let has_token = self.http.token.is_some();
+        let authenticates_clients = has_client_secret || has_password || has_token;
+        let warning = |key: &str, access: &str, listener: &str| {
+            format!(
+                "{key} is not set, so any local process can {access} through {listener}: set {key}_file"
+            )
+        };
+        let (data, mut warnings) = ("read and write all data", Vec::new());
+        if !has_client_secret && (authenticates_clients || has_cluster_secret) {
+            warnings.push(warning("cluster.client_secret", data, "listen.peer"));
+        }
+        if authenticates_clients {
+            let others = [
+                (
+                    has_cluster_secret,
+                    "cluster.secret",
+                    "act as a node",
+                    "listen.peer",
+                ),
+                (has_password, "redis.password", data, "listen.redis"),
+                (has_token, "http.token", data, "listen.http"),
+            ];
+            let missing = others.into_iter().filter(|(is_set, ..)| !is_set);
+            warnings
+                .extend(missing.map(|(_, key, access, listener)| warning(key, access, listener)));
+        }
+        warnings
+    }
+
+    fn unchecked_certificates(&self) -> Vec<String> {
+        if self.tls.auth_clients == AuthClients::No {
+            return Vec::new();
+        }
+        let listeners = [("tls.redis", self.tls.redis), ("tls.http", self.tls.http)];
+        let warning = |(key, configured)| {
+            let mode = match self.tls.speaks(configured) {
+                Speaks::Required => return None,
+                Speaks::Optional => "optional",
+                Speaks::Off => "off",
+            };
+            Some(format!(
+                "tls.auth_clients is `yes` but {key} is `{mode}`, so a client that connects \
+                 without TLS needs no certificate: set {key} to `required`"
+            ))
+        };
+        listeners.into_iter().filter_map(warning).collect()
+    }
+
+    /// Returns the accounts that Rust clients may log in as: `redis.users`, and `default` with
+    /// `redis.password`.
+    pub fn login_accounts(&self) -> BTreeMap<String, Account> {
+        let users = self.redis.users.iter();
+        let mut accounts: BTreeMap<_, _> = users
+            .map(|(name, user)| (name.clone(), user.account()))
+            .collect();
+        if let Some(password) = &self.redis.password {
+            let account = Account::from(password.expose());
+            let default = accounts.entry("default".to_owned()).or_default();
+            default.passwords.extend(account.passwords);
+        }
+        accounts
+    }
+
+    /// Returns from where Redis users may log in to the peer listener. A password must not be
+    /// worth more there than on the Redis listener, which may be bound to loopback or demand a
+    /// client certificate.
+    pub fn login_scope(&self) -> LoginScope {
+        let needs_certificate = self.tls.auth_clients == AuthClients::Yes
+            && self.tls.speaks(self.tls.redis) == Speaks::Required;
+        if needs_certificate {
+            LoginScope::Nowhere
+        } else if is_loopback(&self.listen.redis) {
+            LoginScope::Loopback
+        } else {
+            LoginScope::Anywhere
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the key that each warning tells the operator to set.
+    fn keys(config: &Config) -> Vec<String> {
+        let key = |warning: String| {
+            let (_, remedy) = warning.split_once(": set ").unwrap();
+            remedy.split(' ').next().unwrap().to_owned()
+        };
+        config.security_warnings().into_iter().map(key).collect()
+    }
+
+    #[test]
+    fn missing_secrets_are_reported_once_another_is_set() {
+        let mut config = Config::default();
+        assert_eq!(keys(&config), [""; 0]);
+        config.cluster.secret = Some("x".into());
+        assert_eq!(keys(&config), ["cluster.client_secret_file"]);
+        config.redis.users.insert("ann".into(), "x".into());
+        let both = ["cluster.client_secret_file", "http.token_file"];
+        assert_eq!(keys(&config), both);
+        config.http.token = Some("x".into());
+        config.cluster.client_secret = Some("x".into());
+        assert_eq!(keys(&config), [""; 0]);
+        config.cluster.secret = None;
+        config.redis.users.clear();
+        let both = ["cluster.secret_file", "redis.password_file"];
+        assert_eq!(keys(&config), both);
+    }
+
+    #[test]
+    fn client_certificates_that_plaintext_bypasses_are_reported() {
+        let mut config = Config::default();
+        config.tls.cert_file = Some("node.pem".into());
+        config.tls.redis = Some(Speaks::Optional);
+        assert_eq!(keys(&config), [""; 0]);
+        config.tls.auth_clients = AuthClients::Yes;
+        assert_eq!(keys(&config), ["tls.redis"]);
+        config.tls.http = Some(Speaks::Off);
+        assert_eq!(keys(&config), ["tls.redis", "tls.http"]);
+        (config.tls.redis, config.tls.http) = (None, Some(Speaks::Required));
+        assert_eq!(keys(&config), [""; 0]);
+    }
+
+    #[test]
+    fn logins_reach_no_further_than_the_redis_listener() {
+        let mut config = Config::default();
+        config.listen.peer = "192.0.2.1:7379".into();
+        assert_eq!(config.login_scope(), LoginScope::Loopback);
+        config.listen.redis = "192.0.2.1:6379".into();
+        assert_eq!(config.login_scope(), LoginScope::Anywhere);
+        config.tls.cert_file = Some("node.pem".into());
+        config.tls.auth_clients = AuthClients::Yes;
+        assert_eq!(config.login_scope(), LoginScope::Nowhere);
+    }
+}

@@ -1,0 +1,312 @@
+//! The ACL users of the peer listener, and the authorisation of their requests.
+//!
+//! ACL rules name Redis commands, so each request of a Rust client is checked as its equivalent:
+//!
+//! | request | checked as |
+//! |---|---|
+//! | get, put, delete; also stale and sibling variants | `GET`, `SET`, `DEL` |
+//! | command on a strong keyspace | that command; compare-and-swap as `SET ... GET` |
+//! | query of a Raft-backed machine | `FCALL_RO`, with the machine's name as the keyspace |
+//! | any other call of a machine or service | `FCALL`, likewise |
+//! | list the shards of a keyspace | `DBSIZE` |
+//! | create a keyspace | `CONFIG SET` |
+//! | transfer the leadership of a machine | `FAILOVER` |
+//!
+//! Every user may read the routing table. A request that cannot be decoded is denied.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use bytes::Bytes;
+use rkv_messages::machine::{Ask, opaque};
+use rkv_messages::request::{Request, STALE_GET, STRONG_SERVICE};
+use rkv_messages::siblings::{Asked, Deed, SIBLINGS_SERVICE};
+use rkv_resp::Reply;
+use rkv_resp::acl::{Account, Denied, Rules};
+use rkv_ring::keyspace::DEFAULT_NAME;
+pub use rkv_wire::login::LoginScope;
+use rkv_wire::login::{PasswordDigest, Verifier, password_digest};
+
+use crate::keyspace_request;
+
+/// The users that Rust clients may log in as.
+#[derive(Clone, Default)]
+pub struct Users {
+    /// The accounts, by user name. One that is disabled or has no password cannot log in.
+    pub accounts: BTreeMap<String, Account>,
+    /// The addresses from which they may log in.
+    pub scope: LoginScope,
+}
+
+impl fmt::Debug for Users {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Users({:?}, {:?})", self.accounts.keys(), self.scope)
+    }
+}
+
+impl Users {
+    /// Returns the part that the handshake needs.
+    pub(crate) fn verifier(&self) -> Verifier {
+        let enabled = self.accounts.iter().filter(|(_, account)| !account.is_off);
+        let digests = enabled.map(|(name, account)| (name.clone(), password_digests(account)));
+        Verifier {
+            digests: digests.collect(),
+            scope: self.scope,
+        }
+    }
+
+    /// Checks a request of `user`. `is_led` tells whether a name is that of a Raft-backed machine.
+    /// The error is the message for the client.
+    pub(crate) fn authorize(
+        &self,
+        user: &str,
+        request: &Request,
+        body: &Bytes,
+        is_led: impl FnOnce(&str) -> bool,
+    ) -> Result<(), String> {
+        let account = self.accounts.get(user);
+        let account = account.ok_or_else(|| format!("NOPERM there is no user '{user}'"))?;
+        let Some(rules) = &account.rules else {
+            return Ok(());
+        };
+        let (keyspace, command) = match request {
+            Request::Ring => return Ok(()),
+            Request::Get { keyspace, key, .. } => (keyspace.clone(), Equivalent::Get(key)),
+            Request::Put { keyspace, key, .. } => (keyspace.clone(), Equivalent::Set(key)),
+            Request::Delete { keyspace, key, .. } => (keyspace.clone(), Equivalent::Del(key)),
+            Request::Custom {
+                service, command, ..
+            } if service == STRONG_SERVICE => {
+                return authorize_strong(rules, &String::from_utf8_lossy(command), body);
+            }
+            Request::Custom {
+                service,
+                key,
+                command,
+            } if service == SIBLINGS_SERVICE => {
+                let asked: Asked = rmp_serde::from_slice(command).map_err(|_| undecodable())?;
+                let command = match asked.deed {
+                    Deed::Get => Equivalent::Get(key),
+                    Deed::Put => Equivalent::Set(key),
+                    Deed::Delete => Equivalent::Del(key),
+                };
+                (asked.keyspace, command)
+            }
+            Request::Custom {
+                service,
+                key,
+                command,
+            } => {
+                let call = opaque(if command.is_empty() { body } else { command });
+                // Any other service gives the bytes its own meaning, so they may be a write.
+                let command = match call.filter(|_| is_led(service)) {
+                    Some(Ask::Read(_) | Ask::Stale(_) | Ask::Leader(())) => {
+                        Equivalent::FcallRo(key)
+                    }
+                    Some(Ask::HandOver(_)) => Equivalent::Failover,
+                    Some(Ask::Write(_)) | None => Equivalent::Fcall(key),
+                };
+                (Some(service.clone()), command)
+            }
+        };
+        command.check(rules, keyspace.as_deref().unwrap_or(DEFAULT_NAME))
+    }
+}
+
+fn password_digests(account: &Account) -> Vec<PasswordDigest> {
+    let passwords = account.passwords.iter();
+    passwords.map(|it| password_digest(it.as_bytes())).collect()
+}
+
+/// The Redis command that a request is checked as, with its key.
+enum Equivalent<'a> {
+    Get(&'a Bytes),
+    Set(&'a Bytes),
+    SetGet(&'a Bytes),
+    Del(&'a Bytes),
+    Fcall(&'a Bytes),
+    FcallRo(&'a Bytes),
+    DbSize,
+    ConfigSet,
+    Failover,
+}
+
+impl Equivalent<'_> {
+    fn check(&self, rules: &Rules, keyspace: &str) -> Result<(), String> {
+        let (before, key, after): (&[&'static str], _, &[&'static str]) = match *self {
+            Equivalent::Get(key) => (&["get"], Some(key), &[]),
+            Equivalent::Set(key) => (&["set"], Some(key), &[""]),
+            Equivalent::SetGet(key) => (&["set"], Some(key), &["", "get"]),
+            Equivalent::Del(key) => (&["del"], Some(key), &[]),
+            Equivalent::Fcall(key) => (&["fcall", "", "1"], Some(key), &[]),
+            Equivalent::FcallRo(key) => (&["fcall_ro", "", "1"], Some(key), &[]),
+            Equivalent::DbSize => (&["dbsize"], None, &[]),
+            Equivalent::ConfigSet => (&["config", "set"], None, &[]),
+            Equivalent::Failover => (&["failover"], None, &[]),
+        };
+        let word = |word: &&'static str| Bytes::from_static(word.as_bytes());
+        let args = before.iter().map(word).chain(key.cloned());
+        let args: Vec<Bytes> = args.chain(after.iter().map(word)).collect();
+        let keys = key.map(|_| &args[before.len()]);
+        check(rules, keyspace, &args, keys.as_slice())
+    }
+}
+
+/// Checks a command on a strong keyspace by its own keys: the key of the request only routes it.
+fn authorize_strong(rules: &Rules, keyspace: &str, body: &Bytes) -> Result<(), String> {
+    if let Some(args) = keyspace_request::read(body) {
+        let command = match args.get(1) {
+            Some(verb) if verb == "shards" => Equivalent::DbSize,
+            _ => Equivalent::ConfigSet,
+        };
+        return command.check(rules, keyspace);
+    }
+    let args: Vec<Bytes> = rmp_serde::from_slice(body).map_err(|_| undecodable())?;
+    match &args[..] {
+        [name, key] if name == STALE_GET => Equivalent::Get(key).check(rules, keyspace),
+        [name, key, _, _] if name == "rkv.swap" => Equivalent::SetGet(key).check(rules, keyspace),
+        // The commands of a script would go unchecked. The client has no call that runs one.
+        [name, ..] if name.to_ascii_lowercase().starts_with(b"eval") => {
+            Err("NOPERM a user with rules can run scripts only as a Redis client".into())
+        }
+        _ => {
+            let keys = rkv_groups::keys_of(&args).map_err(|_| undecodable())?;
+            check(rules, keyspace, &args, &keys)
+        }
+    }
+}
+
+fn check(rules: &Rules, keyspace: &str, args: &[Bytes], keys: &[&Bytes]) -> Result<(), String> {
+    let checked = rules.check_keyspace(keyspace);
+    let checked = checked.and_then(|()| rules.check(args, keys));
+    checked.map_err(|denied: Denied| match denied.reply() {
+        Reply::Error(text) => text.to_string(),
+        _ => undecodable(),
+    })
+}
+
+fn undecodable() -> String {
+    "NOPERM this request cannot be checked against the user's rules".to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use rkv_resp::acl::User;
+
+    use super::*;
+
+    fn allows(rules: &str, (request, body): &(Request, Bytes)) -> bool {
+        let account = Account {
+            rules: Some(Arc::new(User::parse(rules).unwrap().rules)),
+            ..Account::default()
+        };
+        let users = Users {
+            accounts: [("ann".to_owned(), account)].into(),
+            scope: LoginScope::Loopback,
+        };
+        let is_led = |name: &str| name == "ledger";
+        assert!(users.authorize("bob", request, body, is_led).is_err());
+        users.authorize("ann", request, body, is_led).is_ok()
+    }
+
+    /// Returns a request that is routed by the key `a`.
+    fn custom(service: &str, command: impl Into<Bytes>, body: Vec<u8>) -> (Request, Bytes) {
+        let request = Request::Custom {
+            service: service.to_owned(),
+            key: "a".into(),
+            command: command.into(),
+        };
+        (request, body.into())
+    }
+
+    fn strong(line: &'static str) -> (Request, Bytes) {
+        let args: Vec<Bytes> = line.split_whitespace().map(Bytes::from).collect();
+        custom(STRONG_SERVICE, "orders", rmp_serde::to_vec(&args).unwrap())
+    }
+
+    fn call(service: &str, ask: Ask<u8, u8>) -> (Request, Bytes) {
+        custom(service, rmp_serde::to_vec_named(&ask).unwrap(), Vec::new())
+    }
+
+    fn sibling(deed: Deed) -> (Request, Bytes) {
+        let asked = Asked {
+            deed,
+            keyspace: Some("orders".to_owned()),
+            context: String::new(),
+            ttl_ms: None,
+            n: None,
+            answers: None,
+            owners: None,
+        };
+        let command = rmp_serde::to_vec_named(&asked).unwrap();
+        custom(SIBLINGS_SERVICE, command, Vec::new())
+    }
+
+    #[test]
+    fn each_request_needs_its_command_key_and_keyspace() {
+        let (read, hand_over) = (Ask::Read(1), Ask::HandOver(None));
+        for (request, command, keys, keyspace) in [
+            (strong("get a"), "get", "%R~a", "orders"),
+            (strong("rkv.get-stale a"), "get", "%R~a", "orders"),
+            (strong("incrby a 1"), "incrby", "~a", "orders"),
+            (strong("rkv.swap a 1 2"), "set", "~a", "orders"),
+            (strong("rkv.keyspace shards"), "dbsize", "", "orders"),
+            (strong("rkv.keyspace create"), "config|set", "", "orders"),
+            (sibling(Deed::Get), "get", "%R~a", "orders"),
+            (sibling(Deed::Put), "set", "%W~a", "orders"),
+            (sibling(Deed::Delete), "del", "%W~a", "orders"),
+            (call("ledger", read.clone()), "fcall_ro", "%R~a", "ledger"),
+            (call("ledger", Ask::Write(1)), "fcall", "~a", "ledger"),
+            (call("ledger", hand_over), "failover", "", "ledger"),
+            (call("counter", read), "fcall", "~a", "counter"),
+        ] {
+            let minimal = format!("+{command} {keys} keyspace={keyspace}");
+            assert!(allows(&minimal, &request), "{minimal}");
+            assert!(
+                !allows(&format!("~* +@all -{command}"), &request),
+                "{minimal}"
+            );
+            assert!(!allows("~* +@all keyspace=other", &request), "{minimal}");
+            assert_eq!(allows("~b +@all", &request), keys.is_empty(), "{minimal}");
+            if keys == "~a" {
+                assert!(!allows("%R~a +@all", &request), "{minimal}");
+                assert!(!allows("%W~a +@all", &request), "{minimal}");
+            }
+        }
+    }
+
+    #[test]
+    fn strong_command_is_checked_by_its_own_keys() {
+        for line in ["get b", "del a b", "rkv.get-stale b", "rkv.swap b 1 2"] {
+            assert!(!allows("~a +@all", &strong(line)), "{line}");
+        }
+    }
+
+    #[test]
+    fn scripts_internal_commands_and_undecodable_requests_are_denied() {
+        for request in [
+            strong("EVAL return 0"),
+            strong("get|stale a"),
+            strong("rkv.list a 0 1"),
+            strong(""),
+            custom(STRONG_SERVICE, "orders", b"?".to_vec()),
+            custom(SIBLINGS_SERVICE, "?", Vec::new()),
+        ] {
+            assert!(!allows("~* +@all", &request), "{request:?}");
+        }
+    }
+
+    #[test]
+    fn disabled_user_cannot_log_in() {
+        let mut disabled = Account::from("password");
+        disabled.is_off = true;
+        let accounts = [("ann", Account::from("password")), ("bob", disabled)];
+        let users = Users {
+            accounts: accounts.map(|(name, it)| (name.to_owned(), it)).into(),
+            scope: LoginScope::Loopback,
+        };
+        assert!(users.verifier().digests.into_keys().eq(["ann"]));
+    }
+}
