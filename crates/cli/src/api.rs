@@ -62,6 +62,9 @@ const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 /// How long an answer may take that is not bounded by the request itself: longer than any `request.timeout_ms` in use.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(30);
 
+/// Timeout of a request that a running node answers immediately.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// What an answer may take on top of the time that the node has for the request.
 pub(crate) const SLACK: Duration = Duration::from_secs(2);
 
@@ -150,6 +153,18 @@ impl Node {
         }
     }
 
+    /// Fails if the node cannot be reached or does not reply. A command that retries calls this
+    /// first, so that it waits only for a node that was running when the command started.
+    pub(crate) fn check_reachable(&self) -> Result<(), Failure> {
+        match self.get_within("/health/live", PROBE_TIMEOUT) {
+            Err(failure) if matches!(failure.kind, Kind::Unreachable | Kind::Timeout) => {
+                Err(failure)
+            }
+            // Any reply counts: a proxy may forward nothing but `/v1`.
+            _ => Ok(()),
+        }
+    }
+
     /// Asks for a document.
     pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer, Failure> {
         self.get_by(path, query, ANSWER_WITHIN)
@@ -230,7 +245,8 @@ impl Node {
         if let Some(token) = &self.token {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
-        let config = request.config().timeout_recv_response(Some(ANSWER_WITHIN));
+        let config = request.config().timeout_send_request(Some(ANSWER_WITHIN));
+        let config = config.timeout_recv_response(Some(ANSWER_WITHIN));
         let outcome = config.build().call();
         let response = outcome.map_err(|error| self.failed(&error, Effect::Reads))?;
         if !response.status().is_success() {

@@ -1,13 +1,14 @@
 //! The commands `rkv backup` and `rkv restore`.
 //!
 //! Both speak HTTP to one node, as all commands do; that reads and writes with its keyspaces' quorums. [`folder`] what lies on disk ·
-//! [`taking`] how a backup is written · [`layers`] how it is read.
+//! [`taking`] how a backup is written · [`layers`] how it is read · [`omitted`] the data that it lacks.
 
 mod folder;
 mod layers;
+mod omitted;
 mod taking;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
@@ -21,6 +22,7 @@ use super::import::sending::{Sending, Sent};
 use super::{End, Global, table, when};
 use folder::{Folder, Kept};
 use layers::Layers;
+use omitted::Omission;
 use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
 use taking::{Pace, Taking};
 
@@ -128,26 +130,18 @@ pub(crate) fn backup(global: &Global, asked: &Taken) -> Result<End, Failure> {
     }
     let node = global.node()?;
     let all: Keyspaces = node.ask("/v1/keyspaces")?;
-    let (mut of, output) = (Vec::new(), global.output());
+    let omitted = match asked.keyspace {
+        Some(_) => Vec::new(),
+        None => omitted::find(&all),
+    };
+    let mut of = Vec::new();
     for keyspace in all.keyspaces {
         let is_wanted = asked
             .keyspace
             .as_ref()
             .is_none_or(|name| *name == keyspace.name);
-        match keyspace.rule.as_str() {
-            _ if !is_wanted => {}
-            "machine" => output.note(&format!(
-                "left out {}: the states of machines of one's own have no backup",
-                keyspace.name
-            )),
-            "siblings" => {
-                output.note(&format!(
-                    "{}: of values that were written side by side the latest alone is kept",
-                    keyspace.name
-                ));
-                of.push(keyspace);
-            }
-            _ => of.push(keyspace),
+        if is_wanted && keyspace.rule != omitted::MACHINE_RULE {
+            of.push(keyspace);
         }
     }
     if let Some(name) = asked.keyspace.as_ref().filter(|_| of.is_empty()) {
@@ -158,6 +152,7 @@ pub(crate) fn backup(global: &Global, asked: &Taken) -> Result<End, Failure> {
         // What was dropped is no part of the backup any more.
         let is_there = |name: &String| of.iter().any(|it| it.name == *name);
         folder.manifest.keyspaces.retain(|name, _| is_there(name));
+        folder.manifest.omitted.clone_from(&omitted);
     }
     let (mut rate, mut told, mut text) = (Rate::of(asked.rate), Vec::new(), String::new());
     for keyspace in of {
@@ -170,8 +165,21 @@ pub(crate) fn backup(global: &Global, asked: &Taken) -> Result<End, Failure> {
         ));
         told.push(json!({"name": name, "keys": keys, "taken_at_ms": taken_at_ms, "written_bytes": written}));
     }
-    let document = json!({"ok": true, "folder": asked.folder, "keyspaces": told});
-    output.result(&document.to_string(), || text)?;
+    report(global, &asked.folder, (told, text), &omitted)
+}
+
+/// Prints the result of a backup, check or restore: the keyspaces as JSON or text, then the
+/// omissions.
+fn report(
+    global: &Global,
+    folder: &Path,
+    (keyspaces, text): (Vec<Value>, String),
+    omitted: &[Omission],
+) -> Result<End, Failure> {
+    let document =
+        json!({"ok": true, "folder": folder, "keyspaces": keyspaces, "omitted": omitted});
+    let text = || text + &omitted::describe(omitted);
+    global.output().result(&document.to_string(), text)?;
     Ok(End::Done)
 }
 
@@ -268,9 +276,8 @@ fn check(global: &Global, asked: &Taken) -> Result<End, Failure> {
         ));
         told.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes}));
     }
-    let document = json!({"ok": true, "folder": asked.folder, "keyspaces": told});
-    global.output().result(&document.to_string(), || text)?;
-    Ok(End::Done)
+    let omitted = folder.omitted(asked.keyspace.as_ref());
+    report(global, &asked.folder, (told, text), omitted)
 }
 
 /// `rkv restore FOLDER`.
@@ -286,6 +293,8 @@ pub(crate) fn restore(global: &Global, asked: &Restored) -> Result<End, Failure>
         );
         return Err(Failure::usage(text));
     }
+    // Verifying a large backup takes a long time.
+    node.check_reachable()?;
     for (name, _) in &of {
         verify(global, &folder, name)?;
     }
@@ -310,9 +319,8 @@ pub(crate) fn restore(global: &Global, asked: &Restored) -> Result<End, Failure>
             json!({"name": to, "keys": sent.keys, "ended": sent.ended, "taken_at_ms": taken_at_ms}),
         );
     }
-    let document = json!({"ok": true, "folder": asked.folder, "keyspaces": told});
-    global.output().result(&document.to_string(), || text)?;
-    Ok(End::Done)
+    let omitted = folder.omitted(asked.keyspace.as_ref());
+    report(global, &asked.folder, (told, text), omitted)
 }
 
 /// Makes a keyspace that is not there; one that holds keys is refused.

@@ -172,7 +172,7 @@ Examples:
     /// Write all keys of a keyspace as lines of JSON
     #[command(after_help = "\
 Examples:
-  rkv export > keys.jsonl
+  rkv export keys.jsonl
   rkv export --keyspace orders orders.jsonl")]
     Export {
         /// Where to; `-` is standard output
@@ -189,12 +189,12 @@ Each key replaces what there is under its name. Lists and streams need a strong 
 Examples:
   rkv import keys.jsonl
   echo '{\"key\":\"greeting\",\"value\":\"hello\",\"expires_at_ms\":1900000000000}' | rkv import -
-  rkv import --redis redis://:secret@10.0.0.5:6379/0 --keyspace strong")]
+  rkv import --redis redis://10.0.0.5:6379/0 --redis-password-file secret --keyspace strong")]
     Import {
         #[command(flatten)]
         from: import::From,
         #[command(flatten)]
-        tls: import::RedisTls,
+        access: import::RedisAccess,
         /// Keyspace
         #[arg(long, value_name = "K", default_value = "default")]
         keyspace: String,
@@ -507,9 +507,9 @@ fn run(cli: Cli, run_node: RunNode) -> Result<End, Failure> {
         Command::Export { file, keyspace } => export::export(global, &keyspace, &file),
         Command::Import {
             from,
-            tls,
+            access,
             keyspace,
-        } => import::import(global, &keyspace, from, tls),
+        } => import::import(global, &keyspace, from, access),
         Command::Bench { asked } => bench::bench(global, *asked),
         Command::Configuration(Configuration::Check { layers }) => {
             configuration::check(global, &layers.sources())

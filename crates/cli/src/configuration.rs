@@ -13,7 +13,9 @@ pub(crate) fn check(global: &Global, sources: &Sources) -> Result<End, Failure> 
     let weak = config.judge().map_err(Failure::usage)?;
     let ends = config.judge_certificate();
     let ends = ends.map_err(|error| Failure::usage(error.to_string()))?;
-    for note in loaded.notes.iter().chain(&weak).chain(&ends) {
+    let security = config.security_warnings();
+    let notes = loaded.notes.iter().chain(&weak).chain(&ends);
+    for note in notes.chain(&security) {
         global.output().note(&format!("note: {note}"));
     }
     let from = match &sources.file {

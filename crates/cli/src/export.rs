@@ -1,11 +1,11 @@
 //! The command `rkv export`, and how a node is asked for all keys of a keyspace.
 
-use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
+use rkv_server::permissions;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -203,6 +203,10 @@ impl Progress<'_> {
 /// `rkv export [FILE]`; `-` is standard output.
 pub(crate) fn export(global: &Global, keyspace: &str, file: &Path) -> Result<End, Failure> {
     let node = global.node()?;
+    node.check_reachable()?;
+    let mut told = Keys::from(&node, keyspace, 0);
+    // The file may hold an earlier export: keep it if the node rejects the request.
+    let mut next = told.tell()?;
     let cannot = |why: io::Error| {
         let text = match why.kind() {
             // Whoever reads has seen enough (`| head`): nothing to say to them.
@@ -214,13 +218,14 @@ pub(crate) fn export(global: &Global, keyspace: &str, file: &Path) -> Result<End
     let is_standard = file == Path::new("-");
     let mut out: Box<dyn Write> = match is_standard {
         true => Box::new(BufWriter::new(io::stdout().lock())),
-        false => Box::new(BufWriter::new(File::create(file).map_err(cannot)?)),
+        false => Box::new(BufWriter::new(
+            permissions::create_file(file).map_err(cannot)?,
+        )),
     };
     let mut progress = Progress::of(global, format!("exported from {keyspace}"));
     let (mut keys, mut bytes) = (0, 0);
-    let mut told = Keys::from(&node, keyspace, 0);
     loop {
-        match told.tell()? {
+        match next {
             Told::Record(line) => {
                 out.write_all(line).map_err(cannot)?;
                 keys += u64::from(!json::continues(line));
@@ -231,6 +236,7 @@ pub(crate) fn export(global: &Global, keyspace: &str, file: &Path) -> Result<End
             Told::Next(Some(_)) | Told::Again => {}
         }
         progress.at(keys, bytes);
+        next = told.tell()?;
     }
     out.flush().map_err(cannot)?;
     drop(out);

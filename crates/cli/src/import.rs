@@ -29,14 +29,17 @@ pub(crate) struct From {
     /// Lines of JSON; `-` is standard input
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// All keys of a running Redis: redis://[USER[:PASSWORD]@]HOST[:PORT][/DATABASE], or rediss:// over TLS
+    /// All keys of a running Redis: redis://[USER@]HOST[:PORT][/DATABASE], or rediss:// over TLS
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
 }
 
-/// Certificates for a `rediss://` address.
+/// The password and certificates for the Redis server.
 #[derive(Debug, Args)]
-pub(crate) struct RedisTls {
+pub(crate) struct RedisAccess {
+    /// File that holds the Redis password [env: RKV_IMPORT_PASSWORD, the password itself]
+    #[arg(long, value_name = "FILE", requires = "redis", conflicts_with = "file")]
+    redis_password_file: Option<PathBuf>,
     /// Who signed that Redis's certificate; otherwise whoever the system trusts
     #[arg(long, value_name = "FILE", requires = "redis", conflicts_with = "file")]
     redis_ca_file: Option<PathBuf>,
@@ -48,7 +51,30 @@ pub(crate) struct RedisTls {
     redis_key_file: Option<PathBuf>,
 }
 
-impl RedisTls {
+impl RedisAccess {
+    /// Returns the password of the file, else that of the URL, else that of the environment.
+    fn password(&self, global: &Global, in_url: Option<String>) -> Result<Option<String>, Failure> {
+        if in_url.is_some() {
+            global.output().note(
+                "warning: a password in --redis is visible in the process list: use \
+                 --redis-password-file or RKV_IMPORT_PASSWORD",
+            );
+        }
+        let Some(path) = &self.redis_password_file else {
+            let variable = std::env::var("RKV_IMPORT_PASSWORD").ok();
+            return Ok(in_url.or(variable.filter(|it| !it.is_empty())));
+        };
+        let why = match rkv_config::text::read_secret(path) {
+            Ok(password) if !password.is_empty() => return Ok(Some(password)),
+            Ok(_) => "the file is empty".to_owned(),
+            Err(why) => why.to_string(),
+        };
+        let path = path.display();
+        Err(Failure::usage(format!(
+            "--redis-password-file {path}: {why}"
+        )))
+    }
+
     fn files(self) -> Files {
         let source = |name, path| Source { name, path };
         let own = self.redis_cert_file.zip(self.redis_key_file);
@@ -69,16 +95,24 @@ pub(crate) fn import(
     global: &Global,
     keyspace: &str,
     from: From,
-    tls: RedisTls,
+    access: RedisAccess,
 ) -> Result<End, Failure> {
     let node = global.node()?;
     let mut sending = Sending::to(&node, keyspace);
     let mut progress = Progress::of(global, format!("imported into {keyspace}"));
     let skipped = match (from.file, from.redis) {
-        (_, Some(url)) => redis::read(&url, &tls.files(), &mut sending, &mut progress)?,
+        (_, Some(url)) => {
+            let mut address = redis::Address::parse(&url)
+                .map_err(|why| Failure::usage(format!("--redis is no address: {why}")))?;
+            address.password = access.password(global, address.password.take())?;
+            node.check_reachable()?;
+            redis::read(&address, &access.files(), &mut sending, &mut progress)?
+        }
         (file, None) => {
             let file = file.unwrap_or_else(|| PathBuf::from("-"));
-            read_file(&file, &mut sending, &mut progress)?;
+            let input = open(&file)?;
+            node.check_reachable()?;
+            read_file(&file, input, &mut sending, &mut progress)?;
             None
         }
     };
@@ -104,15 +138,26 @@ pub(crate) fn import(
     Ok(End::Done)
 }
 
-fn read_file(path: &Path, sending: &mut Sending, progress: &mut Progress) -> Result<(), Failure> {
-    let cannot = |why: io::Error| {
-        let text = format!("cannot read {}: {why}", path.display());
-        Failure::new(Kind::Usage, "input", text)
-    };
-    let mut input: Box<dyn BufRead> = match path == Path::new("-") {
-        true => Box::new(io::stdin().lock()),
-        false => Box::new(BufReader::new(File::open(path).map_err(cannot)?)),
-    };
+fn unreadable(path: &Path, why: &io::Error) -> Failure {
+    let text = format!("cannot read {}: {why}", path.display());
+    Failure::new(Kind::Usage, "input", text)
+}
+
+fn open(path: &Path) -> Result<Box<dyn BufRead>, Failure> {
+    if path == Path::new("-") {
+        return Ok(Box::new(io::stdin().lock()));
+    }
+    let file = File::open(path).map_err(|why| unreadable(path, &why))?;
+    Ok(Box::new(BufReader::new(file)))
+}
+
+fn read_file(
+    path: &Path,
+    mut input: impl BufRead,
+    sending: &mut Sending,
+    progress: &mut Progress,
+) -> Result<(), Failure> {
+    let cannot = |why: io::Error| unreadable(path, &why);
     let (mut line, mut number) = (Vec::new(), 0);
     loop {
         line.clear();

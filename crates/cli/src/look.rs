@@ -17,6 +17,9 @@ use rkv_api::documents::{
 /// How often `cluster wait` asks.
 const POLL: Duration = Duration::from_millis(100);
 
+/// Minimum timeout of a request of `cluster wait`: the node itself waits a second for members.
+const MIN_POLL_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// How often `transfers --watch` asks.
 const WATCH: Duration = Duration::from_secs(1);
 
@@ -140,7 +143,9 @@ pub(crate) fn settled(
     let mut seen: Option<ClusterStatus> = None;
     let mut said = String::new();
     loop {
-        match node.get("/v1/cluster/status", &[]) {
+        let left = until.saturating_duration_since(Instant::now());
+        let within = left.clamp(MIN_POLL_TIMEOUT, ANSWER_WITHIN);
+        match node.get_within("/v1/cluster/status", within) {
             Ok(answer) => {
                 let status: ClusterStatus = answer.read()?;
                 if status.settled {
@@ -153,10 +158,12 @@ pub(crate) fn settled(
                 }
                 seen = Some(status);
             }
-            Err(failure) if seen.is_none() || failure.kind != Kind::Unreachable => {
-                return Err(failure);
+            Err(failure)
+                if seen.is_some() && matches!(failure.kind, Kind::Unreachable | Kind::Timeout) =>
+            {
+                said = failure.message;
             }
-            Err(failure) => said = failure.message,
+            Err(failure) => return Err(failure),
         }
         if Instant::now() >= until {
             let message = format!("not settled within {timeout:?}: {said}");

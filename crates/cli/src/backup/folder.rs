@@ -8,10 +8,12 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use rkv_server::permissions;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::super::failure::{Failure, Kind};
+use super::omitted::Omission;
 
 const MANIFEST: &str = "manifest.jsonl";
 const LOCK: &str = "lock";
@@ -24,6 +26,9 @@ pub(super) struct Manifest {
     format: u32,
     /// By name.
     pub(super) keyspaces: BTreeMap<String, Kept>,
+    /// The data that the last backup of all keyspaces did not include.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) omitted: Vec<Omission>,
 }
 
 /// One keyspace.
@@ -115,7 +120,7 @@ fn damaged(path: &Path, why: &str) -> Failure {
 impl Folder {
     /// Opens a folder to write a backup into; it is made if it is not there.
     pub(super) fn to_write(path: &Path) -> Result<Folder, Failure> {
-        fs::create_dir_all(path).map_err(|why| broken(path, &why))?;
+        permissions::create_dir(path).map_err(|why| broken(path, &why))?;
         let lock = path.join(LOCK);
         let is_empty = fs::read_dir(path)
             .map_err(|why| broken(path, &why))?
@@ -128,7 +133,9 @@ impl Folder {
             );
             return Err(failure("no_backup", text));
         }
-        let file = File::create(&lock).map_err(|why| broken(&lock, &why))?;
+        // This fails on a mount point of another user; the files in it are private all the same.
+        let _ = permissions::restrict(path);
+        let file = permissions::create_file(&lock).map_err(|why| broken(&lock, &why))?;
         match file.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -166,6 +173,14 @@ impl Folder {
         })
     }
 
+    /// Returns the recorded omissions, or none if the caller asks for one keyspace only.
+    pub(super) fn omitted(&self, keyspace: Option<&String>) -> &[Omission] {
+        match keyspace {
+            Some(_) => &[],
+            None => &self.manifest.omitted,
+        }
+    }
+
     pub(super) fn path_of(&self, name: &str) -> PathBuf {
         self.path.join(name)
     }
@@ -178,7 +193,7 @@ impl Folder {
         let own = json!({"blake3": blake3::hash(text.as_bytes()).to_hex().as_str()});
         let (path, new) = (self.path_of(MANIFEST), self.path_of("manifest.new"));
         let write = || {
-            let mut file = File::create(&new)?;
+            let mut file = permissions::create_file(&new)?;
             file.write_all(format!("{text}{own}\n").as_bytes())?;
             file.sync_all()?;
             fs::rename(&new, &path)?;

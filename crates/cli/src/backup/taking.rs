@@ -3,12 +3,13 @@
 //! Both come in the same order. A key whose lines are those that the folder has is not written again, one that is gone is written as
 //! deleted. Every now and then the files are completed and the manifest says how far it is, so that a killed backup goes on from there.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use rkv_server::permissions;
 
 use super::super::failure::Failure;
 use super::folder::{Begun, Folder, Kept, Part, broken, name_of, sum};
@@ -335,8 +336,7 @@ struct Out {
 
 impl Out {
     fn create(path: PathBuf, name: String) -> Result<Out, Failure> {
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(true).open(&path);
+        let file = permissions::create_file(&path);
         Ok(Out {
             file: file.map_err(|why| broken(&path, &why))?,
             path,

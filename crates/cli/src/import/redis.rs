@@ -39,17 +39,18 @@ pub(super) struct Skipped {
 
 /// `redis://[USER[:PASSWORD]@]HOST[:PORT][/DATABASE]`, taken apart.
 #[derive(Debug, PartialEq)]
-struct Address {
+pub(super) struct Address {
     /// It began with `rediss://`.
     is_tls: bool,
     host: String,
     user: Option<String>,
-    password: Option<String>,
+    pub(super) password: Option<String>,
     database: u32,
 }
 
 impl Address {
-    fn parse(url: &str) -> Result<Address, String> {
+    /// Errors quote no part of `url`: a misplaced password could be anywhere in it.
+    pub(super) fn parse(url: &str) -> Result<Address, String> {
         let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
         let is_tls = match scheme.to_ascii_lowercase().as_str() {
             "redis" => false,
@@ -63,15 +64,17 @@ impl Address {
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
         let database = match database {
             "" => 0,
-            number => number
-                .parse()
-                .map_err(|_| format!("{number:?} is no number of a database"))?,
+            number => number.parse().map_err(|_| "its database is not a number")?,
         };
-        let has_port = match host.rsplit_once(':') {
-            Some((_, port)) => !port.ends_with(']'),
-            None => false,
-        };
-        let host = match (host, has_port) {
+        let port = host.rsplit_once(':').map(|(_, port)| port);
+        let port = port.filter(|port| !port.ends_with(']'));
+        if host.contains('?') {
+            return Err("query parameters are not supported".to_owned());
+        }
+        if port.is_some_and(|port| port.parse::<u16>().is_err()) {
+            return Err("its port is not a number up to 65535".to_owned());
+        }
+        let host = match (host, port.is_some()) {
             ("", _) => return Err("it names no host".to_owned()),
             (host, true) => host.to_owned(),
             (host, false) => format!("{host}:6379"),
@@ -229,6 +232,8 @@ impl Redis {
         let reply = self.ask(&[words.collect()])?.pop().unwrap_or(Reply::Null);
         match reply {
             Reply::Error(text) => {
+                // The error for an unknown command goes on to quote its arguments, AUTH's too.
+                let text = text.split(", with args").next().unwrap_or(&text);
                 let text = format!("the Redis at {} says: {text}", self.host);
                 Err(Failure::new(Kind::Refused, "redis", text))
             }
@@ -324,16 +329,14 @@ fn command(name: &'static str, key: &Bytes) -> Vec<Bytes> {
     vec![Bytes::from_static(name.as_bytes()), key.clone()]
 }
 
-/// Sends all keys of the Redis at `url`.
+/// Sends all keys of the Redis at `address`.
 pub(super) fn read(
-    url: &str,
+    address: &Address,
     files: &Files,
     sending: &mut Sending,
     progress: &mut Progress,
 ) -> Result<Option<Skipped>, Failure> {
-    let address = Address::parse(url);
-    let address = address.map_err(|why| Failure::usage(format!("--redis is no address: {why}")))?;
-    let mut redis = Redis::connect(&address, files)?;
+    let mut redis = Redis::connect(address, files)?;
     let (mut cursor, mut skipped) = ("0".to_owned(), None::<Skipped>);
     loop {
         let page = redis.say(&["SCAN", &cursor, "COUNT", &KEYS.to_string()])?;
@@ -462,6 +465,19 @@ mod tests {
             "redis://a%4@h",
         ] {
             assert!(Address::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn url_errors_do_not_quote_the_password() {
+        for url in [
+            "redis://h/0?password=hunter2",
+            "redis://h?password=hunter2",
+            "redis://:hunter2",
+            "redis://ann:hunter2/0",
+        ] {
+            let error = Address::parse(url).unwrap_err();
+            assert!(!error.contains("hunter2"), "{error}");
         }
     }
 }

@@ -1,0 +1,36 @@
+//! What `rkv backup` reports about the data that it does not include.
+
+use anyhow::{Result, ensure};
+use rkv_ct::processes::{Processes, Shape};
+use serde_json::{Value, json};
+
+fn omitted(document: &Value) -> Value {
+    let all = document["omitted"].as_array().into_iter().flatten();
+    all.map(|it| json!([it["kind"], it["name"]])).collect()
+}
+
+#[test]
+fn backup_check_and_restore_list_omitted_machines_and_services() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().to_string_lossy();
+    let shape = Shape {
+        backend: "memory".to_owned(),
+        durability: "batch".to_owned(),
+        binary: Some(env!("CARGO_BIN_EXE_rkv-example-node").into()),
+        ..Shape::default()
+    };
+    let custom = Processes::start_shaped(1, shape)?;
+    let plain = Processes::start(1, "memory", "batch")?;
+    let (custom, plain) = (&custom.nodes[0], &plain.nodes[0]);
+    let expected = json!([["machine", "store"], ["service", "limiter"]]);
+    for document in [
+        custom.cli(&["backup", &backup])?,
+        plain.cli(&["backup", &backup, "--check"])?,
+        plain.cli(&["restore", &backup])?,
+    ] {
+        ensure!(omitted(&document) == expected, "{document}");
+    }
+    let complete = plain.cli(&["backup", &backup])?;
+    ensure!(complete["omitted"] == json!([]), "{complete}");
+    Ok(())
+}

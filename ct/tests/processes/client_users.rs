@@ -1,0 +1,72 @@
+//! ACL users on the Rust client.
+
+use anyhow::{Result, ensure};
+use rkv_client::{Client, Error};
+use rkv_ct::processes::Processes;
+use tokio::runtime::Runtime;
+
+fn is_denied<T>(result: Result<T, Error>) -> bool {
+    matches!(result, Err(Error::Invalid { reason, .. }) if reason == "no_permission")
+}
+
+#[test]
+fn users_log_in_with_their_own_password_and_are_bound_by_their_rules() -> Result<()> {
+    let users = "user cache on >hers ~cache:* +@read +@write,\
+                 user report on >his %R~* +@read keyspace=strong,\
+                 user former off >old ~* +@all,\
+                 user open on nopass ~* +@all";
+    let secrets = [
+        ("RKV_CLUSTER__CLIENT_SECRET", "client secret"),
+        ("RKV_REDIS__PASSWORD", "password"),
+        ("RKV_REDIS__USERS", users),
+    ];
+    let cluster = Processes::start_with(2, "memory", "batch", &secrets)?;
+    cluster.join()?;
+    let seed = format!("127.0.0.1:{}", cluster.nodes[0].peer);
+    let timeout = std::time::Duration::from_secs(30);
+    let builder = || Client::builder().seeds([&seed]).timeout(timeout);
+    Runtime::new()?.block_on(async {
+        for rejected in [
+            builder(),
+            builder().user("cache", "his"),
+            builder().user("cache", "client secret"),
+            builder().user("cache", "his").secret("client secret"),
+            builder().user("nobody", "hers"),
+            builder().user("former", "old"),
+            builder().user("open", ""),
+        ] {
+            let result = rejected.build().await;
+            ensure!(matches!(result, Err(Error::TurnedAway(_))), "{result:?}");
+        }
+
+        let admin = builder().secret("client secret").build().await?;
+        admin.put("private", "1").await?;
+        let default = builder().user("default", "password").build().await?;
+        ensure!(default.get("private").await?.is_some());
+
+        let cache = builder().user("cache", "hers").build().await?;
+        // Enough keys to reach both nodes.
+        for key in (0..20).map(|i| format!("cache:{i}")) {
+            cache.put(&key, "v").await?;
+            ensure!(cache.get(&key).await?.is_some());
+            cache.delete(&key).await?;
+        }
+        ensure!(is_denied(cache.get("private").await));
+        ensure!(is_denied(cache.put("private", "2").await));
+        ensure!(is_denied(cache.delete("private").await));
+        ensure!(admin.get("private").await?.is_some_and(|it| it == "1"));
+        let counters = cache.strong::<i64>("strong");
+        counters.add("cache:n", 1).await?;
+        counters.update("cache:n", |n| *n += 1).await?;
+        ensure!(is_denied(counters.add("private", 1).await));
+        ensure!(is_denied(cache.create("orders", Default::default()).await));
+        ensure!(is_denied(cache.service().call("ping", "cache:n", "").await));
+
+        let report = builder().user("report", "his").build().await?;
+        let counters = report.strong::<i64>("strong");
+        ensure!(counters.get("cache:n").await? == Some(2));
+        ensure!(is_denied(counters.put("cache:n", &0).await));
+        ensure!(is_denied(report.get("private").await));
+        Ok(())
+    })
+}
