@@ -1,4 +1,4 @@
-# Three nodes that form one cluster. They want three secrets beside this file, which ../PACKAGES.md makes.
+# Three nodes that form one cluster. They want four secrets beside this file, which ../PACKAGES.md makes.
 name: rkv
 
 x-image: &image
@@ -6,7 +6,7 @@ x-image: &image
   build:
     context: ../..
     dockerfile: rel/container/Containerfile
-  secrets: [cluster, redis, http]
+  secrets: [cluster, client, redis, http]
 
 x-node: &node
   <<: *image
@@ -17,6 +17,7 @@ x-node: &node
 x-settings: &settings
   RKV_CLUSTER__SEEDS: node1:7379,node2:7379,node3:7379
   RKV_CLUSTER__SECRET_FILE: /run/secrets/cluster
+  RKV_CLUSTER__CLIENT_SECRET_FILE: /run/secrets/client
   RKV_REDIS__PASSWORD_FILE: /run/secrets/redis
   RKV_HTTP__TOKEN_FILE: /run/secrets/http
   RKV_LISTEN__REDIS: 0.0.0.0:6379
@@ -69,6 +70,8 @@ services:
 secrets:
   cluster:
     file: secrets/cluster
+  client:
+    file: secrets/client
   redis:
     file: secrets/redis
   http:

@@ -84,6 +84,7 @@ spec:
             - name: RKV_CLUSTER__SEEDS
               value: "rkv-0.rkv-nodes:7379,rkv-1.rkv-nodes:7379,rkv-2.rkv-nodes:7379"
             - { name: RKV_CLUSTER__SECRET_FILE, value: /etc/rkv/secrets/cluster }
+            - { name: RKV_CLUSTER__CLIENT_SECRET_FILE, value: /etc/rkv/secrets/client }
             - { name: RKV_REDIS__PASSWORD_FILE, value: /etc/rkv/secrets/redis }
             - { name: RKV_HTTP__TOKEN_FILE, value: /etc/rkv/secrets/http }
             - { name: RKV_LISTEN__REDIS, value: "0.0.0.0:6379" }

@@ -63,6 +63,26 @@ fn the_package_s_configuration_holds() {
     }
 }
 
+#[test]
+fn packages_and_guides_set_every_secret() {
+    for secret in [
+        "cluster.secret",
+        "cluster.client_secret",
+        "redis.password",
+        "http.token",
+    ] {
+        let variable = format!("RKV_{}_FILE", secret.replace('.', "__").to_uppercase());
+        for file in [COMPOSE, KUBERNETES] {
+            assert!(read(file).contains(&variable), "{file}: {variable}");
+        }
+        let (_, name) = secret.split_once('.').unwrap();
+        for file in [CONFIGURATION, "README.md"] {
+            let line = format!(" {name}_file = ");
+            assert!(read(file).contains(&line), "{file}: {secret}_file");
+        }
+    }
+}
+
 /// Lost without it: a container refuses to start for a variable that was renamed.
 #[test]
 fn the_containers_variables_are_keys() {

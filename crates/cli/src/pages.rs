@@ -10,7 +10,7 @@ use rkv_resp::table::TABLE;
 use crate::command_line::Cli;
 use crate::repair;
 
-const PAGES: [&str; 14] = [
+const PAGES: [&str; 15] = [
     "README.md",
     "config/README.md",
     "crates/README.md",
@@ -24,6 +24,7 @@ const PAGES: [&str; 14] = [
     "rel/OPERATING.md",
     "rel/PACKAGES.md",
     "rel/README.md",
+    "rel/SECURITY.md",
     "scripts/README.md",
 ];
 
