@@ -5,6 +5,7 @@ use rkv_resp::Reply;
 use rkv_resp::reply::double;
 
 use crate::meter::Meter;
+use crate::state::VALUE_BYTES;
 
 /// Tables within each other in a script's result.
 const DEPTH: usize = 100;
@@ -76,6 +77,20 @@ pub(crate) fn to_lua(lua: &Lua, reply: &Reply, is_resp3: bool) -> Result<Value> 
     })
 }
 
+/// Returns roughly how much memory `reply` takes as a Lua value.
+pub(crate) fn lua_bytes(reply: &Reply) -> usize {
+    let contents = match reply {
+        Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::Written(bytes) => bytes.len(),
+        Reply::Array(items) | Reply::Set(items) => items.iter().map(lua_bytes).sum(),
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::Keyed(pairs) => {
+            let items = pairs.iter().flat_map(|(key, value)| [key, value]);
+            items.map(lua_bytes).sum()
+        }
+        _ => 0,
+    };
+    VALUE_BYTES + contents
+}
+
 /// The reply that a script's result is.
 pub(crate) fn to_reply(value: &Value, is_resp3: bool, meter: &Meter) -> Result<Reply> {
     let bytes = 0;
@@ -126,9 +141,12 @@ impl Making<'_> {
         let field = |name: &str| table.raw_get::<Value>(name);
         if let Value::String(text) = field("err")? {
             let text = text.to_string_lossy();
+            self.bytes += text.len();
             return Ok(Reply::error(text.trim_start_matches('-').to_owned()));
         } else if let Value::String(text) = field("ok")? {
-            return Ok(Reply::simple(text.to_string_lossy()));
+            let text = text.to_string_lossy();
+            self.bytes += text.len();
+            return Ok(Reply::simple(text));
         }
         match field("double")? {
             Value::Integer(number) => return Ok(Reply::Double(number as f64)),

@@ -4,11 +4,14 @@
 //! it ends: at a number of steps, a time and an amount of memory, wherever it is, and whatever it catches. What ended so has no
 //! result, and its state is thrown away.
 //!
-//! [`scripts`] runs one · `state` what scripts find · `meter` what they have used · `convert` replies to Lua's values and back ·
+//! `README.md` describes the sandbox.
+//!
+//! [`scripts`] runs one · `compile` parses source text · `state` what scripts find · `meter` what they have used · `convert` replies to Lua's values and back ·
 //! `strings` and `patterns` the functions of `string` that Lua could not interrupt · `json`, `pack`, `bits`, `structure` the
 //! libraries `cjson`, `cmsgpack`, `bit` and `struct` · [`sha1`] names scripts.
 
 mod bits;
+mod compile;
 mod convert;
 mod json;
 mod meter;

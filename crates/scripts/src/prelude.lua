@@ -2,13 +2,41 @@
 local host, found = ...
 local globals = _G
 local error, getmetatable, ipairs, next = error, getmetatable, ipairs, next
-local rawload, rawpcall, rawset, rawxpcall = loadstring, pcall, rawset, xpcall
-local gcinfo, select, setmetatable, tostring, type = gcinfo, select, setmetatable, tostring, type
-local concat, insert, floor = table.concat, table.insert, math.floor
+local rawget, rawpcall, rawset, rawxpcall = rawget, pcall, rawset, xpcall
+local gcinfo, select, setmetatable, tonumber = gcinfo, select, setmetatable, tonumber
+local tostring, type, unpack = tostring, type, unpack
+local concat, insert, remove, floor, modf = table.concat, table.insert, table.remove, math.floor, math.modf
+local create, resume = coroutine.create, coroutine.resume
+
+-- The number of values that fit on the stack of a C function (LUAI_MAXCSTACK).
+local MAX_RESULTS = 8000
+-- C functions convert indices to int, and add to them without checking for overflow.
+local MAX_INDEX = 2 ^ 30
+-- Moving fewer list elements than this is not counted as steps.
+local FREE_MOVES = 256
+
+-- The tables that outlive a script. It may change nothing that the next one finds.
+local closed = { [globals] = true }
+local READONLY = 'Attempt to modify a readonly table'
+
+-- Raises an argument error in the caller of the library function, unless `value` has that type.
+local function expect(value, expected, position, name, level)
+  if type(value) == expected then return end
+  local detail = expected .. ' expected, got ' .. type(value)
+  error('bad argument #' .. position .. " to '" .. name .. "' (" .. detail .. ')', level or 3)
+end
+
+-- Returns an argument as an integer, with the coercions of Lua's C functions.
+local function integer(value, position, name)
+  local number = value ~= nil and tonumber(value)
+  if not number then expect(value, 'number', position, name, 4) end
+  return (modf(number))
+end
 
 -- Errors of functions that are not written in Lua are texts to scripts.
 local function caught(ok, ...)
   if ok then return ok, ... end
+  host.check((...))
   local reason = host.text((...))
   if type(reason) == 'table' and reason.err then reason = reason.err end
   return ok, reason
@@ -17,7 +45,7 @@ end
 local base = {}
 for _, name in ipairs({
   'assert', 'error', 'getmetatable', 'ipairs', 'next', 'pairs', 'rawequal', 'rawget', 'select', 'setmetatable', 'tonumber',
-  'tostring', 'type', 'unpack', 'coroutine', 'math', 'string', 'table', 'gcinfo', 'cjson', 'cmsgpack', 'bit', 'struct', 'redis',
+  'tostring', 'type', 'coroutine', 'math', 'string', 'table', 'gcinfo', 'cjson', 'cmsgpack', 'bit', 'struct', 'redis',
 }) do
   base[name] = globals[name] or found[name]
 end
@@ -37,11 +65,7 @@ function base.xpcall(run, handler)
   return handled(handler, base.pcall(run))
 end
 
--- Bytes that were compiled before could crash the machine.
-function base.loadstring(text, name)
-  if type(text) == 'string' and text:byte(1) == 27 then return nil, 'only texts are loaded' end
-  return rawload(text, name)
-end
+base.loadstring = host.loadstring
 
 function base.load(read, name)
   local parts = {}
@@ -53,15 +77,98 @@ function base.load(read, name)
   return base.loadstring(concat(parts), name or '=(load)')
 end
 
--- These would go on for ever where nothing can interrupt them.
+-- Lua's unpack overflows when it computes the size of the range (CVE-2025-46817).
+function base.unpack(list, first, last)
+  if type(list) ~= 'table' then expect(list, 'table', 1, 'unpack') end
+  first = first == nil and 1 or integer(first, 2, 'unpack')
+  last = last == nil and #list or integer(last, 3, 'unpack')
+  if first > last then return end
+  local count = last - first + 1
+  -- Negated so that NaN is rejected too. The three arguments take stack slots as well.
+  if not (count <= MAX_RESULTS - 3) then error('too many results to unpack', 2) end
+  if -MAX_INDEX < first and last < MAX_INDEX then return unpack(list, first, last) end
+  local values = {}
+  for at = 1, count do values[at] = rawget(list, first + at - 1) end
+  return unpack(values, 1, count)
+end
+
+-- Accounts for elements that a C function is about to move, since no limit is checked meanwhile.
+-- A table with a few entries can have a length of 2^29.
+local function moving(count)
+  if count > host.max_list_length then error('too many elements to move', 3) end
+  host.spend(count)
+end
+
 function table.insert(list, ...)
-  if select('#', ...) == 2 then
-    local place = ...
-    if type(place) == 'number' and place < 1 then
-      error("bad argument #2 to 'insert' (position out of bounds)", 2)
-    end
+  if closed[list] then error(READONLY, 2) end
+  if type(list) ~= 'table' then expect(list, 'table', 1, 'insert') end
+  local count = select('#', ...)
+  if count == 1 then return insert(list, ...) end
+  if count ~= 2 then error("wrong number of arguments to 'insert'", 2) end
+  local position, value = ...
+  position = integer(position, 2, 'insert')
+  if not (position >= 1) then error("bad argument #2 to 'insert' (position out of bounds)", 2) end
+  local moves = #list - position + 1
+  if moves <= 0 then
+    rawset(list, position, value)
+    return
   end
-  return insert(list, ...)
+  if moves > FREE_MOVES then moving(moves) end
+  insert(list, position, value)
+end
+
+function table.remove(list, position)
+  if type(list) ~= 'table' then expect(list, 'table', 1, 'remove') end
+  if position == nil then return remove(list) end
+  position = integer(position, 2, 'remove')
+  local moves = #list - position
+  if not (position >= 1 and moves >= 0) then return end
+  if moves > FREE_MOVES then moving(moves) end
+  return remove(list, position)
+end
+
+-- In C, these two could call other C functions indefinitely without a check of the limits.
+function table.foreach(list, visit)
+  expect(list, 'table', 1, 'foreach')
+  expect(visit, 'function', 2, 'foreach')
+  for key, value in next, list do
+    local result = visit(key, value)
+    if result ~= nil then return result end
+  end
+end
+
+function table.foreachi(list, visit)
+  expect(list, 'table', 1, 'foreachi')
+  expect(visit, 'function', 2, 'foreachi')
+  for at = 1, #list do
+    local result = visit(at, rawget(list, at))
+    if result ~= nil then return result end
+  end
+end
+
+local function resumed(ok, ...)
+  if not ok then host.check((...)) end
+  return ok, ...
+end
+
+local function checked_resume(thread, ...)
+  expect(thread, 'thread', 1, 'resume')
+  -- Lua exits the process if it cannot grow the coroutine's stack for the arguments.
+  host.check()
+  return resumed(resume(thread, ...))
+end
+coroutine.resume = checked_resume
+
+local function unwrapped(ok, ...)
+  if ok then return ... end
+  -- Level 2 is the tail call of this function.
+  error((...), 3)
+end
+
+function coroutine.wrap(body)
+  expect(body, 'function', 1, 'wrap')
+  local thread = create(body)
+  return function(...) return unwrapped(checked_resume(thread, ...)) end
 end
 
 local function sorted(list, from, to, is_before, room)
@@ -108,11 +215,9 @@ function base.collectgarbage(what)
   return what == 'count' and gcinfo() or 0
 end
 
--- A script may change nothing that the next one finds.
 local function refuse()
-  error('Attempt to modify a readonly table', 2)
+  error(READONLY, 2)
 end
-local closed = setmetatable({ [globals] = true }, { __mode = 'k' })
 for name, library in next, base do
   if type(library) == 'table' and library ~= globals then
     local shown = setmetatable({}, { __index = library, __newindex = refuse, __metatable = false })
@@ -140,7 +245,9 @@ local function raised(reason)
   reason, is_reply = host.text(reason)
   if is_reply then
     reason = { err = reason }
-  elseif type(reason) ~= 'table' then
+  elseif type(reason) == 'table' then
+    reason = { err = rawget(reason, 'err') }
+  else
     reason = { err = 'ERR ' .. tostring(reason) }
   end
   reason.source, reason.line = host.place()

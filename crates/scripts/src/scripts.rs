@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -9,14 +10,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use mlua::{ChunkMode, Error, Function, Lua, MultiValue, Value};
+use mlua::{Error, Function, Lua, MultiValue, Value};
 use rkv_resp::Reply;
 use rkv_resp::reply::double;
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::convert::{to_lua, to_reply};
-use crate::meter::Meter;
+use crate::compile::compile;
+use crate::convert::{lua_bytes, to_lua, to_reply};
+use crate::meter::{Meter, aborted, is_out_of_memory};
 use crate::random::Random;
 use crate::sha1_hex;
 use crate::state::{NAME, Raised, State, text_of};
@@ -25,10 +27,6 @@ use crate::state::{NAME, Raised, State, text_of};
 const COMPILED: usize = 1_000;
 /// A state that holds more after a script is cleaned, and thrown away if that does not help.
 const KEPT_BYTES: usize = 16 << 20;
-/// A reply of one value is small up to here.
-const SMALL_BYTES: usize = 1 << 10;
-/// And one of several.
-const SMALL_ITEMS: usize = 128;
 /// What a command counts, in steps: it takes longer than an instruction.
 const CALL_STEPS: u64 = 10;
 
@@ -134,21 +132,19 @@ struct Kept {
 
 /// Whether a text is a script; else the error.
 pub fn check(source: &Bytes) -> Result<(), String> {
-    let lua = Lua::new_with(mlua::StdLib::NONE, Default::default());
-    let lua = lua.map_err(|error| format!("ERR {}", text_of(&error)))?;
-    compile(&lua, source).map(drop)
+    let compiled = Lua::new_with(mlua::StdLib::NONE, Default::default()).and_then(|lua| {
+        lua.set_memory_limit(2 * Limits::default().memory)?;
+        compile(&lua, source, NAME).map(drop)
+    });
+    compiled.map_err(|error| compile_error(&error))
 }
 
-fn compile(lua: &Lua, source: &Bytes) -> Result<Function, String> {
-    let chunk = lua.load(&source[..]).set_name(NAME);
-    let function = chunk.set_mode(ChunkMode::Text).into_function();
-    function.map_err(|error| {
-        let text = match &error {
-            Error::SyntaxError { message, .. } => message.clone(),
-            error => text_of(error),
-        };
-        format!("ERR Error compiling script (new function): {text}")
-    })
+fn compile_error(error: &Error) -> String {
+    let text = match error {
+        Error::SyntaxError { message, .. } => message.clone(),
+        error => text_of(error),
+    };
+    format!("ERR Error compiling script (new function): {text}")
 }
 
 impl Scripts {
@@ -197,8 +193,17 @@ impl Scripts {
         };
         let mut kept = kept.map_err(|error| Ended(format!("ERR {}", text_of(&error))))?;
         kept.meter.begin();
-        let result = kept.run(script, call);
+        // mlua panics if it runs out of references. That must not fail the scripts of other clients.
+        let result = catch_unwind(AssertUnwindSafe(|| kept.run(script, call)));
         self.kill.end();
+        let result = result.unwrap_or_else(|_| {
+            Err(Error::runtime(
+                "the script could not be run; nothing of it was applied",
+            ))
+        });
+        if result.as_ref().is_err_and(is_out_of_memory) {
+            kept.meter.out_of_memory();
+        }
         if let Some(why) = kept.meter.over() {
             return Err(Ended(why));
         }
@@ -209,10 +214,6 @@ impl Scripts {
                 }
                 Ok(reply)
             }
-            Err(Error::MemoryError(_)) => Err(Ended(format!(
-                "ERR the script was ended at {} bytes of memory; nothing of it was applied",
-                self.limits.memory
-            ))),
             Err(error) => Err(Ended(format!("ERR {}", text_of(&error)))),
         }
     }
@@ -236,15 +237,15 @@ impl Kept {
         lua.used_memory() <= KEPT_BYTES && self.compiled.len() < COMPILED
     }
 
-    /// An error is the reply where the script is none.
-    fn compile(&mut self, source: &Bytes) -> Result<Function, Reply> {
+    /// Returns the compiled script, from the cache if possible.
+    fn compile(&mut self, source: &Bytes) -> mlua::Result<Function> {
         let hash = xxh3_64(source);
         if let Some((known, function)) = self.compiled.get(&hash)
             && known == source
         {
             return Ok(function.clone());
         }
-        let function = compile(&self.state.lua, source).map_err(Reply::error)?;
+        let function = compile(&self.state.lua, source, NAME)?;
         let source = Bytes::copy_from_slice(source);
         self.compiled.insert(hash, (source, function.clone()));
         Ok(function)
@@ -252,8 +253,10 @@ impl Kept {
 
     fn run(&mut self, script: Script<'_>, call: Call<'_>) -> mlua::Result<Reply> {
         let function = match self.compile(script.source) {
-            Ok(function) => function,
-            Err(reply) => return Ok(reply),
+            Err(error @ Error::SyntaxError { .. }) => {
+                return Ok(Reply::error(compile_error(&error)));
+            }
+            function => function?,
         };
         let State {
             lua,
@@ -273,7 +276,9 @@ impl Kept {
         let given = at_once(lua, || {
             Ok((function, list(script.keys)?, list(script.args)?))
         })?;
+        self.meter.check_memory()?;
         let (is_done, value): (bool, Value) = CALL.set(Calling(call), || run.call(given))?;
+        self.meter.check_memory()?;
         match value {
             Value::Table(raised) if !is_done => failure(&raised, script.source),
             // Out of memory: nothing could be said of where.
@@ -289,28 +294,13 @@ impl Kept {
     }
 }
 
-/// Makes values of Lua without a look at the memory that the script holds, which mlua pays for with a protected call each. What is made is to
-/// be small, or bounded otherwise: the next value that the script makes itself meets the limit.
+/// Runs `make` without the allocator's limit, which costs mlua a protected call per value. The caller
+/// must bound the size of the values and check the memory afterwards.
 fn at_once<T>(lua: &Lua, make: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
     let limit = lua.set_memory_limit(0)?;
     let made = make();
     lua.set_memory_limit(limit)?;
     made
-}
-
-/// Whether a reply takes little memory.
-fn is_small(reply: &Reply) -> bool {
-    let is_short = |reply: &Reply| match reply {
-        Reply::Bulk(bytes) | Reply::Verbatim(bytes) | Reply::Written(bytes) => {
-            bytes.len() <= SMALL_BYTES
-        }
-        Reply::Integer(_) | Reply::Null | Reply::NullArray | Reply::Simple(_) => true,
-        _ => false,
-    };
-    match reply {
-        Reply::Array(items) => items.len() <= SMALL_ITEMS && items.iter().all(is_short),
-        reply => is_short(reply),
-    }
 }
 
 /// `redis.call`, or `redis.pcall`, which returns errors.
@@ -326,14 +316,17 @@ pub(crate) fn command(
         let reply = match arguments(args, &meter)? {
             Ok(args) => CALL.with(|call| (call.0)(args)).map_err(|why| {
                 meter.end(why);
-                Error::runtime("the script is over")
+                aborted()
             })?,
             Err(reply) => reply,
         };
         match reply {
             Reply::Error(text) if raises => Err(Error::external(Raised(text.into()))),
-            reply if is_small(&reply) => at_once(lua, || to_lua(lua, &reply, is_resp3.get())),
-            reply => to_lua(lua, &reply, is_resp3.get()),
+            reply => {
+                meter.room(lua_bytes(&reply))?;
+                let value = at_once(lua, || to_lua(lua, &reply, is_resp3.get()));
+                meter.check_memory().and(value)
+            }
         }
     })
 }

@@ -8,13 +8,27 @@ use mlua::{
     MultiValue, Result, StdLib, Table, Value, Variadic, VmState,
 };
 
-use crate::meter::Meter;
+use crate::compile::compile;
+use crate::meter::{Meter, aborted};
 use crate::random::Random;
 use crate::scripts::command;
 use crate::{bits, json, pack, sha1_hex, strings, structure};
 
 /// Instructions between two looks at what the script has used. Some of them take milliseconds.
 const INSTRUCTIONS: u32 = 500;
+
+/// The maximum number of values that a host function returns. Each may take one of mlua's 8,000
+/// references, of which cached scripts take up to 1,000.
+const MAX_RESULTS: usize = 6_900;
+
+/// The number of references for which mlua's auxiliary stack is grown in advance.
+const RESERVED_REFERENCES: usize = 7_500;
+
+/// The size of a value in a Lua table.
+pub(crate) const VALUE_BYTES: usize = 16;
+
+/// The message of Lua's allocation failure.
+const OUT_OF_MEMORY: &str = "not enough memory";
 
 /// What scripts are called in errors.
 pub(crate) const NAME: &str = "@user_script";
@@ -35,10 +49,12 @@ pub(crate) fn function<A: FromLuaMulti, R: IntoLuaMulti>(
     name: &'static str,
     run: impl Fn(&Lua, A) -> Result<R> + 'static,
 ) -> Result<Function> {
+    let meter = lua.app_data_ref::<Rc<Meter>>().map(|it| Rc::clone(&it));
+    let meter = meter.ok_or_else(|| Error::runtime("the Lua state has no meter"))?;
     lua.create_function(move |lua, args: MultiValue| {
         let count = args.len();
-        let args = A::from_lua_args(args, 1, Some(name), lua);
-        args.and_then(|args| run(lua, args)).map_err(|error| {
+        let result = meter.guard(|| run(lua, A::from_lua_args(args, 1, Some(name), lua)?));
+        result.map_err(|error| {
             let text = match &error {
                 Error::RuntimeError(text) => text.clone(),
                 Error::BadArgument { pos, cause, .. } => bad_argument(name, *pos, count, cause),
@@ -51,6 +67,15 @@ pub(crate) fn function<A: FromLuaMulti, R: IntoLuaMulti>(
             })
         })
     })
+}
+
+/// Appends `value` to the results of a function. Fails if there are too many.
+pub(crate) fn push_result(results: &mut Vec<Value>, value: Value) -> Result<()> {
+    if results.len() >= MAX_RESULTS {
+        return Err(Error::runtime("too many results to unpack"));
+    }
+    results.push(value);
+    Ok(())
 }
 
 /// As Lua says it.
@@ -69,7 +94,11 @@ fn bad_argument(name: &str, place: usize, count: usize, cause: &Error) -> String
 impl State {
     pub(crate) fn new(meter: &Rc<Meter>) -> Result<State> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
-        let lua = Lua::new_with(libraries, LuaOptions::default())?;
+        // A script must not go on, and keep its writes, after a panic in a host function.
+        let options = LuaOptions::new().catch_rust_panics(false);
+        let lua = Lua::new_with(libraries, options)?;
+        lua.set_app_data(meter.clone());
+        reserve_unprotected_allocations(&lua)?;
         watch(&lua, meter)?;
         let globals = lua.globals();
         let string: Table = globals.raw_get("string")?;
@@ -81,16 +110,15 @@ impl State {
         found.raw_set("bit", bits::library(&lua)?)?;
         found.raw_set("cjson", json_library(&lua, meter)?)?;
         found.raw_set("cmsgpack", pack_library(&lua, meter)?)?;
-        found.raw_set("struct", structure_library(&lua)?)?;
+        found.raw_set("struct", structure_library(&lua, meter)?)?;
         let redis = redis_library(&lua, &is_resp3)?;
         redis.raw_set("call", command(&lua, true, meter, &is_resp3)?)?;
         redis.raw_set("pcall", command(&lua, false, meter, &is_resp3)?)?;
         found.raw_set("redis", redis)?;
-        let host = host(&lua, &random)?;
-        let prelude = lua.load(include_str!("prelude.lua")).set_name("=redis");
+        let host = host(&lua, &random, meter)?;
+        let prelude = compile(&lua, include_bytes!("prelude.lua"), "=redis")?;
         let run = prelude.call((host, found))?;
-        // From here on: what stands before is ours.
-        lua.set_memory_limit(lua.used_memory() + meter.memory())?;
+        meter.limit_memory(&lua)?;
         Ok(State {
             lua,
             run,
@@ -98,6 +126,16 @@ impl State {
             random,
         })
     }
+}
+
+/// Makes the allocations that would otherwise happen before a memory check and outside a protected
+/// call, where a failure exits the process.
+fn reserve_unprotected_allocations(lua: &Lua) -> Result<()> {
+    // mlua takes a reference for each argument before it calls a host function.
+    let references = (0..RESERVED_REFERENCES).map(|_| lua.create_string(""));
+    references.collect::<Result<Vec<_>>>()?;
+    // Lua creates this string after a coroutine has failed, unless it already exists.
+    lua.set_named_registry_value("error in error handling", true)
 }
 
 /// Looks at what a script uses while it runs. Set before there is any coroutine, since each begins with its maker's hook. Once a
@@ -109,10 +147,8 @@ fn watch(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
         if meter.spend(u64::from(INSTRUCTIONS)) {
             return Ok(VmState::Continue);
         }
-        lua.set_global_hook(HookTriggers::EVERY_LINE, |_, _| {
-            Err(Error::runtime("the script is over"))
-        })?;
-        Err(Error::runtime("the script is over"))
+        lua.set_global_hook(HookTriggers::EVERY_LINE, |_, _| Err(aborted()))?;
+        Err(aborted())
     })
 }
 
@@ -148,8 +184,20 @@ pub(crate) fn text_of(error: &Error) -> String {
 }
 
 /// Functions that only the prelude calls.
-fn host(lua: &Lua, random: &Rc<Cell<Random>>) -> Result<Table> {
+fn host(lua: &Lua, random: &Rc<Cell<Random>>, meter: &Rc<Meter>) -> Result<Table> {
     let host = lua.create_table()?;
+    host.raw_set("max_list_length", meter.memory() / VALUE_BYTES)?;
+    // Raises an error if the script has been ended, or if `caught` is an allocation failure.
+    let of = meter.clone();
+    let check = move |_: &Lua, caught: Value| match caught {
+        Value::String(text) if text == OUT_OF_MEMORY => Err(of.out_of_memory()),
+        _ => Ok(()),
+    };
+    host.raw_set("check", function(lua, "check", check)?)?;
+    let of = meter.clone();
+    let spend = move |_: &Lua, steps: u64| of.check(steps);
+    host.raw_set("spend", function(lua, "spend", spend)?)?;
+    host.raw_set("loadstring", function(lua, "loadstring", load_string)?)?;
     let text = |lua: &Lua, value: Value| match value {
         Value::Error(error) => {
             let text = lua.create_string(text_of(&error))?;
@@ -182,14 +230,33 @@ fn host(lua: &Lua, random: &Rc<Cell<Random>>) -> Result<Table> {
         from.set(random);
         Ok(drawn)
     };
-    host.raw_set("random", lua.create_function(draw)?)?;
+    host.raw_set("random", function(lua, "random", draw)?)?;
     let into = random.clone();
     let seed = move |_: &Lua, seed: f64| {
         into.set(Random::new(seed as i64 as i32));
         Ok(())
     };
-    host.raw_set("seed", lua.create_function(seed)?)?;
+    host.raw_set("seed", function(lua, "randomseed", seed)?)?;
     Ok(host)
+}
+
+/// `loadstring`: returns the function, or `nil` and the syntax error.
+fn load_string(
+    lua: &Lua,
+    (source, name): (mlua::String, Option<mlua::String>),
+) -> Result<MultiValue> {
+    /// Lua shows fewer bytes of a chunk name than this.
+    const MAX_NAME_BYTES: usize = 256;
+    let name = name.as_ref().unwrap_or(&source).as_bytes();
+    let name = name
+        .iter()
+        .take(MAX_NAME_BYTES)
+        .take_while(|byte| **byte != 0);
+    let name = Vec::from_iter(name.copied());
+    match compile(lua, &source.as_bytes(), &String::from_utf8_lossy(&name)) {
+        Err(Error::SyntaxError { message, .. }) => (Value::Nil, message).into_lua_multi(lua),
+        function => function?.into_lua_multi(lua),
+    }
 }
 
 fn json_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
@@ -224,7 +291,7 @@ fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let decode = move |lua: &Lua, bytes: BString| {
         let (mut rest, mut values) = (&bytes[..], Vec::new());
         while !rest.is_empty() {
-            values.push(pack::decode(lua, &mut rest, &of)?);
+            push_result(&mut values, pack::decode(lua, &mut rest, &of)?)?;
         }
         Ok(MultiValue::from_vec(values))
     };
@@ -239,7 +306,7 @@ fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         };
         let mut values = vec![Value::Nil];
         while !rest.is_empty() && values.len() <= most {
-            values.push(pack::decode(lua, &mut rest, &of)?);
+            push_result(&mut values, pack::decode(lua, &mut rest, &of)?)?;
         }
         values[0] = Value::Number(match rest.is_empty() {
             true => -1.0,
@@ -260,10 +327,11 @@ fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     Ok(library)
 }
 
-fn structure_library(lua: &Lua) -> Result<Table> {
+fn structure_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let library = lua.create_table()?;
-    let pack = |lua: &Lua, (format, values): (BString, Variadic<Value>)| {
-        lua.create_string(structure::pack(lua, &format, &values)?)
+    let of = meter.clone();
+    let pack = move |lua: &Lua, (format, values): (BString, Variadic<Value>)| {
+        lua.create_string(structure::pack(lua, &format, &values, &of)?)
     };
     library.raw_set("pack", function(lua, "pack", pack)?)?;
     let unpack = |lua: &Lua, (format, data, from): (BString, BString, Option<usize>)| {
@@ -296,8 +364,8 @@ fn redis_library(lua: &Lua, is_resp3: &Rc<Cell<bool>>) -> Result<Table> {
     };
     library.raw_set("error_reply", function(lua, "error_reply", single("err"))?)?;
     library.raw_set("status_reply", function(lua, "status_reply", single("ok"))?)?;
-    let digest = |_: &Lua, args: Variadic<BString>| match &args[..] {
-        [text] => Ok(sha1_hex(text)),
+    let digest = |_: &Lua, args: Variadic<mlua::String>| match &args[..] {
+        [text] => Ok(sha1_hex(&text.as_bytes())),
         _ => Err(Error::runtime("wrong number of arguments")),
     };
     library.raw_set("sha1hex", function(lua, "sha1hex", digest)?)?;

@@ -1,10 +1,11 @@
 //! Functions of `string` that Lua could not interrupt: those with patterns, and `rep`.
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use mlua::{BString, Error, Function, Lua, MultiValue, Result, String as Text, Table, Value};
 
-use crate::meter::Meter;
+use crate::meter::{Meter, aborted};
 use crate::patterns::{self, Capture, Fault, Found};
 use crate::state::function;
 
@@ -38,7 +39,7 @@ fn found(text: &[u8], pattern: &[u8], from: usize, meter: &Meter) -> Result<Opti
     let spend = |steps| meter.spend(steps);
     patterns::find(text, pattern, from, &spend).map_err(|fault| match fault {
         Fault::Malformed(text) => Error::runtime(text),
-        Fault::Over => Error::runtime("the script is over"),
+        Fault::Over => aborted(),
     })
 }
 
@@ -103,9 +104,10 @@ fn look(
 
 /// gmatch: a function that returns the next match each time.
 fn every(lua: &Lua, text: BString, pattern: BString, meter: &Rc<Meter>) -> Result<Function> {
-    let mut from = 0;
+    let position = Cell::new(0);
     let meter = meter.clone();
-    lua.create_function_mut(move |lua, ()| {
+    function(lua, "gmatch", move |lua, ()| {
+        let from = position.get();
         // An anchor has no meaning here, and matches itself.
         let found = match from > text.len() {
             true => None,
@@ -116,10 +118,10 @@ fn every(lua: &Lua, text: BString, pattern: BString, meter: &Rc<Meter>) -> Resul
             false => found(&text, &pattern, from, &meter)?,
         };
         let Some(found) = found else {
-            from = text.len() + 1;
+            position.set(text.len() + 1);
             return Ok(MultiValue::from_vec(vec![Value::Nil]));
         };
-        from = found.end + usize::from(found.end == found.start);
+        position.set(found.end + usize::from(found.end == found.start));
         Ok(MultiValue::from_vec(values(lua, &text, &found)?))
     })
 }

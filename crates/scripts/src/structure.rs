@@ -2,6 +2,9 @@
 
 use mlua::{Error, Lua, MultiValue, Result, Value};
 
+use crate::meter::Meter;
+use crate::state::push_result;
+
 /// The most bytes of a whole number.
 const MOST_BYTES: usize = 32;
 
@@ -116,11 +119,12 @@ impl<'a> Format<'a> {
 }
 
 /// struct.pack
-pub(crate) fn pack(lua: &Lua, format: &[u8], values: &[Value]) -> Result<Vec<u8>> {
+pub(crate) fn pack(lua: &Lua, format: &[u8], values: &[Value], meter: &Meter) -> Result<Vec<u8>> {
     let mut format = Format::new(format);
     let mut values = values.iter();
     let mut out = Vec::new();
     while let Some(item) = format.next()? {
+        meter.room(out.len())?;
         out.resize(out.len() + format.gap(item, out.len()), 0);
         if item == Item::Gap {
             out.push(0);
@@ -227,7 +231,7 @@ pub(crate) fn unpack(lua: &Lua, format: &[u8], data: &[u8], from: usize) -> Resu
                 continue;
             }
         };
-        values.push(value);
+        push_result(&mut values, value)?;
         place += length;
     }
     values.push(Value::Number((place + 1) as f64));

@@ -6,6 +6,9 @@ use bytes::Bytes;
 use rkv_resp::Reply;
 use rkv_scripts::{Ended, Kill, Limits, Script, Scripts};
 
+#[path = "scripts/sandbox.rs"]
+mod sandbox;
+
 fn scripts(time_ms: u64) -> Scripts {
     let limits = Limits {
         time: Duration::from_millis(time_ms),
