@@ -16,8 +16,9 @@ use rkv_types::{
 use crate::layers::{Layer, Layered, Plot};
 use crate::outcome::Outcome;
 use crate::own::Own;
-use crate::reach::{CROSSES_SLOTS, is_about_all, keys_of};
+use crate::reach::{CROSSES_SLOTS, keys_of};
 use crate::request::{Answers, Published, Request, is_about_each_key};
+use crate::script_slots::ScriptSlots;
 use crate::watches::Token;
 
 /// What commands are told beside the table.
@@ -38,6 +39,8 @@ pub(crate) struct Setting {
     pub(crate) index: u64,
     /// The slots that commands may touch: the first, and the first behind them.
     pub(crate) slots: (u16, u16),
+    /// Whether the keyspace's policy allows more than one shard.
+    pub(crate) may_split: bool,
 }
 
 impl Setting {
@@ -358,7 +361,7 @@ impl<'a> Run<'a> {
         Ok(self.goes_on(args, reply))
     }
 
-    /// Whether a script names a key that this shard does not have. Of other commands that is known before.
+    /// Returns whether the command names a key that this shard does not have.
     fn is_elsewhere(&self, spec: &Spec, args: &[Bytes]) -> bool {
         let (first, end) = self.setting.slots;
         let is_here = |key: &Bytes| (first..end).contains(&Slot::of(key).0);
@@ -413,7 +416,11 @@ impl<'a> Run<'a> {
         inner.rules = rules;
         let mut unreadable = None;
         let is_brief = scripts.is_brief();
+        let slots = ScriptSlots::of(keys, setting.slots, setting.may_split);
         let mut call = |args: Vec<Bytes>| {
+            if let Some(slots) = &slots {
+                slots.check(&args)?;
+            }
             if is_brief && is_about_each_key(&args) {
                 return Err("ERR this takes long".to_owned());
             }
@@ -481,10 +488,6 @@ impl<'a> Run<'a> {
             )),
             (_, own) => match self.refusal_by_rules(args) {
                 Some(refusal) => Ok(refusal),
-                None if self.setting.slots != (0, SLOTS) && is_about_all(args) => {
-                    let text = "ERR a script has no command about all keys where a keyspace has several shards";
-                    Ok(Reply::error(text))
-                }
                 None => match own {
                     Some(own) => Ok(self.answer(own, args)),
                     None => self.evaluate(args),
@@ -611,6 +614,7 @@ mod tests {
             group: (1, 1),
             index: 0,
             slots: (0, SLOTS),
+            may_split: false,
         };
         let ground = Ground::new(0..SLOTS, 1);
         let plot = Plot {

@@ -443,6 +443,7 @@ impl Groups {
             born: &mut self.shards.born,
             limits: self.limits,
             classes: self.classes,
+            listed: self.view.as_ref().map_or(&[], |view| &view.groups),
             fault: self.options.fault,
         };
         Some(run(replica, &mut around))

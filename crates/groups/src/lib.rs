@@ -37,6 +37,7 @@ mod reach;
 mod replica;
 pub mod request;
 mod routes;
+mod script_slots;
 mod shard;
 mod spanning;
 mod state;

@@ -62,6 +62,8 @@ pub(crate) struct Around<'a> {
     pub(crate) born: &'a mut Vec<GroupId>,
     pub(crate) limits: Limits,
     pub(crate) classes: EventClasses,
+    /// The groups that the ring lists.
+    pub(crate) listed: &'a [crate::event::Listed],
     pub(crate) fault: Fault,
 }
 

@@ -69,6 +69,7 @@ impl Replica {
                 group: (self.of.number, self.of.generation),
                 index,
                 slots: (self.state.shard.first, self.state.shard.end),
+                may_split: false,
             },
             is_machine: running.is_some(),
             one,

@@ -315,6 +315,10 @@ impl Replica {
             group: (self.of.number, self.of.generation),
             index,
             slots: self.slots_ahead(),
+            may_split: around
+                .listed
+                .iter()
+                .any(|it| it.group == self.of && it.policy.most() > 1),
         }
     }
 
