@@ -82,7 +82,9 @@ impl Peers {
             }
             RedisMessage::KeepScript { number } => {
                 for source in &texts {
-                    server.scripts.keep(source);
+                    if server.scripts.load(source).is_none() {
+                        server.scripts.note(source);
+                    }
                 }
                 answer(number, texts.len() as u64, &[]);
             }

@@ -1,65 +1,135 @@
-//! The scripts that this node was told, by their digests: EVALSHA finds them here, or on another node.
+//! Caches scripts by their digest, for EVALSHA.
+//!
+//! Scripts from SCRIPT LOAD are pinned until SCRIPT FLUSH. All others, which came by EVAL or from
+//! another node's cache, are evicted in least recently used order.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_scripts::sha1_hex;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// All scripts together take so much; beyond, the oldest are forgotten. Clients send those again.
-const MOST_BYTES: usize = 64 << 20;
+/// The maximum total size of the pinned scripts, and separately that of the evictable ones.
+const MAX_BYTES: usize = 64 << 20;
+
+/// The approximate size of an entry, apart from its source.
+const ENTRY_BYTES: usize = 200;
 
 /// A script is short up to here.
 const SHORT_BYTES: usize = 2 << 10;
 
 /// The scripts that a node knows.
 #[derive(Default)]
-pub(crate) struct Library(Mutex<Known>);
+pub(crate) struct Library(Mutex<Cache>);
 
 #[derive(Default)]
-struct Known {
-    by_digest: BTreeMap<String, Bytes>,
-    /// In the order in which they came.
-    digests: VecDeque<String>,
-    /// Hashes that are cheaper than digests: of what EVAL has been given before nothing more is computed.
-    hashes: BTreeSet<u64>,
-    bytes: usize,
+struct Cache {
+    entries: BTreeMap<String, Entry>,
+    /// Digests by a cheaper hash of the source, so that a repeated EVAL computes no SHA-1.
+    digests: BTreeMap<u64, String>,
+    /// The digests of evictable scripts, by the time at which they were queued. A use only updates
+    /// the entry, which is queued again when it reaches the front.
+    queue: BTreeMap<u64, String>,
+    /// Logical time, advanced by every use.
+    clock: u64,
+    pinned_bytes: usize,
+    evictable_bytes: usize,
+}
+
+struct Entry {
+    source: Bytes,
+    last_used: u64,
+    is_pinned: bool,
+}
+
+impl Cache {
+    /// Marks a script as used, and adds it as evictable if it is new.
+    fn insert(&mut self, digest: &str, source: &[u8]) {
+        if self.touch(digest).is_some() {
+            return;
+        }
+        let entry = Entry {
+            source: Bytes::copy_from_slice(source),
+            last_used: self.clock,
+            is_pinned: false,
+        };
+        self.entries.insert(digest.to_owned(), entry);
+        self.digests.insert(xxh3_64(source), digest.to_owned());
+        self.queue.insert(self.clock, digest.to_owned());
+        self.evictable_bytes += source.len() + ENTRY_BYTES;
+    }
+
+    fn touch(&mut self, digest: &str) -> Option<&mut Entry> {
+        self.clock += 1;
+        let entry = self.entries.get_mut(digest)?;
+        entry.last_used = self.clock;
+        Some(entry)
+    }
+
+    fn evict(&mut self) {
+        while self.evictable_bytes > MAX_BYTES
+            && let Some((queued, digest)) = self.queue.pop_first()
+        {
+            let Some(entry) = self.entries.get(&digest).filter(|entry| !entry.is_pinned) else {
+                continue;
+            };
+            if entry.last_used > queued {
+                self.queue.insert(entry.last_used, digest);
+                continue;
+            }
+            self.evictable_bytes -= entry.source.len() + ENTRY_BYTES;
+            self.digests.remove(&xxh3_64(&entry.source));
+            self.entries.remove(&digest);
+        }
+    }
 }
 
 impl Library {
-    /// Keeps a script that was run.
+    /// Caches an evictable script, or marks it as used.
     pub(crate) fn note(&self, source: &[u8]) {
-        if self.0.lock().hashes.insert(xxh3_64(source)) {
-            self.keep(source);
-        }
-    }
-
-    /// Keeps a script, and returns its digest.
-    pub(crate) fn keep(&self, source: &[u8]) -> String {
-        let digest = sha1_hex(source);
-        let mut known = self.0.lock();
-        if !known.by_digest.contains_key(&digest) {
-            known.bytes += source.len() + 200;
-            let source = Bytes::copy_from_slice(source);
-            known.by_digest.insert(digest.clone(), source);
-            known.digests.push_back(digest.clone());
-        }
-        while known.bytes > MOST_BYTES
-            && known.digests.len() > 1
-            && let Some(oldest) = known.digests.pop_front()
-            && let Some(source) = known.by_digest.remove(&oldest)
+        let hash = xxh3_64(source);
         {
-            known.bytes -= source.len() + 200;
-            known.hashes.remove(&xxh3_64(&source));
+            let cache = &mut *self.0.lock();
+            let entry = cache
+                .digests
+                .get(&hash)
+                .and_then(|it| cache.entries.get_mut(it));
+            if let Some(entry) = entry.filter(|entry| entry.source == source) {
+                cache.clock += 1;
+                entry.last_used = cache.clock;
+                return;
+            }
         }
-        digest
+        let digest = sha1_hex(source);
+        let mut cache = self.0.lock();
+        cache.insert(&digest, source);
+        cache.evict();
     }
 
-    /// The script of this digest, in any letter case.
+    /// Pins a script and returns its digest, or `None` if the pinned scripts are at their limit.
+    pub(crate) fn load(&self, source: &[u8]) -> Option<String> {
+        let (digest, bytes) = (sha1_hex(source), source.len() + ENTRY_BYTES);
+        let mut cache = self.0.lock();
+        if cache.entries.get(&digest).is_some_and(|it| it.is_pinned) {
+            return Some(digest);
+        }
+        if cache.pinned_bytes + bytes > MAX_BYTES {
+            return None;
+        }
+        cache.insert(&digest, source);
+        let entry = cache.touch(&digest)?;
+        entry.is_pinned = true;
+        let cached_bytes = entry.source.len() + ENTRY_BYTES;
+        cache.evictable_bytes -= cached_bytes;
+        cache.pinned_bytes += cached_bytes;
+        Some(digest)
+    }
+
+    /// Returns the script with this digest, in any letter case, and marks it as used.
     pub(crate) fn find(&self, digest: &[u8]) -> Option<Bytes> {
         let digest = str::from_utf8(digest).ok()?.to_ascii_lowercase();
-        self.0.lock().by_digest.get(&digest).cloned()
+        Some(self.0.lock().touch(&digest)?.source.clone())
     }
 
     /// The same of one that may be copied for each call of it that waits in a pipeline.
@@ -69,7 +139,7 @@ impl Library {
     }
 
     pub(crate) fn flush(&self) {
-        *self.0.lock() = Known::default();
+        *self.0.lock() = Cache::default();
     }
 }
 
@@ -77,29 +147,52 @@ impl Library {
 mod tests {
     use super::*;
 
-    /// Lost without it: a client that sends ever new scripts fills the node's memory, or EVALSHA finds another script.
+    /// Four scripts of this size fit into the cache.
+    const LARGE: usize = 15 << 20;
+
+    fn script(size: usize) -> Bytes {
+        Bytes::from("-- ".to_owned() + &"x".repeat(size))
+    }
+
+    fn find(library: &Library, size: usize) -> bool {
+        library.find(sha1_hex(&script(size)).as_bytes()).is_some()
+    }
+
     #[test]
-    fn scripts_are_found_by_their_digests_and_the_oldest_go() {
+    fn scripts_are_found_by_digest_until_flushed() {
         let library = Library::default();
-        let script = |size: usize| Bytes::from("-- ".to_owned() + &"x".repeat(size));
-        let first = library.keep(&script(1));
-        assert_eq!(
-            library.find(first.to_uppercase().as_bytes()),
-            Some(script(1))
-        );
-        assert_eq!(library.find_short(first.as_bytes()), Some(script(1)));
-        let long = library.keep(&script(SHORT_BYTES));
+        let short = library.load(&script(1)).unwrap().to_uppercase();
+        assert_eq!(library.find_short(short.as_bytes()), Some(script(1)));
+        let long = library.load(&script(SHORT_BYTES)).unwrap();
         assert_eq!(library.find_short(long.as_bytes()), None);
         library.note(&script(2));
-        assert_eq!(
-            library.find(sha1_hex(&script(2)).as_bytes()),
-            Some(script(2))
-        );
-        (0..5).for_each(|more| library.note(&script((15 << 20) + more)));
-        assert_eq!(library.find(first.as_bytes()), None);
-        library.note(&script(2));
-        assert!(library.find(sha1_hex(&script(2)).as_bytes()).is_some());
+        assert!(find(&library, SHORT_BYTES) && find(&library, 2));
         library.flush();
-        assert_eq!(library.find(sha1_hex(&script(2)).as_bytes()), None);
+        assert!(!find(&library, 1) && !find(&library, 2));
+    }
+
+    #[test]
+    fn only_unpinned_scripts_are_evicted_least_recently_used_first() {
+        let library = Library::default();
+        library.load(&script(1));
+        (2..=5).for_each(|size| library.note(&script(size)));
+        library.load(&script(2));
+        for more in 0..5 {
+            assert!(find(&library, 3));
+            library.note(&script(4));
+            library.note(&script(LARGE + more));
+        }
+        let found = [1, 2, 3, 4, 5].map(|size| find(&library, size));
+        assert_eq!(found, [true, true, true, true, false]);
+        assert!(library.0.lock().evictable_bytes <= MAX_BYTES);
+    }
+
+    #[test]
+    fn load_fails_at_the_limit_and_eval_still_caches() {
+        let library = Library::default();
+        let loaded = [0, 1, 2, 3, 4, 0].map(|more| library.load(&script(LARGE + more)).is_some());
+        assert_eq!(loaded, [true, true, true, true, false, true]);
+        library.note(&script(LARGE + 4));
+        assert!(find(&library, LARGE + 4));
     }
 }

@@ -174,22 +174,11 @@ impl Server {
         let server = self.clone();
         let done = Box::new(move |_, sources: Vec<Bytes>| {
             for source in &sources {
-                server.scripts.keep(source);
+                server.scripts.note(source);
             }
             then();
         });
         peers.find_scripts(&missing, done);
-    }
-
-    /// Keeps a script, here and on the other nodes, and then tells its digest.
-    pub(crate) fn load_script(&self, source: &Bytes, then: impl FnOnce(String) + Send + 'static) {
-        let digest = self.scripts.keep(source);
-        let done: Done = Box::new(move |_, _| then(digest));
-        self.ask_peers(
-            |number| RedisMessage::KeepScript { number },
-            std::slice::from_ref(source),
-            done,
-        );
     }
 
     /// Tells the subscribers of all nodes, and then how many there are.

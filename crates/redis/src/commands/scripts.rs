@@ -28,8 +28,17 @@ fn load(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
         return Ok(Work::Reply(Reply::error(text)));
     }
     let keep = move |scope: &Arc<Scope>, _, promise: Promise| {
-        let then = |digest| promise.reply(Reply::bulk(digest));
-        scope.server().load_script(&source, then);
+        let Some(digest) = scope.scripts.load(&source) else {
+            return promise.reply(Reply::error(
+                "OOM the scripts from SCRIPT LOAD would exceed 64 MiB; remove them with SCRIPT FLUSH, or use EVAL",
+            ));
+        };
+        let done: Done = Box::new(move |_, _| promise.reply(Reply::bulk(digest)));
+        scope.ask_peers(
+            |number| RedisMessage::KeepScript { number },
+            &[source],
+            done,
+        );
     };
     Ok(Work::Key(Bytes::new(), Ask::run(Access::Read, keep)))
 }
