@@ -12,7 +12,7 @@ use super::secret::Secret;
 use rkv_resp::acl::Account;
 
 /// What begins a line of Redis's own files of users: `user ann on >password ~cache:* +@read`.
-const LINE: &str = "user ";
+const LINE: &str = "user";
 
 /// One of `redis.users`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,9 +45,9 @@ struct Rules(String);
 
 impl Rules {
     fn shown(&self) -> String {
-        let hidden = |rule: &str| match rule.starts_with('>') {
-            true => format!(">{}", Secret::HIDDEN),
-            false => rule.to_owned(),
+        let hidden = |rule: &str| match rule.split_at_checked(1) {
+            Some((sign @ (">" | "<" | "#" | "!"), _)) => format!("{sign}{}", Secret::HIDDEN),
+            _ => rule.to_owned(),
         };
         let rules = self.0.split_whitespace().map(hidden);
         rules.collect::<Vec<_>>().join(" ")
@@ -90,6 +90,7 @@ impl User {
         let passwords = password.map(|password| password.expose().to_owned());
         Account {
             passwords: passwords.chain(user.passwords).collect(),
+            password_hashes: user.password_hashes,
             needs_no_password: user.needs_no_password,
             is_off: user.is_off,
             keyspace: described.keyspace.clone(),
@@ -99,7 +100,7 @@ impl User {
 
     /// Whether he comes in by any password.
     pub fn needs_no_password(&self) -> bool {
-        self.account().needs_no_password
+        self.account().is_open()
     }
 }
 
@@ -125,7 +126,7 @@ pub(crate) fn check(value: &Value) -> Result<(), String> {
     let rules = described.rules.as_ref().map_or("", |rules| &rules.0);
     let user = acl::User::parse(rules).map_err(|why| format!("has a rule that is none: {why}"))?;
     let password = described.password.as_ref().map(Secret::expose);
-    let has_password = password.is_some_and(|it| !it.is_empty()) || !user.passwords.is_empty();
+    let has_password = password.is_some_and(|it| !it.is_empty()) || user.has_password();
     match has_password || user.needs_no_password || user.is_off {
         true => Ok(()),
         false => Err("needs a password".to_owned()),
@@ -134,12 +135,27 @@ pub(crate) fn check(value: &Value) -> Result<(), String> {
 
 /// A line of Redis's own files of users: the name, and the rules.
 pub(crate) fn line(line: &str) -> Option<(String, Value)> {
-    let (name, rules) = line.strip_prefix(LINE)?.trim().split_once(' ')?;
+    let (keyword, rest) = line.split_once(char::is_whitespace)?;
+    let rest = rest.trim();
+    let (name, rules) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
     // `user ann:secret` has always been a user of that name.
-    if name.contains(':') || acl::User::parse(rules).is_err() {
+    if !keyword.eq_ignore_ascii_case(LINE) || name.contains(':') {
         return None;
     }
-    let rules = [("rules".to_owned(), Value::String(rules.trim().to_owned()))];
+    let mut rules = rules.trim().to_owned();
+    let is_rule =
+        |word: &str| word.starts_with(['+', '-', '#', '(']) || acl::User::parse(word).is_ok();
+    match acl::User::parse(&rules) {
+        // Redis keeps users without a password, who cannot log in.
+        Ok(user) if !user.has_password() && !user.needs_no_password && !user.is_off => {
+            rules += " off"
+        }
+        Ok(_) => {}
+        // `check` reports the invalid rule. As `name:password`, the line would allow everything.
+        Err(_) if rules.split_whitespace().any(is_rule) => {}
+        Err(_) => return None,
+    }
+    let rules = [("rules".to_owned(), Value::String(rules))];
     Some((name.to_owned(), Value::Table(rules.into_iter().collect())))
 }
 
@@ -204,5 +220,32 @@ mod tests {
         ] {
             assert!(line(other).is_none(), "{other}");
         }
+    }
+
+    #[test]
+    fn acl_line_with_an_invalid_rule_is_reported() {
+        let (name, ann) = line("user ann on >hunter2 ~cache:* +nosuch").unwrap();
+        let error = check(&ann).unwrap_err();
+        assert_eq!(name, "ann");
+        assert!(
+            error.contains("+nosuch") && !error.contains("hunter2"),
+            "{error}"
+        );
+    }
+
+    #[test]
+    fn acl_lines_of_users_that_cannot_log_in_are_accepted() {
+        for text in ["user ann", "user\tann\ton ~*", "user ann off nopass +@all"] {
+            let (_, ann) = line(text).unwrap();
+            assert_eq!(check(&ann), Ok(()), "{text}");
+            let ann: User = ann.try_into().unwrap();
+            assert!(ann.account().is_off && !ann.needs_no_password(), "{text}");
+        }
+    }
+
+    #[test]
+    fn password_hashes_and_removed_passwords_are_hidden() {
+        let shown = Rules(format!("#{} >hunter2 <hunter2", "ab".repeat(32))).shown();
+        assert_eq!(shown, "#*** >*** <***");
     }
 }

@@ -5,11 +5,13 @@
 
 use std::sync::Arc;
 
+use ring::digest::{SHA256, digest};
 use rkv_resp::CommandError;
 use rkv_resp::acl::{Account, Rules};
 use rkv_resp::connection::Credentials;
 use subtle::{Choice, ConstantTimeEq};
 
+use super::redact::REDACTED;
 use super::server::RedisConfig;
 
 /// The user who gives a password alone.
@@ -55,6 +57,15 @@ impl RedisConfig {
         is_there.then(account)
     }
 
+    /// Returns the user name of a failed login for ACL LOG. An unknown name is redacted, because
+    /// it is often a password in the wrong position.
+    pub(crate) fn loggable_user(&self, given: &Credentials) -> String {
+        let name = given.user.as_deref().unwrap_or(DEFAULT_USER.as_bytes());
+        let mut names = self.user_names().chain([DEFAULT_USER]);
+        let known = names.find(|known| known.as_bytes() == name);
+        known.unwrap_or(REDACTED).to_owned()
+    }
+
     /// The user that `given` proves to be.
     pub(crate) fn prove(&self, given: &Credentials) -> Result<String, CommandError> {
         if !self.has_users() {
@@ -71,13 +82,25 @@ impl RedisConfig {
             let secrets = account.passwords.iter();
             secrets.map(|secret| (name.as_str(), secret))
         });
-        let mut open = users.filter(|(_, account)| account.is_open());
+        // `redis.password` overrides `nopass`, which Redis writes for its default user.
+        let may_be_open = |name: &str| name != DEFAULT_USER || self.password.is_none();
+        let mut open = users
+            .clone()
+            .filter(|(name, it)| it.is_open() && may_be_open(name));
         let open = open.find(|(name, _)| name.as_bytes() == user);
         let mut proved = open.map(|(name, _)| name.as_str());
         for (name, secret) in default.chain(secrets) {
             let is_he = same(user, name.as_bytes()) & same(&given.password, secret.as_bytes());
             if bool::from(is_he) {
                 proved = Some(name);
+            }
+        }
+        let given_hash = digest(&SHA256, &given.password);
+        for (name, account) in users {
+            for hash in &account.password_hashes {
+                if bool::from(same(user, name.as_bytes()) & same(given_hash.as_ref(), hash)) {
+                    proved = Some(name);
+                }
             }
         }
         proved.map(str::to_owned).ok_or(CommandError::WrongPassword)
@@ -158,5 +181,20 @@ mod tests {
             config.needs_auth(),
             "a password counts whatever else is said"
         );
+    }
+
+    #[test]
+    fn configured_password_overrides_nopass_of_default_user() {
+        let open = Account {
+            needs_no_password: true,
+            ..Account::default()
+        };
+        let config = RedisConfig {
+            password: Some("secret".to_owned()),
+            users: [(DEFAULT_USER.to_owned(), open)].into(),
+            ..RedisConfig::default()
+        };
+        assert!(prove(&config, None, "wrong").is_err());
+        assert_eq!(prove(&config, None, "secret"), Ok("default".to_owned()));
     }
 }

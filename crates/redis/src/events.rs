@@ -12,6 +12,7 @@ use rkv_messages::redis::RedisMessage;
 use rkv_types::EventClasses;
 use tokio::task::JoinHandle;
 
+use super::client::Client;
 use super::server::Server;
 
 /// How often the setting is repeated to one other node.
@@ -92,7 +93,8 @@ impl Server {
         };
         let classes = self.event_classes();
         let databases = self.config.databases.iter().enumerate();
-        for (database, _) in databases.filter(|(_, name)| *keyspace == **name) {
+        for (database, keyspace) in databases.filter(|(_, name)| *keyspace == **name) {
+            let is_allowed = |client: &Client| self.config.may_receive_events(client, keyspace);
             let [of_key, of_event] =
                 ["keyspace", "keyevent"].map(|kind| format!("__{kind}@{database}__:"));
             for [name, key] in events.as_chunks().0 {
@@ -101,8 +103,8 @@ impl Server {
                 {
                     if classes.has(letter) {
                         let channel = [prefix.as_bytes(), channel].concat().into();
-                        self.messages
-                            .publish(false, &channel, &Bytes::copy_from_slice(text));
+                        let text = Bytes::copy_from_slice(text);
+                        self.messages.publish_to(false, &channel, &text, is_allowed);
                     }
                 }
             }

@@ -9,7 +9,8 @@
 //! - `listener` accepts the connection, `threads` picks its runtime, and `connection` drives it
 //! - `socket` and `secure` read and write bytes, in plaintext or over TLS
 //! - `prefetch` looks ahead at requests that are already buffered
-//! - `session` holds per-connection state; `credentials` authenticates the client
+//! - `session` holds per-connection state; `credentials` authenticates the client, and
+//!   `isolation` confines it to the keyspaces of its user
 //! - `commands` implements the commands, using `operation` for one key, `many` for several keys
 //!   and `transaction` for commands queued until EXEC
 //! - `strong` sends requests to strong keyspaces, `bundle` batches them, and `scripts` caches
@@ -20,7 +21,8 @@
 //!   `peers` connects them to the listeners of other nodes
 //!
 //! `server` holds the state that connections share: `client`, `stats`, `command_stats`, `slow_log`
-//! and `acl_log`. `info`, `settings` and `metrics` report on it.
+//! and `acl_log`, without the secrets that `redact` removes. `info`, `settings` and `metrics`
+//! report on it.
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -34,6 +36,7 @@ mod credentials;
 mod events;
 mod inbox;
 mod info;
+mod isolation;
 mod lanes;
 mod listener;
 #[cfg(test)]
@@ -48,6 +51,7 @@ mod pace;
 mod peers;
 mod pipeline;
 mod prefetch;
+mod redact;
 mod scope;
 mod scripts;
 mod secure;

@@ -169,10 +169,21 @@ impl Subscriber {
 impl Messages {
     /// Tells the subscribers of this node; returns how many there are.
     pub(crate) fn publish(&self, is_sharded: bool, channel: &Bytes, text: &Bytes) -> u64 {
+        self.publish_to(is_sharded, channel, text, |_| true)
+    }
+
+    /// Like [`Messages::publish`], but skips the clients for which `is_allowed` returns false.
+    pub(crate) fn publish_to(
+        &self,
+        is_sharded: bool,
+        channel: &Bytes,
+        text: &Bytes,
+        is_allowed: impl Fn(&Client) -> bool,
+    ) -> u64 {
         let [channels, patterns, sharded] = &*self.all.lock();
         let mut count = 0;
         let mut tell = |kind, pattern: Option<&Bytes>, listeners: &BTreeMap<_, Arc<Subscriber>>| {
-            for subscriber in listeners.values() {
+            for subscriber in listeners.values().filter(|it| is_allowed(&it.client)) {
                 count += 1;
                 subscriber.hear(Message {
                     kind,

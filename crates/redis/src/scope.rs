@@ -7,10 +7,13 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use rkv_kv::{Keyspace, KeyspaceTable, KvError};
+use rkv_resp::Reply;
+use rkv_resp::acl::Rules;
 
 use super::server::Server;
 
 /// The server, seen from one keyspace.
+#[derive(Clone)]
 pub(crate) struct Scope {
     server: Arc<Server>,
     pub(crate) keyspace: Keyspace,
@@ -18,6 +21,8 @@ pub(crate) struct Scope {
     pub(crate) strong: Option<Arc<str>>,
     /// Where the keyspace was looked up.
     table: Arc<KeyspaceTable>,
+    /// The rules of the connection's user; `None` allows everything.
+    rules: Option<Arc<Rules>>,
 }
 
 impl Scope {
@@ -42,9 +47,28 @@ impl Scope {
         &self.server
     }
 
-    /// The same server, seen from another keyspace.
-    pub(crate) fn elsewhere(&self, name: &str) -> Result<Arc<Scope>, KvError> {
-        Scope::of(&self.server, name)
+    /// Returns the scope of the quorum keyspace that a KEYSPACE option names, or the error reply.
+    pub(crate) fn elsewhere(&self, name: &str) -> Result<Arc<Scope>, Reply> {
+        if self.server.strong(name).is_some() {
+            return Err(Reply::error(format!(
+                "ERR '{name}' is a strong keyspace, which does not serve this command; use RKV.USE and plain Redis commands"
+            )));
+        }
+        Scope::of(&self.server, name).map_err(|error| Reply::error(error.redis_text()))
+    }
+
+    /// Returns the same keyspace for a user with these rules.
+    pub(crate) fn for_user(&self, rules: Option<Arc<Rules>>) -> Arc<Scope> {
+        Arc::new(Scope {
+            rules,
+            ..self.clone()
+        })
+    }
+
+    /// Returns a function that tells whether a channel is hidden from the connection's user.
+    pub(crate) fn channel_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
+        let (server, rules) = (self.server.clone(), self.rules.clone());
+        move |channel| server.config.hides_channel(rules.as_deref(), channel)
     }
 
     fn with(server: &Arc<Server>, keyspace: Keyspace, strong: Option<Arc<str>>) -> Arc<Scope> {
@@ -53,13 +77,15 @@ impl Scope {
             server: server.clone(),
             keyspace,
             strong,
+            rules: None,
         })
     }
 
     /// The same keyspace as it is now, if any has changed.
     pub(crate) fn renewed(&self) -> Option<Arc<Scope>> {
         let is_current = self.server.engine.has_keyspaces(&self.table);
-        (!is_current).then(|| Scope::new(&self.server, &self.keyspace.name))
+        (!is_current)
+            .then(|| Scope::new(&self.server, &self.keyspace.name).for_user(self.rules.clone()))
     }
 }
 

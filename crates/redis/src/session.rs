@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_resp::acl::{Denied, Rules};
 use rkv_resp::connection::{Credentials, ReplyMode};
-use rkv_resp::error::shown;
 use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Limits, Protocol, Reply};
 
@@ -45,10 +44,11 @@ pub(crate) struct Session {
 
 impl Session {
     pub(crate) fn new(server: Arc<Server>, client: Arc<Client>) -> Session {
+        let rules = server.config.rules_of(DEFAULT_USER);
         Session {
             is_authenticated: !server.config.needs_auth(),
-            rules: server.config.rules_of(DEFAULT_USER),
-            scope: Scope::new(&server, server.config.first_database()),
+            scope: Scope::new(&server, server.config.first_database()).for_user(rules.clone()),
+            rules,
             server,
             client,
             protocol: Protocol::Resp2,
@@ -99,7 +99,7 @@ impl Session {
         }
         match Scope::of(&self.server, keyspace) {
             Ok(scope) => {
-                self.scope = scope;
+                self.scope = scope.for_user(self.rules.clone());
                 Reply::OK
             }
             Err(error) => Reply::error(error.redis_text()),
@@ -194,10 +194,9 @@ impl Session {
     /// A client that fails to prove itself anew stays who it was.
     pub(crate) fn prove(&mut self, credentials: &Credentials) -> Result<(), CommandError> {
         let user = self.server.config.prove(credentials).inspect_err(|_| {
-            let tried = credentials.user.as_deref();
-            let tried = tried.unwrap_or(DEFAULT_USER.as_bytes());
+            let tried = self.server.config.loggable_user(credentials);
             let object = Bytes::from_static(b"AUTH");
-            self.log("auth", object, shown(tried), false);
+            self.log("auth", object, tried, false);
         })?;
         self.is_authenticated = true;
         self.rules = self.server.config.rules_of(&user);
@@ -212,6 +211,7 @@ impl Session {
             drop(shown);
             self.scope = Scope::new(&self.server, &keyspace);
         }
+        self.scope = self.scope.for_user(self.rules.clone());
         Ok(())
     }
 
@@ -248,6 +248,7 @@ impl Session {
         self.protocol = Protocol::Resp2;
         self.is_authenticated = !self.server.config.needs_auth();
         self.rules = self.server.config.rules_of(DEFAULT_USER);
+        self.scope = self.scope.for_user(self.rules.clone());
         self.is_silent = false;
         self.skips_next = false;
         let mut shown = self.client.shown.lock();

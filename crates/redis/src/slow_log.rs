@@ -1,7 +1,7 @@
 //! SLOWLOG.
 //!
 //! A command is slow when its reply took longer than `slowlog-log-slower-than`, replicas included. Entries are shortened as
-//! in Redis, and `slowlog-max-len` says how many are kept.
+//! in Redis, and `slowlog-max-len` says how many are kept. Passwords are redacted.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -12,6 +12,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_resp::Reply;
 use rkv_resp::frame::detach;
+
+use super::redact::redact;
 
 /// Commands that take so long are slow, until CONFIG SET says otherwise: Redis' own default.
 const SLOWER_THAN_US: i64 = 10_000;
@@ -138,6 +140,7 @@ impl Entry {
 fn bounded(args: &[Bytes], count: usize) -> Vec<Bytes> {
     let shown = if count > ARGS { ARGS - 1 } else { count };
     let mut kept: Vec<Bytes> = args.iter().take(shown).map(bounded_arg).collect();
+    redact(&mut kept);
     if count > kept.len() {
         let more = count - kept.len();
         kept.push(format!("... ({more} more arguments)").into());

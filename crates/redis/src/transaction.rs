@@ -6,7 +6,10 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use rkv_resp::connection::{hello, select};
 use rkv_resp::{Args, CommandError, Name, Request};
+
+use super::server::RedisConfig;
 
 /// The commands of a transaction may take so much.
 pub(crate) const MOST_BYTES: usize = 64 << 20;
@@ -94,6 +97,41 @@ impl Transaction {
     }
 }
 
+/// Returns whether a queued command may switch the connection of `user` to a keyspace for which
+/// `matches` returns true.
+pub(crate) fn may_select(
+    config: &RedisConfig,
+    user: impl FnOnce() -> String,
+    name: Name,
+    args: &[Bytes],
+    matches: impl Fn(&str) -> bool,
+) -> bool {
+    // Considers all users, so that the reply reveals nothing about the named one.
+    let by_login = || {
+        let mut homes = config
+            .users
+            .values()
+            .filter_map(|it| it.keyspace.as_deref())
+            .peekable();
+        let shared = homes.peek().and(config.databases.first());
+        homes.chain(shared.map(String::as_str)).any(&matches)
+    };
+    match (name.spec().text, args) {
+        ("select", [_, index]) => {
+            let keyspace = select(index)
+                .ok()
+                .and_then(|index| config.database(index, &user()));
+            keyspace.is_some_and(&matches)
+        }
+        ("rkv.use", [_, keyspace]) => matches(&String::from_utf8_lossy(keyspace)),
+        ("auth", _) => by_login(),
+        ("hello", [_, options @ ..]) => {
+            hello(options).is_ok_and(|it| it.credentials.is_some()) && by_login()
+        }
+        _ => false,
+    }
+}
+
 /// The same request in one allocation of its own.
 fn copied(request: &Request) -> Request {
     let mut all = BytesMut::with_capacity(request.args.iter().map(Bytes::len).sum());
@@ -135,6 +173,29 @@ mod tests {
         assert_eq!(transaction.next(), Some((Name::SET, set, false)));
         assert_eq!(transaction.next(), Some((Name::GET, get, false)));
         assert_eq!(transaction.next(), None);
+    }
+
+    #[test]
+    fn login_may_select_the_keyspace_of_any_user() {
+        let may_select_strong = |home: Option<&str>, name, words: &[&'static str]| {
+            let ann = rkv_resp::acl::Account {
+                keyspace: home.map(str::to_owned),
+                .."pw".into()
+            };
+            let config = RedisConfig {
+                users: [("ann".to_owned(), ann)].into(),
+                ..RedisConfig::default()
+            };
+            may_select(&config, String::new, name, &request(words).args, |it| {
+                it == "strong"
+            })
+        };
+        let (auth, hello) = (["AUTH", "bob", "pw"], ["HELLO", "3", "AUTH", "ann", "pw"]);
+        assert!(may_select_strong(Some("strong"), Name::AUTH, &auth));
+        assert!(may_select_strong(Some("strong"), Name::HELLO, &hello));
+        assert!(!may_select_strong(Some("strong"), Name::HELLO, &hello[..2]));
+        assert!(!may_select_strong(Some("orders"), Name::AUTH, &auth));
+        assert!(!may_select_strong(None, Name::AUTH, &auth));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 
 mod account;
 mod commands;
+mod unserved;
 
 use std::fmt::Write as _;
 
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use crate::glob::matches;
 use crate::{CommandError, Reply};
 
-pub use account::Account;
+pub use account::{Account, PasswordHash};
 use commands::{Access, Command};
 
 /// What an error of Redis says of a name that is none.
@@ -27,6 +28,8 @@ pub struct User {
     pub rules: Rules,
     /// `>password`: one of them proves him.
     pub passwords: Vec<String>,
+    /// `#hash`: the hashes of further passwords.
+    pub password_hashes: Vec<PasswordHash>,
     /// `nopass`: any does.
     pub needs_no_password: bool,
     /// `off`: none does.
@@ -47,6 +50,8 @@ pub struct Rules {
 struct Selector {
     /// By the number of the command.
     allows: Vec<bool>,
+    /// `+select|1`: commands, by number, that are allowed with this first argument.
+    first_args: Vec<(usize, String)>,
     /// The rules about commands that count, as they were given.
     commands: Vec<String>,
     keys: Vec<KeyPattern>,
@@ -145,58 +150,101 @@ impl Default for Rules {
 }
 
 impl User {
-    /// Reads rules; an error names the one that is none.
+    /// Parses rules. The error identifies the invalid rule without quoting a password.
     pub fn parse(text: &str) -> Result<User, String> {
         let mut user = User::default();
-        for rule in words(text)? {
-            // What begins with no sign may be a password.
-            let told = |why: String| match rule.starts_with(['+', '-', '~', '%', '&', '(']) {
-                true => format!("'{rule}': {why}"),
-                false => format!("a word that is no rule: {why}"),
+        let mut selector: Option<Selector> = None;
+        for (position, word) in (1..).zip(text.split_whitespace()) {
+            let mut rule = word;
+            if let Some(first) = word.strip_prefix('(').filter(|_| selector.is_none()) {
+                (rule, selector) = (first, Some(Selector::default()));
+            }
+            let result = match (&mut selector, rule.strip_suffix(')')) {
+                (None, _) => user.take(rule),
+                (Some(_), None) if rule.is_empty() => Ok(()),
+                (Some(open), None) => open.take(rule),
+                (Some(open), Some(last)) => {
+                    let result = if last.is_empty() {
+                        Ok(())
+                    } else {
+                        open.take(last)
+                    };
+                    user.rules.selectors.extend(selector.take());
+                    result
+                }
             };
-            user.take(rule).map_err(told)?;
+            // Any other word may be a password.
+            result.map_err(|why| match rule.starts_with(['+', '-', '~', '%', '&']) {
+                true => format!("'{rule}': {why}"),
+                false => format!("word {position} of the rules: {why}"),
+            })?;
         }
-        Ok(user)
+        match selector {
+            Some(_) => Err("a parenthesis is not closed".to_owned()),
+            None => Ok(user),
+        }
+    }
+
+    /// Returns whether the rules give a password or a password hash.
+    pub fn has_password(&self) -> bool {
+        !self.passwords.is_empty() || !self.password_hashes.is_empty()
     }
 
     fn take(&mut self, rule: &str) -> Result<(), String> {
-        match rule {
-            "on" => self.is_off = false,
-            "off" => self.is_off = true,
-            "nopass" => {
-                self.needs_no_password = true;
+        let keyword = rule.to_ascii_lowercase();
+        match (keyword.as_str(), rule.split_at_checked(1)) {
+            ("on", _) => self.is_off = false,
+            ("off", _) => self.is_off = true,
+            ("nopass" | "resetpass", _) => {
+                self.needs_no_password = keyword == "nopass";
                 self.passwords.clear();
+                self.password_hashes.clear();
             }
-            "resetpass" => {
+            ("reset", _) => *self = User::default(),
+            ("clearselectors", _) => self.rules.selectors.truncate(1),
+            ("sanitize-payload" | "skip-sanitize-payload", _) => {}
+            (_, Some((">", password))) => {
                 self.needs_no_password = false;
-                self.passwords.clear();
+                self.passwords.push(password.to_owned());
             }
-            "reset" => *self = User::default(),
-            "clearselectors" => self.rules.selectors.truncate(1),
-            "sanitize-payload" | "skip-sanitize-payload" => {}
-            _ => {
-                if let Some(password) = rule.strip_prefix('>') {
-                    self.needs_no_password = false;
-                    self.passwords.push(password.to_owned());
-                } else if let Some(names) = rule.strip_prefix("keyspace=") {
-                    let names = names.split(',').map(str::to_owned);
-                    self.rules.keyspaces.extend(names);
-                } else if let Some(inner) = rule.strip_prefix('(') {
-                    let inner = inner.strip_suffix(')').unwrap_or(inner);
-                    let mut selector = Selector::default();
-                    for rule in inner.split_whitespace() {
-                        selector.take(rule)?;
-                    }
-                    self.rules.selectors.push(selector);
-                } else if rule.starts_with(['#', '<', '!']) {
-                    return Err("passwords are given as they are, by '>'".to_owned());
-                } else {
-                    self.rules.selectors[0].take(rule)?;
-                }
+            (_, Some(("#", digits))) => {
+                self.needs_no_password = false;
+                self.password_hashes.push(parse_hash(digits)?);
             }
+            (_, Some(("<", password))) => remove(&mut self.passwords, &password.to_owned())?,
+            (_, Some(("!", digits))) => remove(&mut self.password_hashes, &parse_hash(digits)?)?,
+            _ if keyword.starts_with("keyspace=") => {
+                let names = rule["keyspace=".len()..].split(',');
+                self.rules.keyspaces.extend(names.map(str::to_owned));
+            }
+            _ => self.rules.selectors[0].take(rule)?,
         }
         Ok(())
     }
+}
+
+fn parse_hash(digits: &str) -> Result<PasswordHash, String> {
+    let byte = |pair: &[u8]| {
+        let digit = |at| char::from(*pair.get(at)?).to_digit(16);
+        u8::try_from(digit(0)? * 16 + digit(1)?).ok()
+    };
+    let bytes: Option<Vec<u8>> = digits.as_bytes().chunks(2).map(byte).collect();
+    let hash = bytes.and_then(|bytes| bytes.try_into().ok());
+    hash.ok_or_else(|| "a password hash must have 64 hexadecimal digits".to_owned())
+}
+
+fn remove<T: PartialEq>(passwords: &mut Vec<T>, password: &T) -> Result<(), String> {
+    if !passwords.contains(password) {
+        return Err("the password to remove was not given before in the same form".to_owned());
+    }
+    passwords.retain(|it| it != password);
+    Ok(())
+}
+
+/// If `channel` carries keyspace events, returns what follows the `@`: the database number first.
+pub fn event_channel_suffix(channel: &[u8]) -> Option<&[u8]> {
+    let prefixes = [b"__keyspace@", b"__keyevent@"];
+    prefixes.iter().find_map(|it| channel.strip_prefix(*it))
 }
 
 /// Whether this one of the arguments follows STORE.
@@ -205,28 +253,13 @@ fn is_stored(args: &[Bytes], key: &Bytes) -> bool {
     pairs.any(|pair| std::ptr::eq(&pair[1], key) && pair[0].eq_ignore_ascii_case(b"store"))
 }
 
-/// The rules in `text`; one in parentheses is one.
-fn words(text: &str) -> Result<Vec<&str>, String> {
-    let (mut words, mut rest) = (Vec::new(), text.trim());
-    while !rest.is_empty() {
-        let end = match rest.starts_with('(') {
-            true => rest.find(')').map(|at| at + 1),
-            false => Some(rest.find(char::is_whitespace).unwrap_or(rest.len())),
-        };
-        let end = end.ok_or_else(|| format!("'{rest}': its parenthesis is not closed"))?;
-        words.push(&rest[..end]);
-        rest = rest[end..].trim_start();
-    }
-    Ok(words)
-}
-
 impl Selector {
     fn take(&mut self, rule: &str) -> Result<(), String> {
         let both = Access {
             reads: true,
             writes: true,
         };
-        match rule {
+        match rule.to_ascii_lowercase().as_str() {
             "allcommands" => self.command("+", "@all"),
             "nocommands" => self.command("-", "@all"),
             "allkeys" => self.key("*", both),
@@ -245,15 +278,13 @@ impl Selector {
                 Some(("&", pattern)) => self.channel(pattern),
                 Some(("%", rest)) => {
                     let (access, pattern) = rest.split_once('~').ok_or("Syntax error")?;
-                    let access = Access {
-                        reads: access.eq_ignore_ascii_case("r")
-                            || access.eq_ignore_ascii_case("rw"),
-                        writes: access.eq_ignore_ascii_case("w")
-                            || access.eq_ignore_ascii_case("rw"),
+                    let (reads, writes) = match access.to_ascii_lowercase().as_str() {
+                        "r" => (true, false),
+                        "w" => (false, true),
+                        "rw" | "wr" => (true, true),
+                        _ => return Err("Syntax error".to_owned()),
                     };
-                    if access == Access::default() {
-                        return Err("Syntax error".to_owned());
-                    }
+                    let access = Access { reads, writes };
                     self.key(pattern, access)
                 }
                 _ => Err("Syntax error".to_owned()),
@@ -279,9 +310,11 @@ impl Selector {
             }
             None => commands::named(&name),
         };
-        if named.is_empty() {
-            return Err(UNKNOWN.to_owned());
+        if named.is_empty() && !unserved::contains(&name) {
+            let first_arg = commands::with_first_arg(&name).filter(|_| sign == "+");
+            self.first_args.push(first_arg.ok_or(UNKNOWN)?);
         }
+        self.first_args.retain(|(at, _)| !named.contains(at));
         for at in named {
             self.allows[at] = sign == "+";
         }
@@ -309,7 +342,15 @@ impl Selector {
 
     fn check(&self, at: usize, args: &[Bytes], keys: &[&Bytes]) -> Result<(), Denied> {
         let command = &commands::all()[at];
-        if !command.is_free && !self.allows.get(at).is_some_and(|allowed| *allowed) {
+        let allows_first_arg = |(number, arg): &(usize, String)| {
+            *number == at
+                && args
+                    .get(1)
+                    .is_some_and(|it| it.eq_ignore_ascii_case(arg.as_bytes()))
+        };
+        let is_allowed =
+            self.allows.get(at) == Some(&true) || self.first_args.iter().any(allows_first_arg);
+        if !command.is_free && !is_allowed {
             return Err(Denied::Command(command.text));
         }
         for (number, key) in keys.iter().enumerate() {
@@ -420,6 +461,13 @@ impl Rules {
     /// Whether a request may be carried out; `keys` are its keys in their order.
     pub fn check(&self, args: &[Bytes], keys: &[&Bytes]) -> Result<(), Denied> {
         let at = commands::asked(args).map_err(Denied::Unknown)?;
+        // Subscribers could not tell such a message from an event of another keyspace.
+        if self.has_keyspaces()
+            && commands::all()[at].text == "publish"
+            && let Some(channel) = args.get(1).filter(|it| event_channel_suffix(it).is_some())
+        {
+            return Err(Denied::Channel(channel.clone()));
+        }
         let mut denied: Option<Denied> = None;
         for selector in &self.selectors {
             match selector.check(at, args, keys) {
@@ -609,6 +657,65 @@ mod tests {
         assert!(limited.check_keyspace("orders").is_ok());
         assert!(limited.check_keyspace("default").is_err());
         assert!(Rules::everything().check_keyspace("default").is_ok());
+    }
+
+    #[test]
+    fn rules_are_parsed_as_redis_writes_them() {
+        for (rules, line, expected) in [
+            ("ON ALLKEYS AllCommands", "get k:a", "OK"),
+            ("+incr %WR~k:*", "incr k:a", "OK"),
+            ("(~k:(a)b +get) +ping", "get k:(a)b", "OK"),
+            ("( ~k:a +get )", "get k:a", "OK"),
+            ("+@all -client|pause +acl|setuser", "ping", "OK"),
+            ("+select|1", "select 1", "OK"),
+            ("+select|1", "select 0", "run the 'select' command"),
+            (
+                "+select|1 -@connection",
+                "select 1",
+                "run the 'select' command",
+            ),
+        ] {
+            assert_eq!(dry_run(rules, line), expected, "{rules}");
+            // Scripts receive the rules in this form.
+            let text = User::parse(rules).unwrap().rules.text();
+            assert_eq!(dry_run(&text, line), expected, "{text}");
+        }
+        assert!(User::parse("+@all -select|1").is_err());
+    }
+
+    #[test]
+    fn passwords_and_hashes_are_added_and_removed() {
+        let (one, two) = ("0a".repeat(32), "Ff".repeat(32));
+        let user = User::parse(&format!("nopass #{one} #{two} !{one} >a >b <a")).unwrap();
+        assert_eq!(user.password_hashes, [[0xff; 32]]);
+        assert_eq!(user.passwords, ["b"]);
+        assert!(!user.needs_no_password);
+        assert!(
+            !User::parse(&format!("#{one} RESETPASS"))
+                .unwrap()
+                .has_password()
+        );
+        for invalid in [
+            format!("#{one}0"),
+            format!("!{one}"),
+            "#".to_owned() + &"+a".repeat(32),
+        ] {
+            assert!(User::parse(&invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn parse_errors_do_not_quote_passwords() {
+        for rules in [
+            "(+get >hunter2",
+            "(>hunter2 +get)",
+            "<hunter2",
+            "#hunter2",
+            "hunter2",
+        ] {
+            let error = User::parse(rules).err().unwrap();
+            assert!(!error.contains("hunter2"), "{error}");
+        }
     }
 
     /// Lost without it: ACL CAT leaves out what strong keyspaces serve.

@@ -95,13 +95,17 @@ counts for itself, and the number is the sum:
 
 EVAL, EVALSHA and their read-only forms run Lua 5.1 on strong keyspaces, with the libraries that Redis has: `cjson`, `cmsgpack`, `bit`, `struct`.
 
-- A script is atomic. It may use keys that it was not given, where the keyspace has one shard, as database 1 has.
+[The sandbox](../scripts/README.md) has its own page.
+
+- A script is atomic. It may use keys that it did not declare if the keyspace cannot split, as on database 1. If `shards` allows more than one, a
+  script that leaves the slot of its declared keys is aborted without effect, even while there is only one shard.
 - It is ended after 5 seconds, 2,000,000,000 steps or 64 MiB of memory, and by SCRIPT KILL. Nothing of it holds then, and the error says which it
   was. Other writes to its keyspace wait while it runs, reads do not.
 - A script whose leader dies is sent to the next one, and is carried out once. Should that die as well, as it would of a script that brings nodes
   down, the caller's connection ends.
 - All nodes find a script that one was given. SCRIPT LOAD gives it to all that are up, so it outlives the node that was told. A script that
-  only EVAL brought may be lost with its node; clients that are told `NOSCRIPT` send it again by themselves.
+  only EVAL brought may be lost with its node, or evicted: a node caches the most recently used 64 MiB of them.
+  Clients that are told `NOSCRIPT` send it again by themselves.
 
 ## Keyspace events
 
@@ -112,6 +116,7 @@ Strong keyspaces that have a number in `redis.databases` publish Redis's events,
 replicas agree on no order of writes.
 
 - A subscriber of any node hears of all keys, once the write is committed, in the order of each shard's log.
+- A user with a `keyspace=` rule receives only the events of those keyspaces.
 - An event is sent at most once. It may be lost when its leader changes or a node is cut off. Nodes of versions without events publish none.
 - CONFIG SET holds for all nodes as long as one of them runs; one that starts learns it within seconds. `redis.notify_keyspace_events` holds from the
   start.
@@ -128,6 +133,7 @@ MULTI, EXEC and DISCARD work as in Redis for plain reads and writes: commands ar
   side by side, and other clients may see some of them before the others.
 - A command that is refused, unknown, or has the wrong number of arguments is told when it is queued; EXEC then answers `EXECABORT` and
   carries out nothing.
+- SELECT, RKV.USE and AUTH are rejected when queued if they could switch to a strong keyspace. Send them before MULTI.
 - When a command fails at EXEC, for want of a quorum for example, its place in the reply holds the error. The others stand, as in Redis.
 - EXEC is carried out to its end although the client is gone, for up to 10 seconds; not if the node dies meanwhile.
 - WATCH is refused, and so is the transaction behind it: nothing here can tell whether a watched key was changed.

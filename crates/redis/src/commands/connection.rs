@@ -160,7 +160,9 @@ fn kill(session: &mut Session, kill: &Kill) -> Result<Reply, CommandError> {
         return Err(unknown_user(user));
     }
     let mut killed = 0;
-    for client in session.server.clients() {
+    let mut clients = session.server.clients();
+    clients.retain(|client| session.may_see_client(client));
+    for client in clients {
         let is_me = client.id == session.client.id;
         if !is_meant(kill, &client, session.server.local) || (is_me && kill.skips_me) {
             continue;
@@ -209,7 +211,7 @@ fn list(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandErr
         ClientFilter::None => false,
     };
     let mut clients = session.server.clients();
-    clients.retain(is_shown);
+    clients.retain(|client| is_shown(client) && session.may_see_client(client));
     let lines: String = clients.iter().map(|client| line(session, client)).collect();
     Ok(Reply::Verbatim(lines.into()))
 }

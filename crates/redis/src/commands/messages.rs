@@ -111,17 +111,22 @@ fn channels(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Result<Wor
         return Err(args.wrong_number());
     }
     let kind = Kind::named(is_sharded);
+    let is_hidden = scope.channel_filter();
     Ok(ask(
         scope,
         copied(args.from(2)),
         move |number| RedisMessage::Channels { number, is_sharded },
         move |scope, texts| (0, scope.messages.channels(kind, texts.first())),
-        |_, _, found| Reply::bulks(found.into_iter().collect::<BTreeSet<Bytes>>()),
+        move |_, _, mut found| {
+            found.retain(|channel| !is_hidden(channel));
+            Reply::bulks(BTreeSet::from_iter(found))
+        },
     ))
 }
 
 fn listeners(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Work {
     let kind = Kind::named(is_sharded);
+    let is_hidden = scope.channel_filter();
     ask(
         scope,
         copied(args.from(2)),
@@ -131,12 +136,13 @@ fn listeners(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Work {
             (0, texts.iter().map(|name| count(name).into()).collect())
         },
         // Each node has answered with a number for each channel.
-        |_, channels, found| {
+        move |_, channels, found| {
             let length = channels.len();
             let all = channels.into_iter().enumerate().flat_map(|(at, name)| {
                 let counts = found.iter().skip(at).step_by(length);
                 let counts = counts.filter_map(|text| integer::parse(text));
-                [Reply::Bulk(name), Reply::Integer(counts.sum())]
+                let count = if is_hidden(&name) { 0 } else { counts.sum() };
+                [Reply::Bulk(name), Reply::Integer(count)]
             });
             Reply::Array(all.collect())
         },

@@ -59,7 +59,7 @@ fn in_keyspace(server: &Scope, options: &Options, key: Bytes, ask: Ask) -> Work 
     };
     match server.elsewhere(&String::from_utf8_lossy(name)) {
         Ok(scope) => Work::KeyIn(scope, key, ask),
-        Err(error) => Work::Reply(failed(&error)),
+        Err(reply) => Work::Reply(reply),
     }
 }
 

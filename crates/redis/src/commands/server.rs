@@ -11,7 +11,9 @@ use super::{Family, Function, help, wait};
 pub(super) const COMMANDS: Family = &[
     (
         "info",
-        Function::Session(|session, args| Ok(info::info(&session.server, args.from(1)))),
+        Function::Session(|session, args| {
+            Ok(session.filter_info(info::info(&session.server, args.from(1))))
+        }),
     ),
     ("time", Function::Session(time)),
     (

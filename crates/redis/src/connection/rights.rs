@@ -9,6 +9,7 @@ use rkv_resp::acl::{Denied, Rules};
 use rkv_resp::command::find;
 use rkv_resp::{CommandError, Reply, Request, describe};
 
+use super::super::isolation;
 use super::Connection;
 
 impl Connection {
@@ -31,29 +32,7 @@ pub(crate) fn check(rules: &Arc<Rules>, request: &Request, keyspace: &str) -> Re
     let args = &request.args;
     let keys = keys_of(request).map_err(Denied::Unknown)?;
     rules.check(args, &keys)?;
-    let name = args[0].to_ascii_lowercase();
-    // It empties others too.
-    if name == b"flushall"[..] && rules.has_keyspaces() {
-        return Err(Denied::Command("flushall"));
-    }
-    let named = match name.starts_with(b"rkv.") {
-        true => named_keyspace(&name, args),
-        false => None,
-    };
-    match named {
-        Some(name) => rules.check_keyspace(&String::from_utf8_lossy(name)),
-        None if Rules::is_about_keys(args) => rules.check_keyspace(keyspace),
-        None => Ok(()),
-    }
-}
-
-/// What follows KEYSPACE among the options of an `RKV.` command.
-fn named_keyspace<'a>(name: &[u8], args: &'a [Bytes]) -> Option<&'a Bytes> {
-    let options = args.get(if name == b"rkv.put" { 3 } else { 2 }..)?;
-    let mut pairs = options.chunks_exact(2);
-    pairs
-        .find(|pair| pair[0].eq_ignore_ascii_case(b"keyspace"))
-        .map(|pair| &pair[1])
+    isolation::check(rules, request, !keys.is_empty(), keyspace)
 }
 
 /// Its keys; an error is the reply to what is no request at all.

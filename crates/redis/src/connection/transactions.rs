@@ -12,7 +12,7 @@ use super::super::commands::{self, Function, Step};
 use super::super::output::Output;
 use super::super::server::FREE_BYTES;
 use super::super::slots::Manner;
-use super::super::transaction::Transaction;
+use super::super::transaction::{Transaction, may_select};
 use super::{CLOSE_WITHIN, Connection, Turn};
 
 const QUEUED: Reply = Reply::Simple(std::borrow::Cow::Borrowed("QUEUED"));
@@ -23,6 +23,8 @@ impl Connection {
     pub(super) fn go_on_in_transaction(&mut self) -> bool {
         let next = self.transaction.as_mut().and_then(|it| it.next());
         if let Some((name, request, is_silent)) = next {
+            // A queued AUTH may have changed the user or the keyspace since this command was queued.
+            let denied = self.refusal_by_rules(&request);
             if self.transaction.as_ref().is_some_and(|it| it.len() == 0) {
                 self.transaction = None;
             }
@@ -31,7 +33,10 @@ impl Connection {
                 is_silent,
                 lands: false,
             };
-            self.carry_out_named(manner, name, request, None);
+            match denied {
+                Some(reply) => self.pipeline.answered(manner, reply),
+                None => self.carry_out_named(manner, name, request, None),
+            }
             return true;
         }
         if self.closing.is_some() {
@@ -74,6 +79,15 @@ impl Connection {
 
     fn queue(&mut self, name: Name, request: &Request) -> Result<(), Reply> {
         self.refusal_of(name, request.clone())?;
+        let server = &self.admitted.server;
+        let user = || self.session.client.shown.lock().user.clone();
+        let is_strong = |keyspace: &str| server.strong(keyspace).is_some();
+        if may_select(&server.config, user, name, &request.args, is_strong) {
+            return Err(Reply::error(format!(
+                "ERR {} inside MULTI must not switch to a strong keyspace; send it before MULTI",
+                name.spec().text.to_ascii_uppercase()
+            )));
+        }
         let Some(transaction) = &mut self.transaction else {
             return Ok(());
         };

@@ -5,10 +5,11 @@ use rkv_resp::acl::User;
 use super::*;
 use rkv_resp::acl::Account;
 
-fn account(rules: &str) -> Account {
+pub(super) fn account(rules: &str) -> Account {
     let user = User::parse(rules).unwrap();
     Account {
         passwords: user.passwords,
+        password_hashes: user.password_hashes,
         needs_no_password: user.needs_no_password,
         is_off: user.is_off,
         keyspace: None,

@@ -4,11 +4,16 @@ use std::sync::Arc;
 
 use super::Rules;
 
+/// The SHA-256 hash of a password, as in the ACL rule `#hash`.
+pub type PasswordHash = [u8; 32];
+
 /// The credentials and permissions of a configured user.
 #[derive(Clone, Default)]
 pub struct Account {
     /// Any one of these authenticates the user.
     pub passwords: Vec<String>,
+    /// So does a password with one of these hashes.
+    pub password_hashes: Vec<PasswordHash>,
     /// Whether every password is accepted.
     pub needs_no_password: bool,
     /// Whether the user is disabled.

@@ -103,6 +103,16 @@ pub(super) fn named(text: &str) -> Vec<usize> {
     found.map(|(at, _)| at).collect()
 }
 
+/// Splits `select|1` into the command's number and the argument. Returns `None` unless the command
+/// exists and has no subcommands.
+pub(super) fn with_first_arg(text: &str) -> Option<(usize, String)> {
+    let (name, arg) = text.split_once('|')?;
+    match named(name)[..] {
+        [at] if !arg.is_empty() => Some((at, arg.to_owned())),
+        _ => None,
+    }
+}
+
 /// That which a request asks for. What nobody knows is an error: it must not pass for want of a rule.
 pub(super) fn asked(args: &[Bytes]) -> Result<usize, CommandError> {
     let lower = |arg: &Bytes| String::from_utf8_lossy(arg).to_ascii_lowercase();

@@ -189,7 +189,7 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         usage: "script",
         summary: "Keeps a script, and returns its digest.",
-        differences: "All nodes that are up keep it; others ask for it when they are to run it. All scripts of a node take at most 64 MiB.",
+        differences: "All nodes that are up keep it; others ask for it when they are to run it. It is never evicted. Fails with `OOM` once the loaded scripts take 64 MiB.",
         ..SCRIPT
     },
     Spec {

@@ -1,0 +1,116 @@
+//! Confines a user with a `keyspace=` rule to those keyspaces.
+//!
+//! A command that reads or writes data is checked against the keyspace that it runs on. A command
+//! whose effect or reply spans all keyspaces is either denied or has its reply filtered.
+
+use bytes::Bytes;
+use rkv_resp::acl::{Denied, Rules, event_channel_suffix};
+use rkv_resp::command::find;
+use rkv_resp::{Reply, Request};
+
+use super::client::Client;
+use super::commands::{self, Function};
+use super::server::RedisConfig;
+use super::session::Session;
+
+/// Commands that reveal or change the state of all keyspaces.
+const GLOBAL_COMMANDS: [&str; 8] = [
+    "acl|log",
+    "config|resetstat",
+    "config|set",
+    "flushall",
+    "script|flush",
+    "script|kill",
+    "slowlog|get",
+    "slowlog|reset",
+];
+
+/// Checks that `request` stays within the keyspaces of `rules` on a connection that has selected
+/// the keyspace `selected`.
+pub(crate) fn check(
+    rules: &Rules,
+    request: &Request,
+    has_keys: bool,
+    selected: &str,
+) -> Result<(), Denied> {
+    if !rules.has_keyspaces() {
+        return Ok(());
+    }
+    let spec = find(request).ok();
+    if let Some(spec) = spec.filter(|spec| GLOBAL_COMMANDS.contains(&spec.text)) {
+        return Err(Denied::Command(spec.text));
+    }
+    if let Some(name) = named_keyspace(&request.args) {
+        return rules.check_keyspace(&String::from_utf8_lossy(name));
+    }
+    // ACL categories are not enough: CLUSTER GETKEYSINSLOT is only `@slow`, for example.
+    let function = spec.and_then(|spec| commands::function(spec.name).ok());
+    let uses_store = matches!(function, Some(Function::Store(_)));
+    match has_keys || uses_store || Rules::is_about_keys(&request.args) {
+        true => rules.check_keyspace(selected),
+        false => Ok(()),
+    }
+}
+
+/// Returns the value of the KEYSPACE option of an `RKV.` command.
+fn named_keyspace(args: &[Bytes]) -> Option<&Bytes> {
+    let options = match &args.first()?.to_ascii_lowercase()[..] {
+        b"rkv.put" => args.get(3..)?,
+        name if name.starts_with(b"rkv.") => args.get(2..)?,
+        _ => return None,
+    };
+    let mut pairs = options.chunks_exact(2);
+    let pair = pairs.find(|pair| pair[0].eq_ignore_ascii_case(b"keyspace"));
+    pair.map(|pair| &pair[1])
+}
+
+impl RedisConfig {
+    /// Returns whether the current user of `client` may receive the events of `keyspace`.
+    pub(crate) fn may_receive_events(&self, client: &Client, keyspace: &str) -> bool {
+        let rules = self.rules_of(&client.shown.lock().user);
+        rules.is_none_or(|rules| rules.check_keyspace(keyspace).is_ok())
+    }
+
+    /// Returns whether `channel` carries the events of a keyspace that `rules` do not allow. The
+    /// name of such a channel can contain a key.
+    pub(crate) fn hides_channel(&self, rules: Option<&Rules>, channel: &[u8]) -> bool {
+        let both = rules.zip(event_channel_suffix(channel));
+        both.is_some_and(|(rules, suffix)| self.hides_database(rules, suffix))
+    }
+
+    /// Returns whether `text` starts with the number of a database that `rules` do not allow.
+    fn hides_database(&self, rules: &Rules, text: &[u8]) -> bool {
+        let digits = text.split(|byte| !byte.is_ascii_digit()).next();
+        let index = digits.and_then(|digits| str::from_utf8(digits).ok()?.parse::<usize>().ok());
+        let name = index.and_then(|index| self.databases.get(index));
+        name.is_some_and(|name| rules.check_keyspace(name).is_err())
+    }
+}
+
+impl Session {
+    /// Returns whether CLIENT LIST and CLIENT KILL of this session include `client`.
+    pub(crate) fn may_see_client(&self, client: &Client) -> bool {
+        let user = |client: &Client| client.shown.lock().user.clone();
+        !self.rules().is_some_and(|rules| rules.has_keyspaces())
+            || user(client) == user(&self.client)
+    }
+
+    /// Removes the key counts of other keyspaces from the reply to INFO.
+    pub(crate) fn filter_info(&self, info: Reply) -> Reply {
+        let (Some(rules), Reply::Verbatim(text)) = (self.rules(), &info) else {
+            return info;
+        };
+        let is_hidden = |line: &[u8]| {
+            let index = line.strip_prefix(b"db");
+            index.is_some_and(|index| self.server.config.hides_database(rules, index))
+        };
+        let lines = text.split_inclusive(|byte| *byte == b'\n');
+        Reply::Verbatim(
+            lines
+                .filter(|line| !is_hidden(line))
+                .flatten()
+                .copied()
+                .collect(),
+        )
+    }
+}

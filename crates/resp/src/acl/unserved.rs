@@ -1,0 +1,20 @@
+//! Redis commands that rkv does not know. Rules may name them, so that an ACL file written by Redis
+//! can be used as it is; such rules have no effect.
+
+const NAMES: &str = "
+    acl|deluser acl|genpass acl|load acl|save acl|setuser
+    client|caching client|getredir client|pause client|tracking client|trackinginfo client|unblock
+    client|unpause
+    function|delete function|dump function|kill function|list function|load function|restore
+    function|stats
+    hexpire hexpireat hexpiretime hpersist hpexpire hpexpireat hpexpiretime hpttl httl
+    latency|doctor latency|graph latency|histogram
+    memory|malloc-stats memory|purge memory|stats
+    module|load module|loadex module|unload
+    script|debug
+    waitaof";
+
+/// Returns whether `name`, in lower case, is such a command or subcommand.
+pub(super) fn contains(name: &str) -> bool {
+    NAMES.split_whitespace().any(|it| it == name)
+}
