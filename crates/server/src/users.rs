@@ -115,7 +115,10 @@ impl Users {
 
 fn password_digests(account: &Account) -> Vec<PasswordDigest> {
     let passwords = account.passwords.iter();
-    passwords.map(|it| password_digest(it.as_bytes())).collect()
+    let digests = passwords.map(|it| password_digest(it.as_bytes()));
+    digests
+        .chain(account.password_hashes.iter().copied())
+        .collect()
 }
 
 /// The Redis command that a request is checked as, with its key.
