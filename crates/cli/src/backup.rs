@@ -293,6 +293,9 @@ pub(crate) fn restore(global: &Global, asked: &Restored) -> Result<End, Failure>
     for (name, kept) in &of {
         prepare(&node, &to(name), kept, asked.overwrite)?;
     }
+    for (name, kept) in &of {
+        restore_quorum(&node, &to(name), kept)?;
+    }
     let (mut rate, mut told, mut text) = (Rate::of(asked.rate), Vec::new(), String::new());
     for (name, kept) in &of {
         let (to, taken_at_ms) = (to(name), kept.taken_at_ms().unwrap_or(0));
@@ -346,6 +349,28 @@ fn prepare(node: &Node, name: &str, kept: &Kept, overwrite: bool) -> Result<(), 
             }
         }
     }
+}
+
+/// Applies `quorum=strict` to a keyspace that existed before the restore, as `default` always
+/// does. Its applications would otherwise silently lose the guarantee.
+fn restore_quorum(node: &Node, name: &str, kept: &Kept) -> Result<(), Failure> {
+    let Some(quorum) = kept.properties.get("quorum") else {
+        return Ok(());
+    };
+    let all: Keyspaces = node.ask("/v1/keyspaces")?;
+    let is_sloppy = |it: &Keyspace| it.rule != "strong" && !it.properties.contains_key("quorum");
+    if all
+        .keyspaces
+        .iter()
+        .any(|it| it.name == name && is_sloppy(it))
+    {
+        let request = KeyspaceRequest {
+            name: name.to_owned(),
+            properties: [("quorum".to_owned(), quorum.clone())].into(),
+        };
+        node.post("/v1/keyspaces/set", &request, ANSWER_WITHIN)?;
+    }
+    Ok(())
 }
 
 fn put_back(

@@ -21,6 +21,7 @@ Properties, each optional; what is not set is each node's `default.*`:
   n                  replicas that take part
   r, w               answers that a read or a write waits for
   pr, pw             how many of these must be owners
+  quorum=strict      every read and write needs a majority of the owners; with sloppy, the default, fallbacks count too
   notfound_ok        whether an owner's word that it holds nothing counts for r
   ttl_ms             how long a value lives whose writer names no end
   collections=true   it may hold hashes, sets and sorted sets; the first of them sets it, and nothing takes it back
@@ -51,8 +52,9 @@ Examples:
     },
     /// Change properties, on all nodes at once
     #[command(after_help = "\
-Example:
-  rkv keyspace set orders w=3 ttl_ms=default      default: as each node's configuration says")]
+Examples:
+  rkv keyspace set orders w=3 ttl_ms=default      default: as each node's configuration says
+  rkv keyspace set default quorum=strict          no stale reads on database 0 during a partition")]
     Set {
         /// Whose
         name: String,

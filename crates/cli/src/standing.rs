@@ -74,6 +74,7 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
         let text = match status.ring_version {
             2 => "in use: programs that know none but `default` cannot come back",
             3 => "hold hashes, sets or sorted sets: programs that would drop them cannot come back",
+            rkv_ring::WITH_STRICT_QUORUMS => "use quorum=strict: versions without it cannot rejoin",
             _ => "hold strings in parts: programs that would drop them cannot come back",
         };
         row("Keyspaces", text.to_owned());

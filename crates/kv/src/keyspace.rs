@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_quorum::policy::Defaults;
-use rkv_ring::keyspace::{DEFAULT_NAME, Properties, Rule};
+use rkv_ring::keyspace::{DEFAULT_NAME, Properties, Quorum, Rule};
 use rkv_ring::{DEFAULT_KEYSPACE, Keyspaces, Slot};
 use rkv_storage::{Space, StoreKey};
 
@@ -139,6 +139,7 @@ fn with(properties: &Properties, defaults: &Defaults) -> Defaults {
         w: properties.w.or(defaults.w),
         pr: properties.pr.unwrap_or(defaults.pr),
         pw: properties.pw.unwrap_or(defaults.pw),
+        is_strict: properties.quorum == Quorum::Strict,
         notfound_ok: properties.notfound_ok.unwrap_or(defaults.notfound_ok),
         timeout_ms: defaults.timeout_ms,
     }

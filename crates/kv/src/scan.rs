@@ -114,7 +114,10 @@ impl Engine {
         let defaults = &keyspace.defaults;
         let n = defaults.n.map_or(owners, |n| owners.min(n.into()));
         let w = defaults.w.unwrap_or(majority(n as u8));
-        let wanted = n - usize::from(w).clamp(1, n) + 1;
+        let wanted = match defaults.is_strict {
+            true => usize::from(defaults.min_owners(n as u8)),
+            false => n - usize::from(w).clamp(1, n) + 1,
+        };
         self.ask_next(Walk {
             keyspace: keyspace.clone(),
             position,

@@ -31,3 +31,5 @@ pub use tally::Role;
 
 #[cfg(test)]
 mod fast_path_tests;
+#[cfg(test)]
+mod strict_tests;

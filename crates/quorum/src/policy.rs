@@ -2,6 +2,9 @@
 //!
 //! Numbers come from the request, else from its keyspace, else they are a majority. They are checked here, before
 //! anything is sent; whether enough nodes are up to give them is another question (`put`, `get`).
+//!
+//! With `quorum=strict` all four are at least a majority of n, and a request cannot choose another
+//! n. The owners that answer a read then always include one that stored each acknowledged write.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,6 +29,8 @@ pub struct Defaults {
     pub pr: u8,
     /// How many of a write's must be owners.
     pub pw: u8,
+    /// Whether every request needs a majority of the owners, even if it asks for less.
+    pub is_strict: bool,
     /// Whether an owner's word that it holds nothing counts for r.
     pub notfound_ok: bool,
     /// How long a request may take.
@@ -40,9 +45,17 @@ impl Default for Defaults {
             w: None,
             pr: 0,
             pw: 0,
+            is_strict: false,
             notfound_ok: true,
             timeout_ms: 5000,
         }
+    }
+}
+
+impl Defaults {
+    /// Returns the minimum number of owners, out of `n`, that must reply to any request.
+    pub fn min_owners(&self, n: u8) -> u8 {
+        if self.is_strict { majority(n) } else { 0 }
     }
 }
 
@@ -97,10 +110,12 @@ impl PutPolicy {
         ring_n: u8,
     ) -> Result<PutPolicy, PolicyError> {
         let n = replicas(asked.n, defaults, ring_n)?;
+        let w = answers("w", asked.w, 1, defaults.w.unwrap_or(majority(n)), n)?;
+        let pw = answers("pw", asked.pw, 0, defaults.pw, n)?;
         Ok(PutPolicy {
             n,
-            w: answers("w", asked.w, 1, defaults.w.unwrap_or(majority(n)), n)?,
-            pw: answers("pw", asked.pw, 0, defaults.pw, n)?,
+            w: w.max(defaults.min_owners(n)),
+            pw: pw.max(defaults.min_owners(n)),
             timeout_ms: timeout(asked.timeout_ms, defaults)?,
         })
     }
@@ -129,10 +144,12 @@ impl GetPolicy {
         ring_n: u8,
     ) -> Result<GetPolicy, PolicyError> {
         let n = replicas(asked.n, defaults, ring_n)?;
+        let r = answers("r", asked.r, 1, defaults.r.unwrap_or(majority(n)), n)?;
+        let pr = answers("pr", asked.pr, 0, defaults.pr, n)?;
         Ok(GetPolicy {
             n,
-            r: answers("r", asked.r, 1, defaults.r.unwrap_or(majority(n)), n)?,
-            pr: answers("pr", asked.pr, 0, defaults.pr, n)?,
+            r: r.max(defaults.min_owners(n)),
+            pr: pr.max(defaults.min_owners(n)),
             notfound_ok: asked.notfound_ok.unwrap_or(defaults.notfound_ok),
             timeout_ms: timeout(asked.timeout_ms, defaults)?,
         })
@@ -152,6 +169,9 @@ fn replicas(asked: Option<u32>, defaults: &Defaults, ring_n: u8) -> Result<u8, P
     let default = defaults.n.unwrap_or(ring_n).clamp(1, ring_n);
     match asked {
         None => Ok(default),
+        Some(asked) if defaults.is_strict && asked != u32::from(default) => {
+            Err(PolicyError::StrictReplicas { asked, n: default })
+        }
         Some(n) => u8::try_from(n)
             .ok()
             .filter(|n| (1..=ring_n).contains(n))
@@ -198,6 +218,14 @@ pub enum PolicyError {
         asked: u32,
         /// The ring's N.
         ring_n: u8,
+    },
+    /// n differs from that of a strict keyspace, so the request's majority could miss the others.
+    #[error("n must be {n} in this keyspace because it has quorum=strict, not {asked}")]
+    StrictReplicas {
+        /// The n of the request.
+        asked: u32,
+        /// The n of the keyspace.
+        n: u8,
     },
     /// r, w, pr or pw is beyond n.
     #[error("{name} must be from {least} to n ({n}), not {asked}")]

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::member::NodeName;
 use crate::refusal::Refusal;
-use crate::ring::WITH_TEXTS;
+use crate::ring::{WITH_STRICT_QUORUMS, WITH_TEXTS};
 
 pub mod floors;
 pub mod group;
@@ -21,7 +21,7 @@ pub mod shards;
 pub use floors::{DROPPED, Floors};
 pub use group::{Group, STRONG_NAME, group_number};
 pub use policy::{Policy, Usage};
-pub use properties::{Properties, Rule, Settings};
+pub use properties::{Properties, Quorum, Rule, Settings};
 pub use shards::{ListedShard, Shard, ShardChange, Shards, Wish};
 
 /// The number of the keyspace that is always there.
@@ -163,6 +163,11 @@ impl KeyspaceChange {
                 is_machine: true, ..
             } => SHARDS_VERSION,
             KeyspaceChange::Create { settings, .. } | KeyspaceChange::Set { settings, .. }
+                if settings.0.contains_key("quorum") =>
+            {
+                WITH_STRICT_QUORUMS
+            }
+            KeyspaceChange::Create { settings, .. } | KeyspaceChange::Set { settings, .. }
                 if settings.0.contains_key("counters")
                     || settings.0.get("rule").is_some_and(|it| it == "siblings") =>
             {
@@ -210,8 +215,10 @@ impl Keyspaces {
         };
         let has_texts =
             |listed: &Keyspace| listed.properties.counters || listed.rule == Rule::Siblings;
+        let is_strict = |listed: &Keyspace| listed.properties.quorum == Quorum::Strict;
         match self.is_plain() {
             true => 1,
+            false if self.0.values().any(is_strict) => WITH_STRICT_QUORUMS,
             false if self.0.values().any(has_texts) => TEXTS_VERSION,
             false if self.0.values().any(is_new) => SHARDS_VERSION,
             false => TABLE_VERSION,
@@ -458,6 +465,27 @@ mod tests {
         assert_eq!(version(machines), (3, 3));
         assert_eq!(version(create(&[("counters", "true")])), (4, 4));
         assert_eq!(version(create(&[("rule", "siblings")])), (4, 4));
+    }
+
+    #[test]
+    fn strict_quorum_raises_the_version_only_while_it_is_set() {
+        let set = |value| KeyspaceChange::Set {
+            name: DEFAULT_NAME.to_owned(),
+            settings: Settings::of(&[("quorum", value)]),
+        };
+        for value in ["strict", "Strict", " STRICT "] {
+            let strict = Keyspaces::default().after(&set(value), 3).unwrap();
+            assert_eq!((set(value).version(), strict.version()), (8, 8));
+            let shown = strict.named(DEFAULT_NAME).unwrap().1.properties.set();
+            assert_eq!(shown, Settings::of(&[("quorum", "strict")]));
+            for unset in ["sloppy", "default"] {
+                assert!(strict.after(&set(unset), 3).unwrap().is_default());
+            }
+        }
+        let error = Keyspaces::default().after(&set("all"), 3).unwrap_err();
+        assert!(error.message().contains("`sloppy` or `strict`"));
+        let strong = create("a", &[("rule", "strong"), ("quorum", "strict")]);
+        assert!(Keyspaces::default().after(&strong, 3).is_err());
     }
 
     /// Lost without it: a wish that makes no sense changes the table, or its error names no reason.

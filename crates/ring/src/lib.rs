@@ -42,7 +42,7 @@ pub use preflist::{Place, Preflist, preflist};
 pub use refusal::Refusal;
 pub use ring::{
     ClusterId, Epoch, Move, RING_VERSION, Ring, RingDigest, RingId, Row, WITH_COLLECTIONS,
-    WITH_DIFFERENCES, WITH_EVENTS, WITH_RESIZE, WITH_TEXTS,
+    WITH_DIFFERENCES, WITH_EVENTS, WITH_RESIZE, WITH_STRICT_QUORUMS, WITH_TEXTS,
 };
 pub use slot::{Partition, PartitionCount, SLOTS, Slot};
 pub use walk::Walk;

@@ -19,7 +19,8 @@ use crate::slot::{Partition, PartitionCount, Slot};
 /// the floor is set. 2: the table of keyspaces. 3: shards, machines, and [`WITH_COLLECTIONS`]
 /// eventual keyspaces that hold more than strings. 4: [`WITH_TEXTS`] strings in parts. 5: [`WITH_RESIZE`] the number of partitions may
 /// change. 6: [`WITH_DIFFERENCES`] nothing new in the document, but it may be sent as what changed. 7: [`WITH_EVENTS`] nothing new in it either.
-pub const RING_VERSION: u16 = WITH_EVENTS;
+/// 8: [`WITH_STRICT_QUORUMS`] the keyspace property `quorum`.
+pub const RING_VERSION: u16 = WITH_STRICT_QUORUMS;
 /// The first version whose programs keep strings in parts, as counted numbers are: those before drop them.
 pub const WITH_TEXTS: u16 = 4;
 /// The first version whose programs keep the hashes, sets and sorted sets of eventual keyspaces: those before drop them.
@@ -30,6 +31,8 @@ pub const WITH_RESIZE: u16 = 5;
 pub const WITH_DIFFERENCES: u16 = 6;
 /// The first version whose programs read messages about keyspace events.
 pub const WITH_EVENTS: u16 = 7;
+/// The first version that enforces `quorum=strict`. Older coordinators would use sloppy quorums.
+pub const WITH_STRICT_QUORUMS: u16 = 8;
 
 /// A cluster's identity, drawn at random when it is founded.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -246,7 +249,7 @@ impl Ring {
     pub fn version(&self) -> u16 {
         let is_resize = |change: &Change| matches!(change, Change::Resize { .. });
         match self.resized || self.shrinks_to.is_some() || self.staged.iter().any(is_resize) {
-            true => WITH_RESIZE,
+            true => WITH_RESIZE.max(self.keyspaces.version()),
             false => self.keyspaces.version(),
         }
     }

@@ -34,6 +34,7 @@ mod rolling;
 mod shrink;
 mod signals;
 mod strangers;
+mod strict_quorum;
 mod strong;
 mod truth;
 mod upgrade;

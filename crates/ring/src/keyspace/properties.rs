@@ -12,7 +12,7 @@ const UNSET: &str = "default";
 /// The longest time to live: a hundred years.
 const MOST_TTL_MS: u64 = 3_155_760_000_000;
 /// What can be set.
-const KNOWN: &str = "n, r, w, pr, pw, notfound_ok, ttl_ms, collections and counters";
+const KNOWN: &str = "n, r, w, pr, pw, quorum, notfound_ok, ttl_ms, collections and counters";
 
 /// How concurrent writes of one key end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -66,6 +66,31 @@ impl Rule {
     }
 }
 
+/// Which replicas count towards the quorum of a read or a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Quorum {
+    /// Fallbacks count in place of unreachable owners.
+    #[default]
+    Sloppy,
+    /// Every read and write needs a majority of the owners. Fallbacks still keep hints.
+    Strict,
+}
+
+impl Quorum {
+    fn is_default(&self) -> bool {
+        *self == Quorum::default()
+    }
+
+    fn parse(value: &str) -> Result<Quorum, Refusal> {
+        match value.trim().to_ascii_lowercase().as_str() {
+            "sloppy" | UNSET => Ok(Quorum::Sloppy),
+            "strict" => Ok(Quorum::Strict),
+            _ => Err(is_none("quorum", value, "`sloppy` or `strict`")),
+        }
+    }
+}
+
 /// Properties as text, by name: what people write behind `rkv keyspace create NAME`. Whoever decides reads them, so that a
 /// node need not know all that a later one can set.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -111,6 +136,9 @@ pub struct Properties {
     /// Whether INCR and its kin merge. Programs that do not know such numbers would drop them, so this is never taken back either.
     #[serde(skip_serializing_if = "is_false")]
     pub counters: bool,
+    /// Whether fallbacks count towards quorums.
+    #[serde(skip_serializing_if = "Quorum::is_default")]
+    pub quorum: Quorum,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes references")]
@@ -133,6 +161,7 @@ impl Properties {
                 "w" => self.w = number(name, value, 1, replicas)?,
                 "pr" => self.pr = number(name, value, 0, replicas)?,
                 "pw" => self.pw = number(name, value, 0, replicas)?,
+                "quorum" => self.quorum = Quorum::parse(value)?,
                 "ttl_ms" => self.ttl_ms = number(name, value, 1, MOST_TTL_MS)?,
                 "notfound_ok" => {
                     self.notfound_ok = parsed(name, value, "true or false")?;
@@ -197,7 +226,9 @@ impl Properties {
         ];
         let stay = stay.into_iter().filter(|(_, is_set)| *is_set);
         let stay = stay.map(|(name, _)| (name.to_owned(), "true".to_owned()));
-        Settings(numbers.chain(flag).chain(stay).collect())
+        let is_strict = self.quorum == Quorum::Strict;
+        let quorum = is_strict.then(|| ("quorum".to_owned(), "strict".to_owned()));
+        Settings(numbers.chain(flag).chain(stay).chain(quorum).collect())
     }
 }
 

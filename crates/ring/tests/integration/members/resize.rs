@@ -2,7 +2,8 @@
 
 use crate::members::network::{Faults, Network, STORM, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
-use rkv_ring::{PartitionCount, Refusal, Ring, WITH_RESIZE};
+use rkv_ring::keyspace::{KeyspaceChange, Settings};
+use rkv_ring::{PartitionCount, Refusal, Ring, WITH_RESIZE, WITH_STRICT_QUORUMS};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 const COMMIT: AdminRequest = AdminRequest::Commit {
@@ -77,4 +78,28 @@ fn no_ring_is_resized_that_a_member_cannot_follow() {
         network.ring("c").version() < WITH_RESIZE,
         "nothing came of it"
     );
+}
+
+#[test]
+fn strict_quorums_need_all_members_upgraded_even_in_a_resized_ring() {
+    let mut network = Network::of_cluster(&NODES, 1, Fault::None);
+    network.run(2_000);
+    let partitions = network.ring("a").partitions.get();
+    assert!(network.answer("a", resize(2 * partitions)).is_ok());
+    let strict = || {
+        AdminRequest::Keyspace(KeyspaceChange::Set {
+            name: "default".to_owned(),
+            settings: Settings::of(&[("quorum", "strict")]),
+        })
+    };
+    network.old.insert(name("b"));
+    network.run(2_000);
+    for node in ["a", "c"] {
+        let rejected = network.answer(node, strict());
+        assert_eq!(rejected, Err(Refusal::TooOld { node: name("b") }));
+    }
+    network.old.clear();
+    network.run(2_000);
+    assert!(network.answer("c", strict()).is_ok());
+    assert_eq!(network.ring("c").version(), WITH_STRICT_QUORUMS);
 }

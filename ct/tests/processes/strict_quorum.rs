@@ -1,0 +1,90 @@
+//! The keyspace property `quorum=strict` on real nodes.
+
+use anyhow::{Context, Result, ensure};
+use rkv_ct::processes::{Node, Processes, Reply, Shape, eventually, expect_all, set_all};
+use serde_json::json;
+
+const KEYS: usize = 40;
+
+fn keys(value: &str) -> impl Iterator<Item = (String, String)> {
+    (0..KEYS).map(move |index| (format!("key{index}"), value.to_owned()))
+}
+
+fn unreachable(node: &Node) -> usize {
+    let (_, status) = node.cli_raw(&["cluster", "status"]).unwrap_or_default();
+    status["unreachable"].as_array().map_or(0, Vec::len)
+}
+
+#[test]
+fn default_keyspace_has_no_stale_reads_when_five_nodes_are_partitioned() -> Result<()> {
+    let shape = Shape {
+        backend: "memory".to_owned(),
+        durability: "batch".to_owned(),
+        faults: true,
+        ..Shape::default()
+    };
+    let cluster = Processes::start_shaped(5, shape)?;
+    cluster.join()?;
+    cluster.nodes[1].cli(&["keyspace", "set", "default", "quorum=strict"])?;
+    ensure!(cluster.nodes[4].cli(&["status"])?["ring_version"] == 8);
+    set_all(&mut cluster.nodes[0].redis()?, keys("old"))?;
+
+    let (two, three) = cluster.nodes.split_at(2);
+    for (side, other) in [(two, three), (three, two)] {
+        let names: Vec<&str> = other.iter().map(|node| node.name.as_str()).collect();
+        for node in side {
+            node.set_faults(&json!({"drop": names}))?;
+        }
+    }
+    eventually("both sides have detected the partition", || {
+        unreachable(&two[0]) == 3 && unreachable(&three[0]) == 2
+    })?;
+    let mut sides = [two[0].redis()?, three[0].redis()?];
+    let mut written = [Vec::new(), Vec::new()];
+    for (key, value) in keys("new") {
+        for writer in 0..2 {
+            if sides[writer].call(&["SET", &key, &value])?.text() != "OK" {
+                continue;
+            }
+            let read = sides[1 - writer].call(&["GET", &key])?;
+            ensure!(matches!(read, Reply::Error(_)), "{key} was read: {read:?}");
+            written[writer].push((key.clone(), value.clone()));
+        }
+    }
+    let counts = written.each_ref().map(Vec::len);
+    ensure!(counts[0] > 0 && counts[1] > 0, "writes by side: {counts:?}");
+    eventually("hints are kept for the absent owners", || {
+        let (_, status) = three[0].cli_raw(&["cluster", "status"]).unwrap_or_default();
+        status["hints"].as_u64() > Some(0)
+    })?;
+
+    for node in &cluster.nodes {
+        node.set_faults(&json!({}))?;
+    }
+    eventually("the partition has healed", || {
+        let mut redis = two[1].redis();
+        let all = written.concat().into_iter();
+        redis.as_mut().is_ok_and(|it| expect_all(it, all).is_ok())
+    })
+}
+
+#[test]
+fn restore_keeps_strict_quorums() -> Result<()> {
+    let cluster = Processes::start(2, "memory", "batch")?;
+    let (source, target) = (&cluster.nodes[0], &cluster.nodes[1]);
+    source.cli(&["keyspace", "set", "default", "quorum=strict"])?;
+    source.cli(&["keyspace", "create", "orders", "quorum=strict"])?;
+    set_all(&mut source.redis()?, keys("value"))?;
+    let directory = tempfile::tempdir()?;
+    let backup = directory.path().join("backup");
+    let backup = backup.to_str().context("a UTF-8 path")?;
+    source.cli(&["backup", backup])?;
+    target.cli(&["restore", backup])?;
+    for name in ["default", "orders"] {
+        let shown = target.cli(&["keyspace", "show", name])?;
+        ensure!(shown["properties"]["quorum"] == "strict", "{shown}");
+    }
+    let (_, narrowed) = target.cli_raw(&["get", "--n", "1", "key0"])?;
+    ensure!(narrowed["error"]["reason"] == "bad_quorum", "{narrowed}");
+    expect_all(&mut target.redis()?, keys("value"))
+}
