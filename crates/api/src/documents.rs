@@ -825,4 +825,7 @@ pub struct Status {
     /// The member of another cluster that the node has asked to let it join.
     #[serde(default)]
     pub joining: Option<String>,
+    /// Whether the node rejects data requests because it has no data and is not a member yet.
+    #[serde(default)]
+    pub awaits_join: bool,
 }

@@ -83,6 +83,10 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
         let asked = format!("has asked to join {member}: commit it there, `rkv cluster commit`");
         row("Joining", asked);
     }
+    if status.awaits_join {
+        let text = "rejected until this node has joined its cluster";
+        row("Requests", text.to_owned());
+    }
     for warning in &status.warnings {
         text += &wrapped("WARNING: ", "  ", warning);
     }

@@ -62,8 +62,11 @@ impl Asked {
 
     fn look(&mut self) -> Result<Seen, Failure> {
         let status = self.status()?;
-        let answer = self.node.get_within("/v1/keyspaces", STATUS_WITHIN)?;
-        let keyspaces: Keyspaces = answer.read()?;
+        let mut keyspaces = Vec::new();
+        if !status.awaits_join {
+            let answer = self.node.get_within("/v1/keyspaces", STATUS_WITHIN)?;
+            keyspaces = answer.read::<Keyspaces>()?.keyspaces;
+        }
         let reachable = status.members.iter().filter(|member| member.reachable);
         let addresses = reachable.filter_map(|it| Some((it.name.clone(), it.http.clone()?)));
         self.members = addresses.collect();
@@ -76,7 +79,7 @@ impl Asked {
         self.before = now;
         Ok(Seen {
             status,
-            keyspaces: keyspaces.keyspaces,
+            keyspaces,
             figures,
             note: self.note.clone(),
         })

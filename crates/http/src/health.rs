@@ -6,12 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use parking_lot::Mutex;
+use rkv_ring::ClusterId;
 use serde::Serialize;
 use tokio::sync::watch;
 
 use super::Http;
 use super::error::ApiError;
-use super::fitness;
+use super::fitness::{self, Unfit};
 use super::standing::{Health, Partitions, health, partitions};
 use super::survey::Survey;
 use super::troubles::troubles;
@@ -20,7 +22,8 @@ use super::troubles::troubles;
 #[derive(Debug, Default)]
 pub struct NodeState {
     ready: AtomicBool,
-    arrived: AtomicBool,
+    /// The cluster in which the node has completed its start. A join begins another start.
+    arrived_in: Mutex<Option<ClusterId>>,
     draining: AtomicBool,
     let_go: watch::Sender<bool>,
 }
@@ -55,23 +58,27 @@ impl NodeState {
     }
 
     /// Why it should not be sent requests; none: it should. `has_arrived` says whether it can do what it is asked.
-    fn not_ready(&self, has_arrived: impl FnOnce() -> bool) -> Option<&'static str> {
+    fn not_ready(
+        &self,
+        cluster: ClusterId,
+        has_arrived: impl FnOnce() -> bool,
+    ) -> Option<&'static str> {
         if self.draining.load(Ordering::Acquire) {
             Some("draining")
-        } else if self.is_starting(has_arrived) {
+        } else if self.is_starting(cluster, has_arrived) {
             Some("starting")
         } else {
             None
         }
     }
 
-    /// Whether it has not been able yet to do what it is asked. Once it has been, what happens later is no start.
-    fn is_starting(&self, has_arrived: impl FnOnce() -> bool) -> bool {
-        if self.arrived.load(Ordering::Acquire) {
+    /// Whether it has not been able yet to do what it is asked in `cluster`. Once it has been, what happens later is no start.
+    fn is_starting(&self, cluster: ClusterId, has_arrived: impl FnOnce() -> bool) -> bool {
+        if *self.arrived_in.lock() == Some(cluster) {
             return false;
         }
         let has_arrived = self.ready.load(Ordering::Acquire) && has_arrived();
-        self.arrived.store(has_arrived, Ordering::Release);
+        *self.arrived_in.lock() = has_arrived.then_some(cluster);
         !has_arrived
     }
 }
@@ -96,15 +103,23 @@ pub(crate) struct Ready {
 
 /// `GET /health/ready`
 pub(crate) async fn ready(State(http): State<Arc<Http>>) -> (StatusCode, Json<Ready>) {
-    let (reason, message) = match http.state.not_ready(|| http.engine.has_arrived()) {
+    let engine = &http.engine;
+    // Read before the cluster, so that a join that commits in between is seen by one of the two.
+    let joining = engine.check_joined().err().map(|error| Unfit {
+        reason: error.reason(),
+        message: error.to_string(),
+    });
+    let cluster = engine.view().id().cluster;
+    let (reason, message) = match http.state.not_ready(cluster, || engine.has_arrived()) {
         Some(reason) => (Some(reason), None),
-        None => match fitness::judge(&http).await {
-            Some(unfit) => {
-                let message = Some(unfit.message).filter(|_| http.token.is_none());
-                (Some(unfit.reason), message)
-            }
-            None => (None, None),
-        },
+        None => {
+            let unfit = match joining {
+                Some(joining) => Some(joining),
+                None => fitness::judge(&http).await,
+            };
+            let (reason, message) = unfit.map(|it| (it.reason, it.message)).unzip();
+            (reason, message.filter(|_| http.token.is_none()))
+        }
     };
     let ready = reason.is_none();
     let document = Ready {
@@ -127,7 +142,10 @@ pub(crate) async fn cluster(
 ) -> Result<(StatusCode, Json<ClusterHealth>), ApiError> {
     let survey = Survey::take(&http).await?;
     let (partitions, troubles) = (partitions(&survey), troubles(&survey));
-    let health = health(&partitions, &troubles);
+    let health = match http.engine.awaits_join() {
+        true => Health::NoQuorum,
+        false => health(&partitions, &troubles),
+    };
     let document = ClusterHealth { health, partitions };
     Ok((unless(health == Health::NoQuorum), Json(document)))
 }
@@ -147,12 +165,19 @@ mod tests {
     #[test]
     fn ready_is_between_start_and_stop() {
         let state = NodeState::default();
-        assert_eq!(state.not_ready(|| true), Some("starting"));
+        assert_eq!(state.not_ready(ClusterId(1), || true), Some("starting"));
         state.set_ready();
-        assert_eq!(state.not_ready(|| false), Some("starting"));
-        assert_eq!(state.not_ready(|| true), None);
-        assert_eq!(state.not_ready(|| false), None, "it has started");
+        assert_eq!(state.not_ready(ClusterId(1), || false), Some("starting"));
+        assert_eq!(state.not_ready(ClusterId(1), || true), None);
+        assert_eq!(
+            state.not_ready(ClusterId(1), || false),
+            None,
+            "it has started"
+        );
+        let joined = ClusterId(2);
+        assert_eq!(state.not_ready(joined, || false), Some("starting"));
+        assert_eq!(state.not_ready(joined, || true), None);
         state.set_draining();
-        assert_eq!(state.not_ready(|| true), Some("draining"));
+        assert_eq!(state.not_ready(ClusterId(1), || true), Some("draining"));
     }
 }

@@ -125,6 +125,7 @@ pub(crate) struct All {
 
 /// `GET /v1/keyspaces`
 pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<All>, ApiError> {
+    http.engine.check_joined()?;
     let ring = http.engine.view().ring().clone();
     let mut keyspaces = Vec::new();
     for (number, listed) in ring.keyspaces.all() {
@@ -152,6 +153,7 @@ pub(crate) async fn show_namesake(
 }
 
 async fn one(http: &Http, name: &str) -> Result<Shown, ApiError> {
+    http.engine.check_joined()?;
     let ring = http.engine.view().ring().clone();
     let Some((number, listed)) = ring.keyspaces.named(name) else {
         return Err(KvError::Keyspace(name.to_owned()).into());
@@ -287,6 +289,7 @@ pub(crate) async fn drop(
 }
 
 async fn make(engine: &Engine, wanted: KeyspaceChange) -> Result<Epoch, ApiError> {
+    engine.check_joined()?;
     let epoch = change(engine, AdminRequest::Keyspace(wanted)).await?;
     let all_follow = async {
         while !engine.view().all_reachable_agree() {

@@ -82,6 +82,7 @@ pub(crate) async fn get(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
 ) -> Result<Json<Got>, ApiError> {
+    http.engine.check_joined()?;
     let engine = &http.engine;
     if let Some(keyspace) = operation.strong(engine) {
         let request = Request::Get {
@@ -110,6 +111,7 @@ pub(crate) async fn put(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
 ) -> Result<Json<Written>, ApiError> {
+    http.engine.check_joined()?;
     let (text, base64) = (operation.value.clone(), operation.value_base64.clone());
     let body: Bytes = bytes_of("value", text, base64)?.into();
     if let Some(keyspace) = operation.strong(&http.engine) {
@@ -132,6 +134,7 @@ pub(crate) async fn delete(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
 ) -> Result<Json<Written>, ApiError> {
+    http.engine.check_joined()?;
     if let Some(keyspace) = operation.strong(&http.engine) {
         let request = Request::Delete {
             keyspace,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use rkv_kv::Engine;
 use rkv_messages::trouble::Cause;
 use rkv_ring::claimant::is_majority;
 use rkv_ring::{Epoch, Member, NodeName, Status};
@@ -129,12 +130,34 @@ fn farewell(view: Arc<View>) -> Settled {
     }
 }
 
+/// Returns the reasons to wait that the members' reports do not show.
+fn pending_joins(engine: &Engine) -> Vec<String> {
+    let newcomers = engine.awaited_newcomers().into_iter();
+    let mut waits: Vec<String> = newcomers
+        .map(|node| format!("{node} was admitted and has not reported its replicas yet"))
+        .collect();
+    if engine.awaits_join() || engine.asked().is_some() {
+        waits.push(format!("the join of {} is not committed yet", engine.me()));
+    }
+    waits
+}
+
+async fn status(http: &Http) -> Result<Settled, ApiError> {
+    // A join can complete or begin during the survey, so check on both sides of it.
+    let mut joins = BTreeSet::from_iter(pending_joins(&http.engine));
+    let mut status = document(&Survey::take(http).await?);
+    joins.extend(pending_joins(&http.engine));
+    status.settled &= joins.is_empty();
+    status.waits_for.extend(joins);
+    Ok(status)
+}
+
 /// `GET /v1/cluster/status`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Settled>, ApiError> {
     tokio::select! {
         biased;
         () = http.state.let_go() => Ok(Json(farewell(http.engine.view()))),
-        survey = Survey::take(&http) => Ok(Json(document(&survey?))),
+        status = status(&http) => Ok(Json(status?)),
     }
 }
 

@@ -111,6 +111,8 @@ pub(crate) struct Overview {
     busiest: Vec<Busy>,
     /// The member of another cluster that this node has asked to let it join; a person commits it there.
     joining: Option<String>,
+    /// Whether this node rejects data requests because it has no data and is not a member yet.
+    awaits_join: bool,
     /// What members tell of their storage: folders set aside, damaged values.
     warnings: Vec<String>,
 }
@@ -135,6 +137,7 @@ fn overview(survey: &Survey) -> Overview {
         partitions,
         shards: survey.shards(),
         joining: None,
+        awaits_join: false,
         members: members(survey),
         transfers: transfers(survey),
         busiest: Vec::new(),
@@ -156,6 +159,7 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Overview>
     Ok(Json(Overview {
         busiest: http.busiest.look(&survey, http.engine.now_ms()),
         joining: http.engine.asked(),
+        awaits_join: http.engine.awaits_join(),
         ..overview
     }))
 }

@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use rkv_messages::message::{Answer, CopyId, Envelope, Message, Report, RequestId};
+use rkv_messages::message::{Answer, Envelope, Message, Report, RequestId};
 use rkv_messages::trouble::Cause;
 use rkv_quorum::clock::{Clock, Drift, Stamp};
 use rkv_ring::cluster::{AdminReply, AdminRequest, ClusterMessage, Event, Facts, Target};
@@ -27,11 +27,12 @@ use crate::error::KvError;
 use crate::figures::Figures;
 use crate::flush::Flush;
 use crate::gather::Gatherer;
+use crate::joining::Joining;
 use crate::key_count::Counting;
 use crate::keyspace::{Keyspace, KeyspaceTable};
+use crate::newcomers::Newcomers;
 use crate::parts::Numbers;
 use crate::repair::Told;
-use crate::replica::KV;
 use crate::untried::Untried;
 use crate::vitals::Watching;
 
@@ -56,6 +57,10 @@ pub trait Surroundings: World {
     /// This node takes no writes to strong keyspaces, or takes them again.
     fn hold_strong_writes(&self, hold: bool) {
         let _ = hold;
+    }
+    /// Starts or stops rejecting all requests to strong keyspaces; see [`Engine::awaits_join`].
+    fn reject_strong_requests(&self, reject: bool) {
+        let _ = reject;
     }
     /// Tells in which strong keyspaces this node has keys, by all writes that were taken before.
     fn strong_keys(&self, done: Done<Vec<String>>) {
@@ -105,7 +110,9 @@ pub struct Engine {
     coordinator: Coordinator,
     asked: Asked,
     /// How far this node is on its way into another cluster.
-    joining: Mutex<Joining>,
+    joining: Joining,
+    /// Members that were admitted recently and have not been seen with the new ring.
+    newcomers: Mutex<Newcomers>,
     /// Members that were asked for their report.
     reports: Gatherer<Report>,
     /// What is tried again at the next tick.
@@ -129,28 +136,8 @@ pub struct Engine {
     keyspaces: ArcSwap<KeyspaceTable>,
     /// Numbers that are being counted.
     numbers: Numbers,
-    /// [`Joining::is_under_way`].
-    joins: AtomicBool,
     bounds: Bounds,
     myself: Weak<Engine>,
-}
-
-/// The way into another cluster. There the numbers of keyspaces mean others, and strong ones have another history: so what is
-/// written here meanwhile would be lost.
-#[derive(Debug, Default)]
-struct Joining {
-    /// Requests of operators that are not answered.
-    asks: usize,
-    /// One was answered, and the ring's machine has not said yet what it asks.
-    was_let_in: bool,
-    /// The member of another cluster that this node has asked to let it join.
-    asked: Option<String>,
-}
-
-impl Joining {
-    fn is_under_way(&self) -> bool {
-        self.asks > 0 || self.was_let_in || self.asked.is_some()
-    }
 }
 
 /// As whom a node is heard that says something.
@@ -188,7 +175,8 @@ impl Engine {
             may_stamp: AtomicBool::new(drift.may_stamp()),
             drift: Mutex::new(drift),
             asked: Asked::default(),
-            joining: Mutex::default(),
+            joining: Joining::default(),
+            newcomers: Mutex::default(),
             reports: Gatherer::default(),
             later: Mutex::new(Vec::new()),
             flushes: Mutex::new(Vec::new()),
@@ -201,7 +189,6 @@ impl Engine {
             default,
             keyspaces: ArcSwap::from_pointee(keyspaces),
             numbers: Numbers::default(),
-            joins: AtomicBool::new(false),
             bounds,
             myself: myself.clone(),
         });
@@ -254,42 +241,17 @@ impl Engine {
         }
     }
 
-    /// Whether this node takes writes for no keyspace but `default`.
-    pub(crate) fn joins(&self) -> bool {
-        self.joins.load(Ordering::Acquire)
-    }
-
-    /// The keyspaces besides `default` in which this node has keys.
-    fn keyspaces_with_keys(&self) -> Vec<String> {
-        let report = self.host.report();
-        let copies = report.copies.iter();
-        let numbers: BTreeSet<u32> = copies
-            .flat_map(|copy| copy.elsewhere.iter().map(|keys| keys.keyspace))
-            .collect();
-        let keyspaces = self.keyspaces.load();
-        let all = keyspaces.all().iter();
-        all.filter(|keyspace| numbers.contains(&keyspace.id))
-            .map(|keyspace| keyspace.name.clone())
-            .collect()
-    }
-
-    /// Whether this node has hashes, sets or sorted sets.
-    fn has_collections(&self) -> bool {
-        let view = self.view();
-        let mut partitions = view.ring().partitions.partitions();
-        partitions.any(|partition| {
-            let copy = CopyId {
-                service: KV,
-                partition,
-            };
-            let parts = self.host.inspect(copy, |_, actor| actor.part_count());
-            parts.is_some_and(|parts| parts > 0)
-        })
-    }
-
     /// Itself, for what is done later.
     pub(crate) fn myself(&self) -> &Weak<Engine> {
         &self.myself
+    }
+
+    pub(crate) fn joining(&self) -> &Joining {
+        &self.joining
+    }
+
+    pub(crate) fn surroundings(&self) -> &dyn Surroundings {
+        &*self.world
     }
 
     pub(crate) fn numbers(&self) -> &Numbers {
@@ -438,26 +400,6 @@ impl Engine {
         }
     }
 
-    /// Notes whom this node has asked to let it join; none: nobody.
-    pub fn has_asked(&self, member: Option<String>) {
-        self.joining(|joining| {
-            joining.was_let_in = false;
-            joining.asked = member;
-        });
-    }
-
-    /// Changes how far the join is: from its beginning on nothing is written that would be lost with it.
-    fn joining(&self, change: impl FnOnce(&mut Joining)) {
-        let mut joining = self.joining.lock();
-        let before = joining.is_under_way();
-        change(&mut joining);
-        let now = joining.is_under_way();
-        if now != before {
-            self.joins.store(now, Ordering::Release);
-            self.world.hold_strong_writes(now);
-        }
-    }
-
     /// Notes whether the cluster that this node would join refuses it, since a member of its name is up.
     pub fn has_namesake(&self, has: bool) {
         if !has {
@@ -468,11 +410,6 @@ impl Engine {
         let remedy = "start this node with a node.name of its own, on an empty node.data_dir, and join again";
         self.world.warn(format!("{what}; {remedy}"));
         self.host.troubled(Cause::NameTaken, what, remedy);
-    }
-
-    /// The member of another cluster that this node has asked to let it join: it is to be committed there.
-    pub fn asked(&self) -> Option<String> {
-        self.joining.lock().asked.clone()
     }
 
     /// Gossip told these facts of `node`.
@@ -578,7 +515,13 @@ impl Engine {
     /// Whether this node can do what is asked of it since its start: most members are known to be up, and its own copies have
     /// what was written while it was away. A node alone can at once.
     pub fn has_arrived(&self) -> bool {
-        self.host.view_now().hears_majority() && !self.host.catches_up()
+        self.host.view_now().hears_majority() && self.host.is_caught_up()
+    }
+
+    /// Returns the members that a recent ring admitted and that have not shown up with it yet. They
+    /// may look unreachable although they are about to rebuild their replicas.
+    pub fn awaited_newcomers(&self) -> Vec<NodeName> {
+        self.newcomers.lock().names()
     }
 
     /// The transport could not deliver; `undelivered` are known never to have left.
@@ -620,6 +563,7 @@ impl Engine {
         for node in silent {
             self.suspect(&node, false);
         }
+        self.newcomers.lock().tick(now_ms, &self.view());
         self.coordinator.tick(now_ms);
         let later = std::mem::take(&mut *self.later.lock());
         later.into_iter().for_each(|run| run(self));
@@ -663,50 +607,16 @@ impl Engine {
     /// Asks the ring's machine something, here or at the claimant.
     pub fn admin(&self, request: AdminRequest, done: Done<Result<AdminReply, Refusal>>) {
         if matches!(request, AdminRequest::Join { .. }) && self.view().ring().members.len() == 1 {
-            // First nothing more is written there, then it is looked.
-            self.joining(|joining| joining.asks += 1);
-            let engine = self.myself.clone();
-            let look = move |strong| {
-                if let Some(engine) = engine.upgrade() {
-                    engine.join(request, strong, done);
-                }
-            };
-            return self.world.strong_keys(Box::new(look));
+            return self.join(request, done);
         }
         self.ask_keeper(request, done);
     }
 
-    /// Joins another cluster, unless this node has keys that would be lost or mix with others; `strong` are the strong
-    /// keyspaces that have some.
-    fn join(
+    pub(crate) fn ask_keeper(
         &self,
         request: AdminRequest,
-        strong: Vec<String>,
         done: Done<Result<AdminReply, Refusal>>,
     ) {
-        let engine = self.myself.clone();
-        let done = move |result: Result<AdminReply, Refusal>| {
-            if let Some(engine) = engine.upgrade() {
-                engine.joining(|joining| {
-                    joining.asks -= 1;
-                    joining.was_let_in |= result.is_ok();
-                });
-            }
-            done(result);
-        };
-        let keyspaces = self.keyspaces_with_keys();
-        if !strong.is_empty() {
-            let keyspaces = strong;
-            return done(Err(Refusal::HasStrongData { keyspaces }));
-        } else if self.has_collections() {
-            return done(Err(Refusal::HasCollections));
-        } else if !keyspaces.is_empty() {
-            return done(Err(Refusal::HasKeyspaceData { keyspaces }));
-        }
-        self.ask_keeper(request, Box::new(done));
-    }
-
-    fn ask_keeper(&self, request: AdminRequest, done: Done<Result<AdminReply, Refusal>>) {
         let id = self.coordinator.fresh_id().0;
         self.asked.add(id, self.world.now_ms(), done);
         self.world.tell_keeper(Event::Admin { id, request });
@@ -733,6 +643,8 @@ impl Outward for Engine {
     }
 
     fn adopt(&self, ring: Arc<Ring>) {
+        let (before, now_ms) = (self.view(), self.world.now_ms());
+        self.newcomers.lock().adopt(now_ms, before.ring(), &ring);
         self.world.adopted(&ring);
         self.follow_keyspaces(&ring);
         self.host.adopt(ring);

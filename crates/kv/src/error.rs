@@ -67,6 +67,11 @@ pub enum KvError {
          lets it stay"
     )]
     Joins(String),
+    /// Again, elsewhere or later: this node has no data and is not a member of its cluster yet.
+    #[error(
+        "this node is joining a cluster and has none of its data yet; use another node, or complete the join with `rkv cluster commit` on a member"
+    )]
+    AwaitsJoin,
     /// Again, elsewhere: this node is no full member any more.
     #[error("this node is no longer a member of its cluster; ask another")]
     NotServing,
@@ -117,6 +122,7 @@ impl KvError {
             KvError::NoCollections { .. } => "refused",
             KvError::Keyspace(_) | KvError::NotCounted(_) | KvError::Siblings => "usage",
             KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => "refused",
+            KvError::AwaitsJoin => "refused",
             KvError::NotFlushed { .. } | KvError::NotListed { .. } => "refused",
             KvError::MaybeFlushed { .. } => "timeout",
             KvError::Quorum(error) => error.kind.as_str(),
@@ -134,7 +140,7 @@ impl KvError {
             KvError::Siblings => "too_many_siblings",
             KvError::Keyspace(_) => "no_such_keyspace",
             KvError::NotServing => "not_member",
-            KvError::Joins(_) => "joining",
+            KvError::Joins(_) | KvError::AwaitsJoin => "joining",
             KvError::Drift { .. } => "clock_drift",
             KvError::NotFlushed { .. } => "not_flushed",
             KvError::MaybeFlushed { .. } => "maybe_flushed",
@@ -165,6 +171,7 @@ impl KvError {
         match self {
             KvError::Quorum(error) => error.to_string(),
             KvError::NotServing => format!("CLUSTERDOWN {self}"),
+            KvError::AwaitsJoin => format!("LOADING {self}"),
             KvError::Drift { .. }
             | KvError::NotFlushed { .. }
             | KvError::NotListed { .. }

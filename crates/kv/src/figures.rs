@@ -131,6 +131,7 @@ impl End {
         match error {
             KvError::Quorum(error) => End::of_kind(error.kind),
             KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => End::Refused,
+            KvError::AwaitsJoin => End::Refused,
             KvError::NotFlushed { .. } | KvError::NotListed { .. } => End::Refused,
             KvError::MaybeFlushed { .. } => End::Timeout,
             KvError::Policy(_) | KvError::Key { .. } | KvError::Value { .. } => End::Usage,

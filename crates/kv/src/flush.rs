@@ -54,6 +54,9 @@ impl Engine {
         if !self.view().serves() {
             return done(Err(KvError::NotServing));
         }
+        if let Err(error) = self.check_joined() {
+            return done(Err(error));
+        }
         let n = self.view().ring().replicas;
         let policy = PutPolicy::new(&PutOptions::default(), &keyspace.defaults, n);
         let checked = is_there(&self.view(), keyspace).and_then(|()| Ok(policy?));

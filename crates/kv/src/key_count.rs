@@ -210,6 +210,9 @@ impl Engine {
         keyspace: &Keyspace,
         done: Done<Result<Option<Bytes>, KvError>>,
     ) {
+        if let Err(error) = self.check_joined() {
+            return done(Err(error));
+        }
         let engine = self.clone();
         let keyspace = keyspace.id;
         self.census(Box::new(move |census| {
@@ -269,6 +272,9 @@ impl Engine {
         most: u32,
         done: Done<Result<(u64, Vec<Bytes>), KvError>>,
     ) {
+        if let Err(error) = self.check_joined() {
+            return done(Err(error));
+        }
         let named = most.min(MOST_KEYS);
         let stretch = stretch_of(slot, keyspace.id);
         self.search(Search {

@@ -7,7 +7,8 @@
 //! service · `inspect` what each replica holds · [`keyspace`] where a key lies · [`parts`] hashes, sets, sorted sets and counted numbers ·
 //! [`coordinate`] carries out a request · [`deadline`] EXPIRE and PERSIST · [`replica`] the vnode of the store · [`flush`] FLUSHALL ·
 //! [`key_count`] counts keys, [`scan`] walks them · [`repair`] how copies compare · `gather` what several members answer · [`engine`]
-//! connects a node's state machines · `untried` members that were not heard yet · `vitals` what is wrong between this node and the
+//! connects a node's state machines · `joining` what a node serves while it joins a cluster ·
+//! `newcomers` recently admitted members · `untried` members that were not heard yet · `vitals` what is wrong between this node and the
 //! others · [`figures`] and [`per_thread`] counters for metrics · [`error`].
 
 #[cfg(test)]
@@ -23,8 +24,10 @@ pub mod figures;
 pub mod flush;
 mod gather;
 mod inspect;
+mod joining;
 pub mod key_count;
 pub mod keyspace;
+mod newcomers;
 pub mod parts;
 pub mod per_thread;
 pub mod repair;

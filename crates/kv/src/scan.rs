@@ -104,6 +104,9 @@ impl Engine {
         most: u32,
         done: Done<Result<Page, KvError>>,
     ) {
+        if let Err(error) = self.check_joined() {
+            return done(Err(error));
+        }
         let Some(slot) = slot_of(position) else {
             return done(Ok(Page::default()));
         };

@@ -252,6 +252,7 @@ impl Engine {
         if !view.serves() {
             return Err(KvError::NotServing);
         }
+        self.check_joined()?;
         is_there(view, keyspace)
     }
 

@@ -525,10 +525,7 @@ impl Cluster {
             epoch: self.stored.ring.epoch,
             digest: self.digest,
             reads: RING_VERSION,
-            is_asked: {
-                let mut members = self.stored.ring.members.values();
-                members.any(|member| member.status == Status::Joining)
-            },
+            is_asked: self.stored.ring.members.len() > 1,
         }
     }
 

@@ -211,6 +211,11 @@ impl Refusal {
                 "a member named {node} is up already: start this node with a `node.name` of its own, on an empty \
                  `node.data_dir`; or let that member go first with `rkv cluster leave {node}`"
             ),
+            // Only an address contains a colon, and an address is not a member that could be removed.
+            Refusal::NotReachable { node } if node.as_str().contains(':') => format!(
+                "{node} does not answer: check that a node runs there, and that both nodes can reach each other's \
+                 `advertise.peer`"
+            ),
             Refusal::NotReachable { node } => format!(
                 "{node} does not answer: see that it runs and that its `advertise.peer` can be reached from here; a \
                  member that is lost for good goes with `rkv cluster remove {node}`"
@@ -396,6 +401,16 @@ mod tests {
             );
             assert_eq!(refusal.to_string().as_bytes(), word);
         }
+    }
+
+    #[test]
+    fn removal_is_suggested_for_a_member_but_not_for_an_address() {
+        let suggests_removal = |node: &str| {
+            let message = Refusal::NotReachable { node: node.into() }.message();
+            message.contains("cluster remove")
+        };
+        assert!(suggests_removal("node4"));
+        assert!(!suggests_removal("10.0.0.4:7379"));
     }
 
     /// Lost without it: an operator would read that something is wrong and not what to do.

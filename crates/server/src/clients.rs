@@ -19,7 +19,7 @@ use rkv_wire::handshake::PeerInfo;
 use crate::keyspace_request;
 use crate::machine_request;
 use crate::plain_values;
-use crate::request::{begin, refusal};
+use crate::request::{begin, refusal, refused};
 use crate::siblings_request;
 use crate::strong_request;
 use crate::world::RealWorld;
@@ -102,6 +102,10 @@ impl Clients {
             let text = "this node is in another cluster than the one that was meant; ask another";
             let other = refusal(Remedy::Elsewhere, "refused", "other_cluster", text);
             return reply(other, Bytes::new());
+        }
+        // This includes requests for the ring, which would bind the client to the wrong cluster.
+        if let Err(error) = engine.check_joined() {
+            return reply(refused(&error), Bytes::new());
         }
         let bytes = body.len();
         if !self.take_on(&from.name, bytes) {

@@ -11,10 +11,12 @@
 //! machines on it · [`identity`] whose folder it is · [`ring_file`] the ring on disk · [`files`] how small files are written · [`gossip`]
 //! what nodes publish · `twins` whether another process has that folder's identity · `comeback` what follows from that ·
 //! `hearing` events from gossip · `routine` periodic work · `membership` whether the cluster goes by this node · `seeds`
-//! which node it asks to join · `reached` whether addresses lead to members · `ring_disk` makes the ring's files fail on
+//! which node it asks to join · `join_gate` rejects strong requests until it has joined · `address_book` which node is at
+//! which address · `reached` whether addresses lead to members · `ring_disk` makes the ring's files fail on
 //! purpose · `world` sockets and clocks · [`process`] resource usage and limits · `strong` the strong keyspaces, `asides` what is kept of theirs · `redis_peers` what Redis listeners tell each other · `inbox` messages that arrive ·
 //! [`clients`] which requests of clients are accepted · `request` carries them out, `strong_request` those to strong keyspaces, [`plain_values`] gets and puts there, `keyspace_request` those about them, `siblings_request` those about values side by side.
 
+mod address_book;
 mod asides;
 pub mod clients;
 mod comeback;
@@ -23,6 +25,7 @@ pub mod gossip;
 mod hearing;
 pub mod identity;
 mod inbox;
+mod join_gate;
 mod keyspace_request;
 mod machine_request;
 mod membership;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use rkv_kv::Engine;
 use rkv_ring::Status;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::clients::Clients;
@@ -28,6 +28,8 @@ use crate::twins::Twin;
 const LAST_CALL: Duration = Duration::from_millis(300);
 /// How often it is looked whether every part is still there.
 const VITAL_SIGNS: Duration = Duration::from_millis(500);
+/// How long the start waits for the result of probing the seeds.
+const FIRST_SEED_CHOICE: Duration = Duration::from_secs(1);
 /// How long the last messages may take to leave.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
@@ -93,10 +95,12 @@ impl Node {
         ));
         let usher = tokio::spawn(go_on(Arc::downgrade(&parts.engine)));
         let seeds = settings.seeds.clone();
+        let (has_chosen, chosen) = oneshot::channel();
         let joiner = tokio::spawn(join_seeds(
             seeds,
             Arc::downgrade(&parts.engine),
             Arc::downgrade(&parts.world),
+            has_chosen,
         ));
         let scout = tokio::spawn(look_for_members(
             Arc::downgrade(&parts.engine),
@@ -105,6 +109,9 @@ impl Node {
         let engine = Arc::downgrade(&parts.engine);
         let membership = note_membership(parts.identity.clone(), engine, parts.comes_back);
         let notary = tokio::spawn(membership);
+        // The bootstrap node of a new cluster should serve its very first request. After the
+        // timeout the node starts anyway, and rejects requests until the seeds are probed.
+        let _ = tokio::time::timeout(FIRST_SEED_CHOICE, chosen).await;
         Ok(Node {
             parts,
             clients,

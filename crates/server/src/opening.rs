@@ -245,14 +245,15 @@ pub(crate) async fn open(
     let machine = Cluster::new(who, stored, machine_config, world.now_ms());
     let facts = machine.facts();
     // Before clients can write what would be lost with the join.
-    engine.has_asked(machine.asks());
+    engine.resume_join(machine.asks(), !settings.seeds.is_empty());
     let ring_disk = RingDisk {
         file: ring_file,
         faults: switches.disk,
     };
     let keeper = Keeper::new(machine, Box::new(ring_disk));
     let pulse = Pulse::default();
-    let keeper = keep(keeper, inbox, Arc::downgrade(&engine), pulse.clone())?;
+    let driven = (Arc::downgrade(&engine), Arc::downgrade(&strong));
+    let keeper = keep(keeper, inbox, driven, pulse.clone())?;
     let from = Speaker {
         listen: listener.local_addr()?,
         generation: world.wall_ms(),

@@ -118,6 +118,12 @@ impl Presence {
             .is_some_and(|seen| seen.is_up() == Some(true))
     }
 
+    /// Returns whether `node` is suspected or refuses connections; false if nothing is known.
+    pub(crate) fn is_down(&self, node: &NodeName) -> bool {
+        let known = self.known.lock();
+        known.get(node).and_then(|seen| seen.is_up()) == Some(false)
+    }
+
     /// Whether gossip takes it for alive: then it is worth a look whether it is.
     pub(crate) fn is_heard(&self, node: &NodeName) -> bool {
         let known = self.known.lock();

@@ -245,6 +245,7 @@ pub(crate) fn refused(error: &KvError) -> Reply {
     let remedy = match error {
         error if error.was_maybe_applied() => Remedy::Unknown,
         KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => Remedy::Elsewhere,
+        KvError::AwaitsJoin => Remedy::Elsewhere,
         KvError::Quorum(_) => Remedy::Again,
         _ => Remedy::Yours,
     };

@@ -40,7 +40,7 @@ impl Pulse {
 pub(crate) fn keep(
     mut keeper: Keeper,
     inbox: Receiver<Event>,
-    engine: Weak<Engine>,
+    (engine, strong): (Weak<Engine>, Weak<Strong>),
     pulse: Pulse,
 ) -> anyhow::Result<std::thread::JoinHandle<()>> {
     let run = move || {
@@ -51,10 +51,17 @@ pub(crate) fn keep(
             };
             let now_ms = engine.now_ms();
             pulse.0.store(now_ms, Ordering::Relaxed);
+            let cluster = keeper.machine().ring().cluster;
             keeper.step(now_ms, event, &*engine);
             pulse.0.store(0, Ordering::Relaxed);
             if !keeper.is_stuck() {
                 engine.saved_again();
+            }
+            // The groups must know the new cluster before the end of the join lets requests in.
+            if keeper.machine().ring().cluster != cluster
+                && let Some(strong) = strong.upgrade()
+            {
+                strong.look(&engine);
             }
             engine.has_asked(keeper.machine().asks());
             let has = keeper.machine().has_namesake();

@@ -4,17 +4,22 @@
 //! list founds and the others ask it. A node that is not in the list asks the first that answers. In each case a person
 //! commits. Whom somebody has asked already counts as a cluster: who comes late asks it too, be he the first of the list, and one
 //! commit joins all.
+//!
+//! A node without data serves no requests until it is a member or turns out to be the bootstrap node.
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use rkv_kv::Engine;
 use rkv_ring::cluster::AdminRequest;
+use tokio::sync::oneshot;
 
 use crate::world::RealWorld;
 
 /// How often a node without a cluster looks at its seeds.
 const AGAIN: Duration = Duration::from_secs(1);
+/// The same while a seed is up and gossip has not described it yet.
+const AGAIN_IF_UNKNOWN: Duration = Duration::from_millis(100);
 /// How long the nodes that stand further up in the list may take to start.
 const LATE: Duration = Duration::from_secs(10);
 /// How often what has not changed is said again.
@@ -23,8 +28,10 @@ const SAY_AGAIN: Duration = Duration::from_secs(60);
 /// What a node sees at the address of a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Seen {
-    /// Nobody, or somebody of whom it is not known yet whether it is alone.
+    /// No node accepts connections there.
     Nobody,
+    /// A node that gossip has not described yet. It may be a member of a cluster.
+    Unknown,
     /// Itself.
     Itself,
     /// A node that is a cluster of its own.
@@ -49,6 +56,9 @@ fn choose(seeds: &[Seen], is_late: bool) -> Choice {
     let first = |seen: Seen| seeds.iter().position(|seed| *seed == seen);
     if let Some(member) = first(Seen::Member) {
         return Choice::Ask(member);
+    }
+    if seeds.contains(&Seen::Unknown) {
+        return Choice::Wait;
     }
     let (alone, itself) = (first(Seen::Alone), first(Seen::Itself));
     let ahead = &seeds[..itself.unwrap_or(0).min(alone.unwrap_or(seeds.len()))];
@@ -79,7 +89,14 @@ impl Said {
 }
 
 /// Until this node is in a cluster with others, or has asked to be. A person commits.
-pub(crate) async fn join_seeds(seeds: Vec<String>, engine: Weak<Engine>, world: Weak<RealWorld>) {
+/// `has_chosen` is dropped after the first round of probes that gives a definite result.
+pub(crate) async fn join_seeds(
+    seeds: Vec<String>,
+    engine: Weak<Engine>,
+    world: Weak<RealWorld>,
+    has_chosen: oneshot::Sender<()>,
+) {
+    let mut has_chosen = Some(has_chosen);
     let (began, mut said) = (Instant::now(), Said::default());
     while !seeds.is_empty() {
         if !engine.upgrade().is_some_and(|engine| is_free(&engine)) {
@@ -90,7 +107,18 @@ pub(crate) async fn join_seeds(seeds: Vec<String>, engine: Weak<Engine>, world: 
         for seed in &seeds {
             seen.push(look(seed, &engine, &world, is_late).await);
         }
-        match choose(&seen, is_late) {
+        let choice = choose(&seen, is_late);
+        if choice != Choice::Wait
+            && let Some(engine) = engine.upgrade()
+        {
+            engine.expect_join(choice != Choice::Found);
+        }
+        if choice == Choice::Wait && seen.contains(&Seen::Unknown) {
+            tokio::time::sleep(AGAIN_IF_UNKNOWN).await;
+            continue;
+        }
+        drop(has_chosen.take());
+        match choice {
             Choice::Ask(at) => match ask(&seeds[at], &engine).await {
                 Some(Ok(())) => {
                     let seed = &seeds[at];
@@ -147,7 +175,7 @@ async fn look(seed: &str, engine: &Weak<Engine>, world: &Weak<RealWorld>, is_lat
         Some(false) => Seen::Alone,
         // Gossip needs a moment, and may never get there.
         None if is_late => Seen::Alone,
-        None => Seen::Nobody,
+        None => Seen::Unknown,
     }
 }
 
@@ -188,6 +216,10 @@ mod tests {
             // A cluster that is there is joined, by whoever comes to it.
             (&[Itself, Alone, Member], false, Choice::Ask(2)),
             (&[Nobody, Member, Itself], false, Choice::Ask(1)),
+            // A seed that is up may be a member of the cluster that this node belonged to.
+            (&[Itself, Unknown, Nobody], false, Choice::Wait),
+            (&[Alone, Itself, Unknown], false, Choice::Wait),
+            (&[Itself, Unknown, Member], false, Choice::Ask(2)),
             // Not in the list: whoever answers.
             (&[Nobody, Alone], false, Choice::Ask(1)),
             (&[Nobody, Nobody], true, Choice::Wait),

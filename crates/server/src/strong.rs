@@ -25,6 +25,7 @@ use rkv_types::{EventClasses, KeyEvent};
 use rkv_vnode::World;
 
 use crate::asides;
+use crate::join_gate::JoinGate;
 use crate::routine::TICK;
 use crate::services::led;
 use crate::world::RealWorld;
@@ -43,6 +44,7 @@ pub struct Strong {
     seen: Mutex<Option<Arc<rkv_vnode::View>>>,
     told_at: AtomicU64,
     listener: OnceLock<Listener>,
+    pub(crate) join_gate: JoinGate,
 }
 
 /// What the groups' thread reaches of the node.
@@ -89,6 +91,7 @@ impl Strong {
             seen: Mutex::new(None),
             told_at: AtomicU64::new(0),
             listener: OnceLock::new(),
+            join_gate: JoinGate::new(),
         });
         let _ = myself.set(Arc::downgrade(&strong));
         let told = Arc::downgrade(&strong);
@@ -110,8 +113,9 @@ impl Strong {
             self.carrier.clock(is_trusted.then(|| engine.wall_ms()));
             say_who_is_leaderless(engine, &self.carrier.told().leaderless);
         }
-        let view = engine.view();
+        // Read the view under the lock, so that two callers cannot deliver views out of order.
         let mut seen = self.seen.lock();
+        let view = engine.view();
         if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &view)) {
             self.carrier.sees(seen_by_groups(&view));
             *seen = Some(view);
@@ -131,6 +135,9 @@ impl Strong {
         until_ms: u64,
         done: impl FnOnce(Result<Bytes, Failure>) + Send + 'static,
     ) -> AskId {
+        if self.join_gate.is_closed() {
+            return self.join_gate.reject(done);
+        }
         let (request, done) = (request.into(), Box::new(done));
         if tokio::runtime::Handle::try_current().is_err() {
             return self.carrier.ask(keyspace, request, until_ms, done);

@@ -21,6 +21,7 @@ use rkv_wire::transport::Peer;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
+use crate::address_book::AddressBook;
 use crate::gossip::Chat;
 use crate::node::Ending;
 use crate::presence::Presence;
@@ -37,9 +38,7 @@ pub(crate) struct RealWorld {
     clock: Arc<Clock>,
     transport: Arc<TcpTransport>,
     /// Where each node is reached: from the ring, gossip and connections.
-    peers: ArcSwap<BTreeMap<NodeName, Peer>>,
-    /// Where the ring has each member. It is older than what a member that came back elsewhere says itself.
-    listed: parking_lot::Mutex<BTreeMap<NodeName, String>>,
+    peers: ArcSwap<AddressBook>,
     /// The cluster of each node that gossip has spoken of.
     clusters: parking_lot::Mutex<BTreeMap<NodeName, (ClusterId, bool)>>,
     /// The latest version of the ring that each node reads, as it says itself: it tells how old its program is.
@@ -74,7 +73,6 @@ impl RealWorld {
             clock,
             transport,
             peers: ArcSwap::default(),
-            listed: parking_lot::Mutex::default(),
             clusters: parking_lot::Mutex::default(),
             reads: parking_lot::Mutex::default(),
             keeper: parking_lot::Mutex::new(keeper),
@@ -145,45 +143,27 @@ impl RealWorld {
 
     /// `node` is reached at `address`.
     pub(crate) fn heard_address(&self, node: &NodeName, address: &str) {
-        self.heard_addresses(&[(node, address)]);
-    }
-
-    /// Each copies all that is known, so those of a large ring come together.
-    fn heard_addresses(&self, nodes: &[(&NodeName, &str)]) {
-        let known = self.peers.load();
-        let is_news = |(node, address): &&(&NodeName, &str)| {
-            let known = known.get(*node);
-            !address.is_empty() && known.is_none_or(|peer| peer.address != *address)
-        };
-        let news: Vec<_> = nodes.iter().filter(is_news).collect();
-        if news.is_empty() {
-            return;
+        if self.peers.load().is_new(node, address) {
+            self.update_peers(|peers| peers.insert(node, address));
         }
-        self.peers.rcu(|known| {
-            let mut known = BTreeMap::clone(known);
-            for (node, address) in &news {
-                let peer = Peer {
-                    name: NodeName::clone(node),
-                    address: (*address).to_owned(),
-                };
-                known.insert(peer.name.clone(), peer);
-            }
-            known
-        });
     }
 
-    /// Where a ring lists its members is news if the ring before had them elsewhere.
+    /// Takes over the addresses that `ring` has changed.
     pub(crate) fn listed_addresses(&self, ring: &Ring) {
         let members = ring.members.iter();
-        let members = members.map(|(name, member)| (name, &*member.addresses.peer));
-        let mut listed = self.listed.lock();
-        let is_news = |(name, address): &(&NodeName, &str)| {
-            let before = listed.insert(NodeName::clone(name), (*address).to_owned());
-            before.is_none_or(|before| before != *address)
-        };
-        let news: Vec<_> = members.filter(is_news).collect();
-        drop(listed);
-        self.heard_addresses(&news);
+        let listed = members.map(|(name, member)| (name.clone(), member.addresses.peer.clone()));
+        let listed: BTreeMap<_, _> = listed.collect();
+        if *self.peers.load().listed() != listed {
+            self.update_peers(|peers| peers.set_listed(listed.clone()));
+        }
+    }
+
+    fn update_peers(&self, change: impl Fn(&mut AddressBook)) {
+        self.peers.rcu(|peers| {
+            let mut peers = AddressBook::clone(peers);
+            change(&mut peers);
+            peers
+        });
     }
 
     /// Where `node` is reached.
@@ -192,7 +172,7 @@ impl RealWorld {
         known.get(node).map(|peer| peer.address.clone())
     }
 
-    /// `node` is in that cluster; `is_asked`: somebody waits to join it there.
+    /// `node` is in that cluster; `is_asked`: its ring lists other nodes.
     pub(crate) fn heard_cluster(&self, node: &NodeName, cluster: ClusterId, is_asked: bool) {
         let told = (cluster, is_asked);
         self.clusters.lock().insert(node.clone(), told);
@@ -214,7 +194,7 @@ impl RealWorld {
     /// Who is reached at `address`.
     pub(crate) fn node_at(&self, address: &str) -> Option<NodeName> {
         let known = self.peers.load();
-        let found = known.values().find(|peer| peer.address == address);
+        let found = known.at(address).next();
         found.map(|peer| peer.name.clone())
     }
 
@@ -235,9 +215,12 @@ impl RealWorld {
     fn send_to_address(&self, address: String, message: ClusterMessage) {
         let known = self.peers.load_full();
         let envelope = self.envelope(Message::Cluster(Box::new(message)));
-        if let Some(peer) = known.values().find(|peer| peer.address == address) {
+        // Another node may have taken over the address of one that is down.
+        let only = known.only_at(&address);
+        if let Some(peer) = only.filter(|peer| !self.presence.is_down(&peer.name)) {
             return self.transport.send(peer, envelope);
         }
+        let is_known = known.at(&address).next().is_some();
         let transport = self.transport.clone();
         let keeper = self.keeper.lock().clone();
         self.runtime.spawn(async move {
@@ -251,7 +234,10 @@ impl RealWorld {
                     transport.send(&Peer { name, address }, envelope);
                 }
                 Err(error) => {
-                    tracing::warn!(address, %error, "cannot reach a peer address");
+                    // The failure detector has already reported a known node.
+                    if !is_known {
+                        tracing::warn!(address, %error, "cannot reach a peer address");
+                    }
                     let refusal = match error.is_wrong_secret() {
                         true => Some(Refusal::WrongSecret),
                         false => error.is_nobody().then(|| Refusal::NotReachable {
@@ -328,6 +314,12 @@ impl Surroundings for RealWorld {
     fn hold_strong_writes(&self, hold: bool) {
         if let Some(strong) = self.strong() {
             strong.hold_writes(hold);
+        }
+    }
+
+    fn reject_strong_requests(&self, reject: bool) {
+        if let Some(strong) = self.strong() {
+            strong.join_gate.set_closed(reject);
         }
     }
 

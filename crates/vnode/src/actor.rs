@@ -188,6 +188,14 @@ impl Actor {
         lost_nothing && !self.absorbing
     }
 
+    /// Returns whether this replica lacks writes of a partition that `view` assigns to it. That
+    /// includes the moment between the adoption of a ring and the start of the rebuild.
+    pub(crate) fn needs_catch_up(&self, view: &View) -> bool {
+        let is_empty = self.cluster != view.id().cluster || self.phase == Phase::Absent;
+        matches!(self.phase, Phase::CatchingUp { .. })
+            || (is_empty && !self.is_closed && view.owns(self.id.partition))
+    }
+
     /// What it amounts to.
     pub fn totals(&self) -> Totals {
         self.holding.totals()

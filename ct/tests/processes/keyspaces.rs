@@ -120,6 +120,8 @@ fn mistakes_are_told_and_change_nothing() -> Result<()> {
     ensure!(told == (Some(4), "has_strong_data".to_owned()), "{told:?}");
     expect(&mut redis, "APPEND k w", "2")?;
     expect(&mut redis, "FLUSHDB", "OK")?;
+    // A node without any data would reject reads too.
+    expect(&mut one.redis()?, "SET own v", "OK")?;
     let told = refused(one, &join)?;
     ensure!(told.0 == Some(0), "{told:?}");
     // What is written until it is a member there would be lost.

@@ -17,6 +17,7 @@ mod first_steps;
 mod flush;
 mod full_disk;
 mod handoff;
+mod joining;
 mod keyspaces;
 mod membership;
 mod messages;

@@ -26,8 +26,9 @@ fn is_left_alone(mut cluster: Processes, client: &Client, stranger: usize) -> Re
         let put = runtime.block_on(client.put(format!("lost{number}"), "v"));
         ensure!(put.is_err(), "put {number} was acknowledged by a stranger");
     }
-    let held = cluster.nodes[stranger].redis()?.call(&["DBSIZE"])?;
-    ensure!(held.text() == "0", "the stranger holds {held:?}");
+    let metrics = cluster.nodes[stranger].metrics()?;
+    let is_empty = metrics.lines().any(|line| line == "rkv_copies_entries 0");
+    ensure!(is_empty, "the stranger holds entries: {metrics}");
     Ok(())
 }
 

@@ -104,6 +104,7 @@ impl Keyspace {
         groups: Option<&Arc<Groups>>,
         name: &str,
     ) -> Result<Keyspace, Trouble> {
+        engine.check_joined()?;
         let engine = engine.clone();
         let view = engine.view();
         let listed = view.ring().keyspaces.named(name);

@@ -89,6 +89,9 @@ fn flush_all(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
 }
 
 fn size(server: &Arc<Scope>, _: Bytes, promise: Promise) {
+    if let Err(error) = server.engine.check_joined() {
+        return promise.reply(failed(&error));
+    }
     let done = Box::new(move |keys: u64| promise.reply(count(keys)));
     server.engine.size(&server.keyspace, done);
 }

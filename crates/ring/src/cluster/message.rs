@@ -348,7 +348,8 @@ pub struct Facts {
     /// The latest version of the ring document that it reads: see [`Ring::version`].
     #[serde(default = "first_version")]
     pub reads: u16,
-    /// Whether somebody has asked to join it, and no commit came yet.
+    /// Whether its ring lists another node, as a member or as joining. Older versions set this only
+    /// while a join is staged.
     #[serde(default, skip_serializing_if = "is_false")]
     pub is_asked: bool,
 }

@@ -71,6 +71,14 @@ impl Host {
         })
     }
 
+    /// Returns whether every replica that the ring assigns to this node has caught up. Unlike
+    /// [`Host::catches_up`] it inspects all replicas, also those that have not seen the ring yet.
+    pub fn is_caught_up(&self) -> bool {
+        let view = self.view();
+        self.desks()
+            .all(|desk| !self.look(desk, |actor| actor.needs_catch_up(&view)))
+    }
+
     pub(super) fn hints_heard(&self, from: &NodeName, id: RequestId, counted: Vec<CopyId>) {
         let mut hints = self.hints.lock();
         if hints.asked.get(&id) == Some(from) {

@@ -235,7 +235,7 @@ impl Reporter<'_> {
 
     /// A copy that catches up.
     fn way_back(&self) -> Option<TransferReport> {
-        if !matches!(self.actor.phase, Phase::CatchingUp { .. }) {
+        if !self.actor.needs_catch_up(self.view) {
             return None;
         }
         let transfer = self.transfer(TransferKind::Repair, self.view.me());

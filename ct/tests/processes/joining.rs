@@ -1,0 +1,281 @@
+//! What a node serves and reports between its start and the end of its join.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use rkv_client::Client;
+use rkv_ct::processes::{Node, Processes, Reply, eventually, expect_all, set_all};
+use serde_json::Value;
+
+fn peer(node: &Node) -> String {
+    format!("127.0.0.1:{}", node.peer)
+}
+
+fn seeds(nodes: &[Node]) -> String {
+    let peers: Vec<String> = nodes.iter().map(peer).collect();
+    format!("cluster.seeds={}", peers.join(","))
+}
+
+/// Returns the status code and the body of a health check.
+fn health(node: &Node, check: &str) -> Result<(u16, Value)> {
+    let agent = ureq::Agent::config_builder()
+        .timeout_global(Some(Duration::from_secs(10)))
+        .http_status_as_error(false);
+    let agent: ureq::Agent = agent.build().into();
+    let url = format!("http://127.0.0.1:{}/health/{check}", node.http);
+    let mut response = agent.get(&url).call()?;
+    let body = serde_json::from_str(&response.body_mut().read_to_string()?)?;
+    Ok((response.status().as_u16(), body))
+}
+
+fn is_ready(node: &Node) -> bool {
+    health(node, "ready").is_ok_and(|(code, _)| code == 200)
+}
+
+fn call(node: &Node, database: &str, command: &str) -> Result<Reply> {
+    let mut redis = node.redis()?;
+    redis.call(&["SELECT", database])?;
+    redis.call(&command.split(' ').collect::<Vec<_>>())
+}
+
+/// Starts a cluster in which `key` is `value` in databases 0 and 1.
+fn cluster_with_key(nodes: usize) -> Result<Processes> {
+    let cluster = Processes::start(nodes, "memory", "batch")?;
+    cluster.join()?;
+    for database in ["0", "1"] {
+        let reply = call(&cluster.nodes[0], database, "SET key value")?;
+        ensure!(reply.text() == "OK", "{reply:?}");
+    }
+    Ok(cluster)
+}
+
+fn expect_no_service(node: &Node) -> Result<()> {
+    let (code, ready) = health(node, "ready")?;
+    ensure!(code == 503 && ready["reason"] == "joining", "{ready}");
+    ensure!(health(node, "cluster")?.0 == 503);
+    let commands = [
+        "GET key",
+        "SET key other",
+        "DEL key",
+        "EXISTS key",
+        "MGET key other",
+        "HGETALL hash",
+        "HSET hash field value",
+        "TTL key",
+        "DBSIZE",
+        "SCAN 0",
+        "KEYS *",
+        "RANDOMKEY",
+        "FLUSHDB",
+        "FLUSHALL",
+    ];
+    for database in ["0", "1"] {
+        for command in commands {
+            let reply = call(node, database, command)?;
+            let is_rejected = matches!(&reply, Reply::Error(text) if text.starts_with("LOADING"));
+            ensure!(is_rejected, "{command} on database {database}: {reply:?}");
+        }
+    }
+    ensure!(call(node, "0", "PING")?.text() == "PONG");
+    for command in [
+        "get key",
+        "get --keyspace strong key",
+        "put key other",
+        "keyspace list",
+        "keyspace create orders",
+    ] {
+        let (_, reply) = node.cli_raw(&command.split(' ').collect::<Vec<_>>())?;
+        ensure!(reply["error"]["reason"] == "joining", "{command}: {reply}");
+    }
+    ensure!(node.cli(&["status"])?["awaits_join"] == true);
+    ensure!(node.cli_raw(&["cluster", "status"])?.1["settled"] == false);
+    Ok(())
+}
+
+/// Commits the join of `node`. From then on no read through it may miss the key.
+fn commit_and_read(member: &Node, node: &Node) -> Result<()> {
+    eventually("the join is committed", || {
+        member.cli(&["cluster", "commit"]).is_ok()
+    })?;
+    for database in ["1", "0"] {
+        let mut reply = Reply::Bulk(None);
+        eventually("a read succeeds", || {
+            let Ok(read) = call(node, database, "GET key") else {
+                return false;
+            };
+            reply = read;
+            !matches!(reply, Reply::Error(_))
+        })?;
+        ensure!(reply.text() == "value", "database {database}: {reply:?}");
+    }
+    eventually("the new member is ready", || is_ready(node))
+}
+
+#[test]
+fn empty_node_with_seeds_serves_nothing_until_its_join_is_committed() -> Result<()> {
+    let cluster = cluster_with_key(2)?;
+    let directory = tempfile::tempdir()?;
+    let mut third = cluster.on_folder("node3", directory.path().join("node3"))?;
+    third.sets = vec![seeds(&cluster.nodes)];
+    third.start()?;
+    expect_no_service(&third)?;
+
+    let runtime = tokio::runtime::Runtime::new()?;
+    let builder = Client::builder().seeds([peer(&third)]);
+    let client = runtime.block_on(builder.timeout(Duration::from_secs(2)).build());
+    let error = client.err().context("a client took the node's own ring")?;
+    ensure!(error.to_string().contains("joining"), "{error}");
+    commit_and_read(&cluster.nodes[0], &third)
+}
+
+/// With two members, gossip shows no other node of the survivor's cluster.
+#[test]
+fn wiped_first_seed_does_not_bootstrap_another_cluster() -> Result<()> {
+    let mut cluster = Processes::start(2, "memory", "batch")?;
+    cluster.join()?;
+    let seeds = seeds(&cluster.nodes);
+    let first = &mut cluster.nodes[0];
+    first.kill()?;
+    first.wipe()?;
+    first.sets = vec![seeds];
+    first.start()?;
+    expect_no_service(first)
+}
+
+#[test]
+fn empty_node_serves_nothing_while_a_manual_join_is_staged() -> Result<()> {
+    let cluster = cluster_with_key(2)?;
+    let mut third = cluster.another("node3")?;
+    let join = ["cluster", "join", &peer(&cluster.nodes[0])];
+    third.cli(&join)?;
+    expect_no_service(&third)?;
+    third.stop()?;
+    third.start()?;
+    expect_no_service(&third)?;
+    third.cli(&["cluster", "clear"])?;
+    eventually("it serves after the join is withdrawn", || {
+        is_ready(&third) && call(&third, "0", "GET key").is_ok_and(|it| it == Reply::Bulk(None))
+    })?;
+    third.cli(&join)?;
+    commit_and_read(&cluster.nodes[0], &third)
+}
+
+#[test]
+fn bootstrap_node_and_nodes_with_data_keep_serving() -> Result<()> {
+    let mut cluster = Processes::start(3, "fjall", "batch")?;
+    call(&cluster.nodes[1], "0", "SET own value")?;
+    call(&cluster.nodes[2], "1", "SET own value")?;
+    let seeds = seeds(&cluster.nodes);
+    for node in &mut cluster.nodes {
+        node.stop()?;
+        node.sets = vec![seeds.clone()];
+    }
+    cluster.nodes[0].start()?;
+    eventually("the bootstrap node is ready", || {
+        is_ready(&cluster.nodes[0])
+    })?;
+    ensure!(call(&cluster.nodes[0], "0", "SET key value")?.text() == "OK");
+    cluster.nodes[1].start()?;
+    cluster.nodes[2].start()?;
+    eventually("the second node has staged its join", || {
+        let status = cluster.nodes[1].cli(&["status"]).unwrap_or_default();
+        status["joining"].is_string()
+    })?;
+    ensure!(call(&cluster.nodes[1], "0", "GET own")?.text() == "value");
+    eventually("the third node serves its strong keys", || {
+        call(&cluster.nodes[2], "1", "GET own").is_ok_and(|reply| reply.text() == "value")
+    })?;
+    ensure!(cluster.nodes.iter().all(is_ready));
+    Ok(())
+}
+
+/// Starts a node named `name` on the ports of `former`, which has stopped.
+fn successor(cluster: &Processes, former: &Node, name: &str) -> Result<Node> {
+    let mut node = cluster.on_folder(name, former.data().with_file_name(name))?;
+    (node.redis, node.peer, node.http) = (former.redis, former.peer, former.http);
+    node.start()?;
+    Ok(node)
+}
+
+#[test]
+fn new_node_joins_at_the_address_of_a_former_member() -> Result<()> {
+    let mut cluster = Processes::start(3, "memory", "batch")?;
+    cluster.join()?;
+    let mut former = cluster.nodes.pop().context("three nodes")?;
+    former.cli(&["cluster", "leave"])?;
+    cluster.nodes[0].cli(&["cluster", "commit"])?;
+    eventually("the node has left", || former.ended().is_some())?;
+    let node = successor(&cluster, &former, "other")?;
+    // This member forwards the request, so the claimant knows only the address.
+    node.cli(&["cluster", "join", &peer(&cluster.nodes[1])])?;
+    cluster.nodes[0].cli(&["cluster", "commit"])?;
+    cluster.settle()?;
+    let status = cluster.nodes[0].cli(&["cluster", "status"])?;
+    ensure!(status["unreachable"] == serde_json::json!([]), "{status}");
+    Ok(())
+}
+
+#[test]
+fn new_node_replaces_a_dead_member_at_its_address() -> Result<()> {
+    let mut cluster = Processes::start(3, "memory", "batch")?;
+    cluster.join()?;
+    set_all(&mut cluster.nodes[0].redis()?, keys(100))?;
+    let mut dead = cluster.nodes.pop().context("three nodes")?;
+    dead.kill()?;
+    let node = successor(&cluster, &dead, "other")?;
+    let first = &cluster.nodes[0];
+    node.cli(&["cluster", "join", &peer(first)])?;
+    first.cli(&["cluster", "replace", "node3", "other", "--force"])?;
+    first.cli(&["cluster", "commit"])?;
+    cluster.settle()?;
+    ensure!(entries(&node)? == 100);
+    expect_all(&mut node.redis()?, keys(100))
+}
+
+fn keys(count: usize) -> impl Iterator<Item = (String, String)> {
+    (0..count).map(|index| (format!("key{index}"), format!("{index:0100}")))
+}
+
+fn entries(node: &Node) -> Result<usize> {
+    let metrics = node.metrics()?;
+    let mut lines = metrics.lines();
+    let entries = lines.find_map(|line| line.strip_prefix("rkv_copies_entries "));
+    Ok(entries.context("a count of entries")?.parse()?)
+}
+
+#[test]
+fn readiness_and_cluster_wait_cover_the_rebuild_of_a_wiped_node() -> Result<()> {
+    const KEYS: usize = 2_000;
+    // Slow gossip widens the gap in which the members still suspect the node that has rejoined.
+    let slow = [
+        ("RKV_TRANSFERS__BYTES_PER_S", "100000"),
+        ("RKV_CLUSTER__GOSSIP_INTERVAL_MS", "300"),
+    ];
+    let mut cluster = Processes::start_with(3, "memory", "batch", &slow)?;
+    cluster.join()?;
+    set_all(&mut cluster.nodes[0].redis()?, keys(KEYS))?;
+    let mut wiped = cluster.nodes.pop().context("three nodes")?;
+    wiped.kill()?;
+    wiped.wipe()?;
+    wiped.start()?;
+    ensure!(is_ready(&wiped), "a single node without seeds is ready");
+    eventually("the join is staged", || {
+        let join = ["cluster", "join", &peer(&cluster.nodes[0])];
+        wiped.cli(&join).is_ok()
+    })?;
+    cluster.nodes[0].cli(&["cluster", "commit"])?;
+    let (when_settled, when_ready) = std::thread::scope(|scope| {
+        let ready = scope.spawn(|| {
+            eventually("the node is ready", || is_ready(&wiped))?;
+            entries(&wiped)
+        });
+        let settled = cluster.settle().and_then(|()| entries(&wiped));
+        (settled, ready.join().expect("the thread does not panic"))
+    });
+    let counts = (when_settled?, when_ready?);
+    ensure!(
+        counts == (KEYS, KEYS),
+        "entries when settled and when ready: {counts:?}"
+    );
+    Ok(())
+}
