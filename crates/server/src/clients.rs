@@ -19,7 +19,7 @@ use rkv_wire::handshake::PeerInfo;
 use crate::keyspace_request;
 use crate::machine_request;
 use crate::plain_values;
-use crate::request::{begin, refusal};
+use crate::request::{begin, refusal, refused};
 use crate::siblings_request;
 use crate::strong_request;
 use crate::users::Users;
@@ -112,6 +112,10 @@ impl Clients {
         {
             let denied = refusal(Remedy::Yours, "refused", "no_permission", text);
             return reply(denied, Bytes::new());
+        }
+        // This includes requests for the ring, which would bind the client to the wrong cluster.
+        if let Err(error) = engine.check_joined() {
+            return reply(refused(&error), Bytes::new());
         }
         let bytes = body.len();
         if !self.take_on(&from.name, bytes) {
