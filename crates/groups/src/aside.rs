@@ -20,6 +20,11 @@ use crate::ground::Ground;
 use crate::layers::Plot;
 use crate::request::{Replies, Request};
 
+/// Target size of a page that is read from a collection, and of a command that is written.
+const PAGE_BYTES: usize = 1 << 20;
+/// Maximum number of elements in such a page.
+const MAX_PAGE_ELEMENTS: usize = 256;
+
 /// Stores an [`Aside`] where people find it.
 pub type Keep = Arc<dyn Fn(Aside) + Send + Sync>;
 
@@ -115,6 +120,7 @@ impl Held {
         }
     }
 
+    /// Evaluates a read. Fails if the reply is an error.
     fn ask(&self, args: &[&[u8]]) -> io::Result<Reply> {
         let args = args.iter().map(|arg| Bytes::copy_from_slice(arg));
         let request = Request {
@@ -122,13 +128,19 @@ impl Held {
             commands: vec![args.collect()],
             waits_ms: None,
         };
-        let read = evaluate(&request, &[], &self.plot(), self.setting, None);
+        // Paging bounds the replies. The limit for clients would make a large page fail for ever.
+        let mut setting = self.setting;
+        setting.limits.value_bytes = usize::MAX;
+        let read = evaluate(&request, &[], &self.plot(), setting, None);
         let replies = Replies::decode(read.map_err(unreadable)?.outcome.replies);
         let reply = replies.and_then(|it| it.0.into_iter().next());
         let mut parser = ReplyParser::new(ReplyLimits::default());
         let read = parser.next(&mut BytesMut::from(reply.unwrap_or_default()));
-        read.map_err(unreadable)?
-            .ok_or_else(|| unreadable("half a reply"))
+        match read.map_err(unreadable)? {
+            Some(Reply::Error(text)) => Err(unreadable(text)),
+            Some(reply) => Ok(reply),
+            None => Err(unreadable("half a reply")),
+        }
     }
 
     fn write_key(&self, out: &mut dyn Write, key: Bytes) -> io::Result<()> {
@@ -136,23 +148,16 @@ impl Held {
             Reply::Simple(kind) => kind,
             _ => return Ok(()),
         };
-        let (name, read): (&'static str, Vec<&[u8]>) = match &*kind {
-            "string" => ("SET", vec![b"get", &key]),
-            "hash" => ("HSET", vec![b"hgetall", &key]),
-            "list" => ("RPUSH", vec![b"lrange", &key, b"0", b"-1"]),
-            "set" => ("SADD", vec![b"smembers", &key]),
-            "zset" => ("ZADD", vec![b"zrange", &key, b"0", b"-1", b"withscores"]),
-            "stream" => return self.write_stream(out, &key),
+        match &*kind {
+            "string" => put_elements(out, "SET", &key, &texts(self.ask(&[b"get", &key])?), 1)?,
+            "hash" => self.write_scanned(out, &key, ("hscan", "HSET"), 2)?,
+            "set" => self.write_scanned(out, &key, ("sscan", "SADD"), 1)?,
+            "zset" => self.write_scanned(out, &key, ("zscan", "ZADD"), 2)?,
+            "list" => self.write_list(out, &key)?,
+            "stream" => self.write_stream(out, &key)?,
             // Its time has come.
             _ => return Ok(()),
-        };
-        let mut values = texts(self.ask(&read)?);
-        if name == "ZADD" {
-            // The score comes first.
-            values.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
         }
-        let command = [name.into(), key.clone()].into_iter().chain(values);
-        put(out, &command.collect::<Vec<Bytes>>())?;
         match self.ask(&[b"pexpiretime", &key])? {
             Reply::Integer(ms) if ms > 0 => {
                 put(out, &["PEXPIREAT".into(), key, ms.to_string().into()])
@@ -161,14 +166,109 @@ impl Held {
         }
     }
 
-    fn write_stream(&self, out: &mut dyn Write, key: &Bytes) -> io::Result<()> {
-        let Reply::Array(items) = self.ask(&[b"xrange", key, b"-", b"+"])? else {
-            return Ok(());
-        };
-        for item in items {
-            let command = ["XADD".into(), key.clone()].into_iter().chain(texts(item));
-            put(out, &command.collect::<Vec<Bytes>>())?;
+    /// Writes a hash, set or sorted set, whose elements have `width` arguments each.
+    fn write_scanned(
+        &self,
+        out: &mut dyn Write,
+        key: &Bytes,
+        (scan, add): (&str, &'static str),
+        width: usize,
+    ) -> io::Result<()> {
+        let (mut cursor, mut count) = (Bytes::from_static(b"0"), 1);
+        loop {
+            let count_text = count.to_string();
+            let args = [
+                scan.as_bytes(),
+                key,
+                &cursor,
+                b"count",
+                count_text.as_bytes(),
+            ];
+            let mut reply = texts(self.ask(&args)?);
+            let Some((next, page)) = reply.split_first_mut() else {
+                return Err(unreadable("a scan returned no cursor"));
+            };
+            if add == "ZADD" {
+                // The score comes first.
+                page.chunks_exact_mut(2).for_each(|pair| pair.swap(0, 1));
+            }
+            put_elements(out, add, key, page, width)?;
+            if *next == "0" {
+                return Ok(());
+            }
+            (cursor, count) = (next.clone(), next_count(count, total_bytes(page)));
         }
-        Ok(())
     }
+
+    fn write_list(&self, out: &mut dyn Write, key: &Bytes) -> io::Result<()> {
+        let (mut first, mut count) = (0, 1);
+        loop {
+            let (start, stop) = (first.to_string(), (first + count - 1).to_string());
+            let page = texts(self.ask(&[b"lrange", key, start.as_bytes(), stop.as_bytes()])?);
+            put_elements(out, "RPUSH", key, &page, 1)?;
+            if page.len() < count {
+                return Ok(());
+            }
+            (first, count) = (first + count, next_count(count, total_bytes(&page)));
+        }
+    }
+
+    fn write_stream(&self, out: &mut dyn Write, key: &Bytes) -> io::Result<()> {
+        let (mut start, mut count) = (b"-".to_vec(), 1);
+        loop {
+            // One entry more than is written: its ID starts the next page.
+            let count_text = (count + 1).to_string();
+            let args: [&[u8]; 6] = [
+                b"xrange",
+                key,
+                &start,
+                b"+",
+                b"count",
+                count_text.as_bytes(),
+            ];
+            let Reply::Array(entries) = self.ask(&args)? else {
+                return Ok(());
+            };
+            let (mut entries, mut bytes) = (entries.into_iter().map(texts), 0);
+            for entry in entries.by_ref().take(count) {
+                bytes += total_bytes(&entry);
+                put(out, &[&["XADD".into(), key.clone()], &entry[..]].concat())?;
+            }
+            let Some(id) = entries.next().and_then(|entry| entry.into_iter().next()) else {
+                return Ok(());
+            };
+            (start, count) = (id.to_vec(), next_count(count, bytes));
+        }
+    }
+}
+
+fn total_bytes(args: &[Bytes]) -> usize {
+    args.iter().map(Bytes::len).sum()
+}
+
+/// Returns how many elements to read after a page of `count` elements that took `bytes`.
+fn next_count(count: usize, bytes: usize) -> usize {
+    let fitting = count * PAGE_BYTES / bytes.max(1);
+    fitting.clamp(1, (2 * count).min(MAX_PAGE_ELEMENTS))
+}
+
+/// Writes elements of `width` arguments each, in commands that are small enough to be accepted.
+fn put_elements(
+    out: &mut dyn Write,
+    name: &'static str,
+    key: &Bytes,
+    mut args: &[Bytes],
+    width: usize,
+) -> io::Result<()> {
+    while !args.is_empty() {
+        let mut bytes = 0;
+        let fitting = args.chunks(width).take_while(|element| {
+            bytes += total_bytes(element);
+            bytes <= PAGE_BYTES
+        });
+        let (batch, rest) = args.split_at((fitting.count().max(1) * width).min(args.len()));
+        put(out, &[&[name.into(), key.clone()], batch].concat())?;
+        args = rest;
+    }
+    Ok(())
 }

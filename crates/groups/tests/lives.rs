@@ -175,10 +175,9 @@ fn most_may_be_lost_where_an_operator_accepts_it() {
     world.finish();
 }
 
-/// Lost without it: two nodes go on behind a cut network, while an operator goes on without them, and what they have acknowledged
-/// is deleted without a trace.
-#[test]
-fn what_an_outdated_generation_acknowledged_is_kept() {
+/// Returns the export of an outdated generation that has acknowledged `commands`, with blanks for
+/// line ends.
+fn exported_after(commands: &[&[&str]]) -> String {
     let mut world = World::new(60, &["a", "b", "c"], 3);
     world.run(5_000 * MS);
     world.pause();
@@ -186,13 +185,9 @@ fn what_an_outdated_generation_acknowledged_is_kept() {
     world.blind = ["b", "c"].map(str::to_owned).into();
     world.cast_out(&["b", "c"]);
     world.run(8_000 * MS);
-    for words in [
-        &["set", "own", "value"][..],
-        &["hset", "hash", "field", "one"],
-        &["zadd", "scores", "7", "ada"],
-        &["xadd", "items", "1-1", "k", "v"],
-    ] {
+    for words in commands {
         world.tell_at("b", request(words));
+        world.run(100 * MS);
     }
     world.run(2_000 * MS);
     world.blind.clear();
@@ -201,7 +196,50 @@ fn what_an_outdated_generation_acknowledged_is_kept() {
     world.set(&[("stale_reads", "true")]);
     world.run(10_000 * MS);
     let asides = String::from_utf8(world.asides.lock().unwrap().clone()).unwrap();
-    let asides = asides.replace("\r\n", " ");
+    asides.replace("\r\n", " ")
+}
+
+#[test]
+fn export_of_an_outdated_generation_includes_collections_larger_than_a_reply() {
+    let large = "x".repeat(1 << 20);
+    let mut commands = Vec::new();
+    for number in 1..=18 {
+        commands.push(["rpush", "list", &format!("<{number}>{large}")].map(str::to_owned));
+    }
+    let commands = commands.iter().map(|it| it.each_ref().map(String::as_str));
+    let commands: Vec<[&str; 3]> = commands.collect();
+    let mut commands: Vec<&[&str]> = commands.iter().map(|it| &it[..]).collect();
+    let names: Vec<String> = (0..1_500).map(|number| format!("{number}.5")).collect();
+    let many = |name, key| {
+        let pairs = names.iter().flat_map(|name| [name.as_str(); 2]);
+        Vec::from_iter([name, key].into_iter().chain(pairs))
+    };
+    let many = [many("hset", "h"), many("sadd", "s"), many("zadd", "z")];
+    commands.extend(many.iter().map(Vec::as_slice));
+    commands.extend([&["xadd", "stream", "*", "k", "v"][..]; 9]);
+
+    let export = exported_after(&commands).replace(&large, "");
+    let position = |number| export.find(&format!("<{number}>"));
+    let positions: Option<Vec<usize>> = (1..=18).map(position).collect();
+    assert!(positions.is_some_and(|positions| positions.is_sorted()));
+    // Each name is a field and its value, a set member, and a score and its member.
+    let replicas = 2;
+    assert_eq!(export.matches(".5 ").count(), replicas * 5 * names.len());
+    assert_eq!(export.matches("XADD").count(), replicas * 9);
+    // One command with the whole list would be too large to restore.
+    assert_eq!(export.matches("RPUSH").count(), replicas * 18);
+}
+
+/// Lost without it: two nodes go on behind a cut network, while an operator goes on without them, and what they have acknowledged
+/// is deleted without a trace.
+#[test]
+fn what_an_outdated_generation_acknowledged_is_kept() {
+    let asides = exported_after(&[
+        &["set", "own", "value"],
+        &["hset", "hash", "field", "one"],
+        &["zadd", "scores", "7", "ada"],
+        &["xadd", "items", "1-1", "k", "v"],
+    ]);
     for command in [
         "$3 SET $3 own $5 value",
         "$4 HSET $4 hash $5 field $3 one",

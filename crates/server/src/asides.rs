@@ -12,6 +12,8 @@ use rkv_kv::Engine;
 const FOLDER: &str = "aside";
 /// What files of a machine end with.
 const STATES: &str = "states";
+/// Extension of a file that is still being written.
+const PARTIAL: &str = "partial";
 
 /// Writes each into a file of its own, and has `rkv status` name it.
 pub(crate) fn keep_in(data_dir: &Path, engine: Weak<Engine>) -> Keep {
@@ -42,18 +44,39 @@ fn write(folder: &Path, aside: &Aside) -> io::Result<PathBuf> {
     let kind = if aside.is_machine() { STATES } else { "resp" };
     let name = format!("{keyspace}-{shard}-{}.{kind}", group.generation);
     let path = folder.join(name);
-    let mut file = BufWriter::new(File::create(&path)?);
-    aside.write(&mut file)?;
-    file.flush()?;
-    file.get_ref().sync_all()?;
+    write_atomically(&path, |out| aside.write(out).map(drop))?;
     Ok(path)
+}
+
+/// Writes a file that appears under `path` only when it is complete and durable.
+fn write_atomically(
+    path: &Path,
+    write: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+) -> io::Result<()> {
+    let partial = path.with_extension(PARTIAL);
+    let mut file = BufWriter::new(File::create(&partial)?);
+    let written = write(&mut file)
+        .and_then(|()| file.flush())
+        .and_then(|()| file.get_ref().sync_all())
+        .and_then(|()| fs::rename(&partial, path));
+    if written.is_err() {
+        let _ = fs::remove_file(&partial);
+    }
+    written?;
+    // The replica is deleted next, so the file's directory entry must be durable too.
+    for directory in path.ancestors().skip(1).take(2) {
+        File::open(directory)?.sync_all()?;
+    }
+    Ok(())
 }
 
 /// What is said of those that are there.
 pub(crate) fn all(data_dir: &Path) -> Vec<String> {
     let found = fs::read_dir(data_dir.join(FOLDER));
     let files = found.into_iter().flatten().flatten();
-    files.map(|file| named(&file.path())).collect()
+    let paths = files.map(|file| file.path());
+    let complete = paths.filter(|path| path.extension().is_none_or(|it| it != PARTIAL));
+    complete.map(|path| named(&path)).collect()
 }
 
 fn named(path: &Path) -> String {
@@ -76,6 +99,25 @@ fn named(path: &Path) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn file_is_listed_only_when_it_is_complete() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let directory = data_dir.path().join(FOLDER);
+        fs::create_dir(&directory).unwrap();
+        let path = directory.join("strong-0-1.resp");
+        let failed = write_atomically(&path, |out| {
+            out.write_all(b"half")?;
+            assert_eq!(all(data_dir.path()), [""; 0]);
+            Err(io::ErrorKind::StorageFull.into())
+        });
+        assert!(failed.is_err());
+        assert_eq!(fs::read_dir(&directory).unwrap().count(), 0);
+
+        write_atomically(&path, |out| out.write_all(b"whole")).unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"whole");
+        assert_eq!(all(data_dir.path()).len(), 1);
+    }
 
     /// Lost without it: keys are written back to another keyspace than they came from.
     #[test]

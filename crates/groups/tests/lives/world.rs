@@ -171,7 +171,10 @@ impl World {
             fault: self.fault,
             ..Options::default()
         };
-        let limits = Limits::default();
+        let limits = Limits {
+            value_bytes: 8 << 20,
+            ..Limits::default()
+        };
         let (machines, store) = (self.machines.clone(), node.store.clone());
         let groups = Groups::open_with(machines, &identity, store, options, limits, now);
         let mut groups = groups.unwrap();
