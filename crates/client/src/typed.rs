@@ -12,7 +12,14 @@ use serde::de::DeserializeOwned;
 use crate::client::Client;
 use crate::error::Error;
 
+/// The MessagePack marker of an unsigned integer in the following byte.
+const UINT8_MARKER: u8 = 0xcc;
+
 /// A [`Client`] whose values are of type `V`. Made by [`Client::typed`].
+///
+/// Values are MessagePack. [`Strong`](crate::Strong) and Redis clients store numbers and strings as
+/// text, so use one kind of handle for a key. Reading text here fails with [`Error::Value`], except
+/// that a single ASCII character is also a valid MessagePack integer: `"7"` reads as 55.
 #[derive(Debug)]
 pub struct Typed<V> {
     client: Client,
@@ -37,7 +44,12 @@ impl<V> Clone for Typed<V> {
 impl<V: Serialize + DeserializeOwned> Typed<V> {
     /// As [`Client::put`].
     pub async fn put(&self, key: impl AsRef<[u8]>, value: &V) -> Result<(), Error> {
-        self.client.put(key, encode(value)?).await
+        let mut bytes = encode(value)?;
+        // The numbers 48 to 57 encode as one ASCII digit, which text readers would take for 0 to 9.
+        if let [digit @ b'0'..=b'9'] = bytes[..] {
+            bytes = Bytes::copy_from_slice(&[UINT8_MARKER, digit]);
+        }
+        self.client.put(key, bytes).await
     }
 
     /// As [`Client::get`]; bytes that are no `V` are an [`Error::Value`].
@@ -58,7 +70,14 @@ pub fn encode<V: Serialize>(value: &V) -> Result<Bytes, Error> {
     Ok(bytes.into())
 }
 
-/// The value of bytes that [`encode`] made.
+/// Decodes bytes that [`encode`] made. Fails with [`Error::Value`] unless they are exactly one `V`.
 pub fn decode<V: DeserializeOwned>(bytes: &[u8]) -> Result<V, Error> {
-    rmp_serde::from_slice(bytes).map_err(|error| Error::Value(error.to_string()))
+    let mut rest = bytes;
+    let value = rmp_serde::from_read(&mut rest).map_err(|error| Error::Value(error.to_string()))?;
+    match rest.len() {
+        0 => Ok(value),
+        extra => Err(Error::Value(format!(
+            "{extra} bytes follow the MessagePack value; it was written in another format"
+        ))),
+    }
 }

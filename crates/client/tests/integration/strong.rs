@@ -179,3 +179,22 @@ async fn stale_reads_can_be_switched_off() {
     let refused = exact.stale().get("k").await.unwrap_err().to_string();
     assert!(refused.contains("takes no stale reads"), "{refused}");
 }
+
+#[tokio::test]
+async fn typed_and_strong_handles_do_not_misread_each_other() {
+    let cluster = TestCluster::start(1).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let strong = client.strong::<i64>("strong");
+    let typed = client.keyspace("strong").typed::<i64>();
+    strong.put("k", &1000).await.unwrap();
+    let read = typed.get("k").await;
+    assert!(matches!(read, Err(Error::Value(_))), "{read:?}");
+    let read = client.strong::<Option<i64>>("strong").get("k").await;
+    assert!(matches!(read, Err(Error::Value(_))), "{read:?}");
+
+    // The shortest MessagePack encoding of 49 is the byte of the digit 1.
+    typed.put("k", &49).await.unwrap();
+    assert_eq!(typed.get("k").await, Ok(Some(49)));
+    let read = strong.get("k").await;
+    assert!(matches!(read, Err(Error::Value(_))), "{read:?}");
+}
