@@ -114,6 +114,8 @@ pub struct Told {
     pub reports: Vec<GroupReport>,
     /// Keyspaces that serve nothing.
     pub leaderless: Vec<Leaderless>,
+    /// See [`Groups::stopped`].
+    pub stopped: Vec<(Option<String>, crate::Stop)>,
     /// Who answers for which shard.
     pub leaders: Leaders,
 }
@@ -135,6 +137,7 @@ impl Carrier {
     ) -> std::io::Result<Carrier> {
         let inbox = Arc::new(Inbox::default());
         let shared = Arc::new(Shared::default());
+        lock(&shared.told).stopped = groups.stopped();
         let desk = Arc::new_cyclic(|desk: &Weak<Desk<_>>| {
             let run = Run {
                 groups,
@@ -495,6 +498,7 @@ impl<S: Surroundings> Run<S> {
                 figures: groups.figures(),
                 reports: groups.reports(),
                 leaderless: groups.leaderless(now),
+                stopped: groups.stopped(),
                 leaders: groups.leaders(),
             };
         }

@@ -53,5 +53,5 @@ pub use listed::listed;
 pub use machine::{Machine, Machines};
 pub use own::limited;
 pub use reach::{CROSSES_SLOTS, crosses_slots, is_about_all, keys_of, slot_of};
-pub use replica::Glance;
+pub use replica::{Glance, Stop};
 pub use request::{Bundle, Parcel, Published, Replies, Request, serves};

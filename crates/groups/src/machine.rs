@@ -74,6 +74,15 @@ pub trait Machine: Send + Sync + 'static {
 
     /// A state as [`State::written`] wrote it; `None`: the one that everything begins with.
     fn state(&self, written: Option<&[u8]>) -> Result<Box<dyn State>, String>;
+
+    /// Decodes a command without applying it, and returns the lowest version that can decode it.
+    ///
+    /// A replica stops at a logged command for which this fails. [`State::apply`] must fail for
+    /// such a command too, without changing the state.
+    fn decode_command(&self, command: &[u8]) -> Result<u32, String> {
+        let _ = command;
+        Ok(1)
+    }
 }
 
 /// One state of a machine. Errors are texts for the caller.
@@ -140,8 +149,12 @@ impl fmt::Debug for Machines {
     }
 }
 
-/// Runs a program's own code: a panic in it must not end the groups of the node.
-pub(crate) fn guarded<T>(run: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    let result = catch_unwind(AssertUnwindSafe(run));
-    result.unwrap_or_else(|_| Err("the machine's own code panicked: see the node's log".to_owned()))
+/// Runs user code, and turns a panic in it into an error that carries the panic's message.
+pub fn guarded<T>(run: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        let formatted = panic.downcast_ref::<String>().map(String::as_str);
+        let message = formatted.or_else(|| panic.downcast_ref::<&str>().copied());
+        let message = message.unwrap_or("see the node's log");
+        Err(format!("the machine's own code panicked: {message}"))
+    })
 }

@@ -5,6 +5,7 @@
 //! scripts run on another thread, `brief` those that end soon here · `split` gives slots to a new group, `merge` takes a neighbour's in, `census` counts what would go ·
 //! `waiting` keeps clients that wait for something to take · `machine` carries out commands of a program's own machine · `saving` writes
 //! its state · `stale` answers that may be old · `wave` has writes wait for each other · `glance` what it is like.
+//! `stop` halts the replica at data that it cannot apply.
 
 mod apart;
 mod apply;
@@ -19,6 +20,7 @@ mod saving;
 mod snapshot;
 mod split;
 mod stale;
+mod stop;
 mod sweep;
 mod waiting;
 mod wave;
@@ -51,6 +53,8 @@ pub(crate) use merge::Content as Taken;
 use saving::Saving;
 use snapshot::{Incoming, Outgoing};
 pub(crate) use split::Birth;
+use stop::Progress;
+pub use stop::Stop;
 
 /// What a replica finds around it.
 pub(crate) struct Around<'a> {
@@ -113,6 +117,8 @@ pub(crate) struct Replica {
     waits_until: u64,
     /// It takes no more events.
     has_ended: bool,
+    progress: Progress,
+    hosting: machine::Hosting,
     /// Its group has let it go.
     has_left: bool,
     effects: Vec<Effect>,
@@ -154,6 +160,7 @@ impl Replica {
         let state = State::open(store, plot, machines)?;
         let least_bytes = options.keep_bytes / SAVED_PART;
         saved.applied = state.applied.index;
+        let progress = Progress::at_open(&state, &saved);
         let group = Group::open(id.clone(), saved, seed, now, options).map_err(damaged)?;
         let shown = (state.applied.index, state.ground.clone());
         let lacks = state.lacks.clone();
@@ -183,6 +190,8 @@ impl Replica {
             leaderless_since: Some(now),
             waits_until: 0,
             has_ended: false,
+            progress,
+            hosting: machine::Hosting::default(),
             has_left: false,
             effects: Vec::new(),
         };
@@ -387,6 +396,7 @@ impl Replica {
             }
             self.effects = effects;
         }
+        self.step_down_if_stopped(around);
         if !self.births.is_empty() {
             // They are written with what was applied.
             return;
@@ -403,6 +413,8 @@ impl Replica {
 
     fn carry_out(&mut self, effect: Effect, around: &mut Around<'_>) {
         match effect {
+            // Raft assumes that the entries before these effects have been applied.
+            Effect::ReadAt { .. } | Effect::Role(_) if self.has_stopped() => {}
             Effect::Write {
                 write,
                 records,
@@ -423,10 +435,7 @@ impl Replica {
             Effect::Discard { index } => self.discard(index),
             Effect::Role(role) => self.has_role(&role, around),
             Effect::Leave => self.leave(around),
-            Effect::Stopped { index, error } => {
-                tracing::error!(group = self.of.number, index, %error, "a replica of a strong keyspace stops here");
-                self.has_ended = true;
-            }
+            Effect::Stopped { index, error } => self.stop(Stop::bad_entry(index, error)),
         }
     }
 

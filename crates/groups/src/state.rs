@@ -15,6 +15,7 @@ use crate::layers::{Layer, Plot};
 use crate::layout::{self, NOTE_BYTES, Note};
 use crate::machine::Machines;
 use crate::machine::running::{Found, Running};
+use crate::replica::Stop;
 use crate::shard::Shard;
 
 /// Rows that are read at once.
@@ -47,7 +48,7 @@ pub(crate) struct State {
     /// The group's machine; none: it serves Redis commands, or no command of a machine was carried out yet.
     pub(crate) running: Option<Running>,
     /// Why this program cannot go on with what is there.
-    pub(crate) lacks: Option<String>,
+    pub(crate) lacks: Option<Stop>,
 }
 
 /// A note that stands alone.
@@ -94,7 +95,11 @@ impl State {
         }
         let (running, lacks) = match Running::open(&*store, plot, &machines)? {
             Found::Nothing => (None, None),
-            Found::Running(running) => (Some(running), None),
+            Found::Running(running) => {
+                let (store, ground) = (&*store, &ground);
+                let stop = running.check_keyed_states(&Plot { store, ground });
+                (Some(running), stop.map_err(damaged)?)
+            }
             Found::Lacking(why) => (None, Some(why)),
         };
         Ok(State {

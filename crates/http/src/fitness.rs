@@ -76,6 +76,12 @@ fn unfit(survey: &Survey) -> Option<Unfit> {
         let message = "this node is no full member of its cluster: ask another";
         return Some(because("not_member", message.to_owned()));
     }
+    // Even if every node has this alarm: a rolling upgrade must not continue past it.
+    let mut alarms = survey.troubles_of(me);
+    if let Some(alarm) = alarms.find(|alarm| alarm.cause == Cause::ReplicaStopped) {
+        let message = format!("{}; {}", alarm.what, alarm.remedy);
+        return Some(because(alarm.cause.as_str(), message));
+    }
     let mine = served_through(survey, me);
     let others: Vec<&NodeName> = survey
         .reports
@@ -179,12 +185,13 @@ mod tests {
         let three = || survey(cluster(3), &[]);
         assert_eq!(reason(&three()), None);
         for cause in Cause::ALL {
-            let expected = spoils(cause).then(|| cause.as_str());
+            let always = (cause == Cause::ReplicaStopped).then(|| cause.as_str());
+            let expected = spoils(cause).then(|| cause.as_str()).or(always);
             assert_eq!(reason(&troubled(three(), "node1", cause)), expected);
             assert_eq!(reason(&troubled(three(), "node2", cause)), None);
             let all = ["node1", "node2", "node3"];
             let all = all.iter().fold(three(), |s, node| troubled(s, node, cause));
-            assert_eq!(reason(&all), None, "{cause:?} everywhere");
+            assert_eq!(reason(&all), always, "{cause:?} everywhere");
         }
         assert_eq!(
             reason(&troubled(survey(founded(), &[]), "node1", Cause::ClockOff)),

@@ -27,6 +27,10 @@ pub(crate) struct Strong<'a> {
     pub(crate) home_slot: Slot,
     /// Who leads, and what that says; none: nobody, as far as members have reported.
     pub(crate) leader: Option<(&'a NodeName, &'a GroupReport, &'a Led)>,
+    /// The nodes whose replicas have stopped.
+    pub(crate) stopped: BTreeSet<&'a NodeName>,
+    /// The number of replicas that members have reported.
+    replicas: usize,
     survey: &'a Survey,
 }
 
@@ -67,6 +71,7 @@ impl Survey {
             let reports = self.reports.iter();
             let all = reports.flat_map(|(node, of)| of.groups.iter().map(move |it| (node, it)));
             let mut of_this = all.filter(|(_, it)| (it.group.number, it.group.generation) == id);
+            let stopped = of_this.clone().filter(|(_, report)| report.is_stopped);
             let (first, end) = (shard.first, shard.end);
             Strong {
                 name: &listed.name,
@@ -79,6 +84,8 @@ impl Survey {
                 wish: shard.wish.map(|(_, wish)| wish),
                 home: self.ring().partition_of(shard.home),
                 home_slot: shard.home,
+                stopped: stopped.map(|(node, _)| node).collect(),
+                replicas: of_this.clone().count(),
                 leader: of_this.find_map(|(node, it)| Some((node, it, it.led.as_ref()?))),
                 survey: self,
             }
@@ -91,7 +98,19 @@ impl Strong<'_> {
     /// Whether its majority needs this node.
     pub(crate) fn needs(&self, node: &NodeName) -> bool {
         let leader = self.leader.as_ref();
-        leader.is_none_or(|(_, _, led)| led.needs.contains(node))
+        leader.is_none_or(|(_, _, led)| {
+            // The leader of an idle group does not notice that a follower has stopped.
+            let running = || led.voters.iter().filter(|it| !self.stopped.contains(it));
+            let is_last_of_majority = !self.stopped.is_empty()
+                && running().any(|voter| voter == node)
+                && running().count() <= led.voters.len() / 2 + 1;
+            is_last_of_majority || led.needs.contains(node)
+        })
+    }
+
+    /// Returns whether the shard has no leader, and too many stopped replicas to elect one.
+    pub(crate) fn is_halted(&self) -> bool {
+        self.leader.is_none() && !self.stopped.is_empty() && 2 * self.stopped.len() >= self.replicas
     }
 
     /// What is lost for good if these nodes go: most of its copies are on them, and they do not answer. Those who do hand over what
@@ -125,6 +144,9 @@ impl Strong<'_> {
     /// Why its copies are not where the ring wants them; none: they are, as far as its nodes can be reached.
     pub(crate) fn waits_for(&self) -> Option<String> {
         let what = &self.what;
+        if let Some(node) = self.stopped.first() {
+            return Some(format!("keyspace {what} has a stopped replica on {node}"));
+        }
         let Some((_, report, led)) = &self.leader else {
             return Some(format!("keyspace {what} has no leader"));
         };
@@ -188,6 +210,7 @@ mod tests {
             keys: 5,
             slots: (0, SLOTS),
             is_lost: false,
+            is_stopped: false,
             led,
         };
         reporting(survey(ring, down), "node2", |it| it.groups.push(report))
@@ -262,6 +285,27 @@ mod tests {
         assert_eq!(loses(&["node3"], &["node2", "node3"]), "");
         let most = loses(&["node2", "node3"], &["node2", "node3"]);
         assert!(most.starts_with("2 of 3 copies of strong keyspace strong are on node2, node3"));
+    }
+
+    #[test]
+    fn stopped_replica_does_not_count_towards_the_majority() {
+        let led = Led {
+            voters: nodes(&["node1", "node2", "node3"]),
+            is_placed: true,
+            ..Led::default()
+        };
+        let healthy = used(&[], Some(led));
+        let stopped = GroupReport {
+            is_stopped: true,
+            led: None,
+            ..healthy.reports[&NodeName::from("node2")].groups[0].clone()
+        };
+        let survey = reporting(healthy, "node3", |it| it.groups.push(stopped));
+        let shard = survey.strong().next().unwrap();
+        let needed = ["node1", "node2", "node3"].map(|node| shard.needs(&node.into()));
+        assert_eq!(needed, [true, true, false]);
+        assert!(shard.waits_for().unwrap().contains("replica on node3"));
+        assert!(!shard.is_halted());
     }
 
     /// Lost without it: a rolling upgrade stops the node that database 1 cannot do without.

@@ -49,6 +49,9 @@ pub(crate) fn troubles(survey: &Survey) -> Vec<Told> {
             false => all.extend(unreachable(survey, node).map(|told| (UNREACHABLE, told))),
         }
     }
+    if !all.iter().any(|(_, told)| told.is(Cause::NoLeader)) {
+        all.extend(halted_shard(survey).map(|told| (urgency(Cause::NoLeader), told)));
+    }
     all.sort_by(|(a, x), (b, y)| {
         let since = |told: &Told| told.since_ms.unwrap_or(u64::MAX);
         (a, since(x), &x.node).cmp(&(b, since(y), &y.node))
@@ -76,6 +79,19 @@ fn reported(survey: &Survey, node: &NodeName, trouble: &Trouble) -> Told {
         remedy: trouble.remedy.clone(),
         since_ms: Some(survey.wall_ms.saturating_sub(lasts_ms)),
     }
+}
+
+/// Returns the alarm for a shard whose replicas have stopped. They cannot raise it themselves,
+/// because a stopped replica does not know whether the others have a leader.
+fn halted_shard(survey: &Survey) -> Option<Told> {
+    let shard = survey.strong().find(|shard| shard.is_halted())?;
+    Some(Told {
+        node: (*shard.stopped.first()?).clone(),
+        cause: Cause::NoLeader.as_str(),
+        what: format!("keyspace {} has no leader", shard.what),
+        remedy: "bring back its stopped replicas; their alarms say how".to_owned(),
+        since_ms: None,
+    })
 }
 
 /// That `node` does not answer; `None`: this node says so by itself, of a link that is cut.

@@ -218,6 +218,9 @@ pub struct GroupReport {
     /// Whether most of the group's replicas are lost for good, and with them perhaps what it acknowledged last.
     #[serde(default)]
     pub is_lost: bool,
+    /// Whether the replica has stopped at data that it cannot apply. It does not vote.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopped: bool,
     /// What only the leader knows.
     #[serde(default)]
     pub led: Option<Led>,

@@ -8,6 +8,22 @@ use serde::{Deserialize, Serialize};
 /// Commands and questions longer than this travel as the body.
 pub const BODY_FROM: usize = 64 << 10;
 
+/// Maximum size of the keys, commands and replies that travel in a message's header. The rest of
+/// the header is reserved for its other fields.
+pub const MAX_INLINE_BYTES: usize = crate::MAX_HEADER - 4_096;
+
+/// Checks that `what`, of `bytes` bytes, fits into a message that allows `max_bytes` for it.
+///
+/// The transport drops an oversized message, which its receiver could only report as a timeout.
+pub fn check_size(what: &str, bytes: usize, max_bytes: usize) -> Result<(), String> {
+    match bytes <= max_bytes {
+        true => Ok(()),
+        false => Err(format!(
+            "{what} is too large: {bytes} bytes, and the limit is {max_bytes}"
+        )),
+    }
+}
+
 /// What a machine is asked.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask<C, Q> {

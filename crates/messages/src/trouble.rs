@@ -26,6 +26,13 @@ pub enum Cause {
     NoMajority,
     /// A strong keyspace has no leader: nothing of it is served.
     NoLeader,
+    /// A replica of a strong keyspace or state machine has stopped, because it cannot decode or
+    /// apply its data.
+    ReplicaStopped,
+    /// The node holds a replica of a state machine that its program does not have.
+    MachineMissing,
+    /// Another member runs one of the node's services under a different service number.
+    ServiceConflict,
     /// Members to which the node gets no connection, though others hear them.
     CutLinks,
     /// An address or a name does not lead to the node that it belongs to.
@@ -39,9 +46,12 @@ pub enum Cause {
 
 impl Cause {
     /// All that this version names, the most urgent first.
-    pub const ALL: [Cause; 14] = [
+    pub const ALL: [Cause; 17] = [
         Cause::NoLeader,
         Cause::NoMajority,
+        Cause::ReplicaStopped,
+        Cause::MachineMissing,
+        Cause::ServiceConflict,
         Cause::DiskFailing,
         Cause::DiskFull,
         Cause::MemoryFull,
@@ -69,6 +79,9 @@ impl Cause {
             Cause::NameTaken => "name_taken",
             Cause::NoMajority => "no_majority",
             Cause::NoLeader => "no_leader",
+            Cause::ReplicaStopped => "replica_stopped",
+            Cause::MachineMissing => "machine_missing",
+            Cause::ServiceConflict => "service_conflict",
             Cause::CutLinks => "cut_links",
             Cause::Address => "address",
             Cause::Certificate => "certificate",

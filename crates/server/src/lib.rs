@@ -14,6 +14,9 @@
 //! which node it asks to join · `reached` whether addresses lead to members · `ring_disk` makes the ring's files fail on
 //! purpose · `world` sockets and clocks · [`process`] resource usage and limits · `strong` the strong keyspaces, `asides` what is kept of theirs · `redis_peers` what Redis listeners tell each other · `inbox` messages that arrive ·
 //! [`clients`] which requests of clients are accepted · `request` carries them out, `strong_request` those to strong keyspaces, [`plain_values`] gets and puts there, `keyspace_request` those about them, `siblings_request` those about values side by side.
+//!
+//! For user-defined state machines: `service_numbers` assigns their numbers · `service_registry`
+//! persists them · `service_call` validates calls · `stopped_replicas` raises their alarms.
 
 mod asides;
 pub mod clients;
@@ -41,6 +44,7 @@ mod seeds;
 mod services;
 pub mod settings;
 mod siblings_request;
+mod stopped_replicas;
 mod strong;
 mod strong_request;
 mod twins;

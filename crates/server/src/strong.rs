@@ -27,6 +27,7 @@ use rkv_vnode::World;
 use crate::asides;
 use crate::routine::TICK;
 use crate::services::led;
+use crate::stopped_replicas;
 use crate::world::RealWorld;
 
 /// How often the groups are told the time of the wall clock.
@@ -95,6 +96,8 @@ impl Strong {
         let reports = move || told.upgrade().map_or(Vec::new(), |strong| strong.reports());
         engine.host().knows_groups(Box::new(reports));
         world.strong_is(&strong);
+        // Before the node can report ready.
+        stopped_replicas::report(engine.host(), &strong.carrier.told().stopped);
         strong.look(engine);
         Ok(strong)
     }
@@ -109,6 +112,7 @@ impl Strong {
             let is_trusted = told_at == 0 || engine.drift().1;
             self.carrier.clock(is_trusted.then(|| engine.wall_ms()));
             say_who_is_leaderless(engine, &self.carrier.told().leaderless);
+            stopped_replicas::report(engine.host(), &self.carrier.told().stopped);
         }
         let view = engine.view();
         let mut seen = self.seen.lock();

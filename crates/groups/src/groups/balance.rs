@@ -1,8 +1,8 @@
 //! Spreads leaders over the nodes: a node that leads more than its share hands groups to the nodes that the ring prefers for them.
 //!
 //! The first node of a group's row is preferred, and as groups have different homes each node is that of as many. Who leads no more
-//! than its share keeps it: so a leader that was moved by hand stays, and one that was elected when a node died does not go back and
-//! forth with it.
+//! than its share keeps it: so a leader that was elected when a node died does not go back and forth with it. A leader that a client
+//! has chosen is pinned for a while, and does not count towards its node's share.
 
 use std::collections::BTreeMap;
 
@@ -11,6 +11,7 @@ use rkv_ring::NodeName;
 
 use super::Groups;
 use crate::event::View;
+use crate::replica::Replica;
 
 /// So long a node must have been up to be given any.
 const STEADY_MS: u64 = 10_000;
@@ -69,7 +70,8 @@ impl Groups {
     /// Hands over what others should lead.
     pub(super) fn balance_leaders(&mut self, now: u64, view: &View) {
         self.balance.look(now, view);
-        let leads = |of| self.replicas.get(&of).is_some_and(|it| it.leads());
+        let is_movable = |replica: &Replica| replica.leads() && !replica.is_pinned(now);
+        let leads = |of| self.replicas.get(&of).is_some_and(is_movable);
         let excess = self.balance.excess(now, view, &self.me.node, leads);
         for (of, to) in excess {
             self.with(now, of, |replica, around| replica.let_lead(&to, around));

@@ -8,7 +8,7 @@ use rkv_ring::NodeName;
 use super::Groups;
 use super::anew::Majority;
 use crate::event::{Listed, View};
-use crate::replica::Replica;
+use crate::replica::{Replica, Stop};
 
 /// An election takes less.
 const LEADERLESS_MS: u64 = 3_000;
@@ -61,11 +61,23 @@ impl Groups {
             keys: u64::try_from(replica.keys()).unwrap_or(0),
             slots: (replica.shard().first, replica.shard().end),
             is_lost: replica.is_leaderless() && is_lost(),
+            is_stopped: replica.stop_reason().is_some(),
             led: replica.leads().then(|| Led {
                 waits_for: self.policy.waits_for(listed.group),
                 ..replica.led()
             }),
         }
+    }
+
+    /// Returns the replicas here that have stopped, each with its keyspace if the ring is known.
+    pub fn stopped(&self) -> Vec<(Option<String>, Stop)> {
+        let stopped = self.replicas.iter().filter_map(|(of, replica)| {
+            let stop = replica.stop_reason()?.clone();
+            let mut listed = self.view.iter().flat_map(|view| &view.groups);
+            let listed = listed.find(|listed| listed.group == *of);
+            Some((listed.map(|listed| listed.keyspace.clone()), stop))
+        });
+        stopped.collect()
     }
 
     /// Whether nothing is lost with this store that anybody could take over: its groups have let it go, nobody stays behind, or
@@ -109,7 +121,9 @@ impl Groups {
         };
         let members = replica.members();
         let since = replica.leaderless_since()?;
-        if now < since + LEADERLESS_MS || !members.is_voter(&replica.id) {
+        // A stopped replica hears from no leader, even if there is one.
+        let has_stopped = replica.stop_reason().is_some();
+        if has_stopped || now < since + LEADERLESS_MS || !members.is_voter(&replica.id) {
             return None;
         }
         let is_missing = |site: &rkv_raft::Site| {

@@ -3,6 +3,7 @@
 use rkv_ring::NodeName;
 
 use super::Groups;
+use crate::event::Listed;
 use crate::replica::Replica;
 
 impl Groups {
@@ -26,14 +27,19 @@ impl Groups {
 
     /// Tells each machine which version all of its members understand.
     pub(super) fn tell_versions(&mut self) {
-        let lowest = |replica: &Replica| {
-            let (machine, _) = replica.machine()?;
-            let members = replica.members().all();
-            let all = members.map(|id| self.understands(&id.site.node, machine));
+        let lowest = |listed: &Listed| {
+            let machine = &listed.keyspace;
+            self.machines.get(machine)?;
+            let replica = self.replicas.get(&listed.group)?;
+            let members = replica.members().all().map(|id| &id.site.node);
+            // A group starts with one replica, so the nodes that are about to get one count too.
+            let joining = listed.row.iter().filter(|_| replica.machine().is_none());
+            let all = members.chain(joining);
+            let all = all.map(|node| self.understands(node, machine));
             all.collect::<Option<Vec<u32>>>()?.into_iter().min()
         };
-        let all = self.replicas.iter();
-        let all = all.filter_map(|(of, replica)| Some((*of, lowest(replica)?)));
+        let all = self.view.iter().flat_map(|view| &view.groups);
+        let all = all.filter_map(|listed| Some((listed.group, lowest(listed)?)));
         for (of, version) in all.collect::<Vec<_>>() {
             if let Some(replica) = self.replicas.get_mut(&of) {
                 replica.all_understand(version);

@@ -1,6 +1,7 @@
 //! What a client asks of a machine, and what it is answered, as they travel: a [`Request`] whose only command no Redis client can send.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use rkv_messages::machine::check_size;
 use rkv_resp::Protocol;
 use rkv_ring::NodeName;
 
@@ -33,6 +34,9 @@ pub(crate) struct Asked {
 
 const DONE: u8 = 0;
 const FAILED: u8 = 1;
+
+/// A reply and its tag must fit into the body of one message.
+const MAX_REPLY_BYTES: usize = rkv_messages::MAX_BODY - 1;
 
 impl Ask {
     /// The request to the group of this machine; `key` is empty where there is one state for all.
@@ -79,6 +83,9 @@ impl Request {
 
 /// The answer as it is logged and as it travels.
 pub(crate) fn answer(result: Result<Bytes, String>) -> Bytes {
+    let result = result.and_then(|reply| {
+        check_size("the machine's reply", reply.len(), MAX_REPLY_BYTES).map(|()| reply)
+    });
     let (tag, bytes) = match result {
         Ok(reply) => (DONE, reply),
         Err(text) => (FAILED, text.into()),

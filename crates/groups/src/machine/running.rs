@@ -7,14 +7,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_storage::{Error, Op, Store};
+use rkv_types::{Place, Table as _, Unreadable};
 use serde::{Deserialize, Serialize};
 
 use super::{Machine, Machines, State, guarded};
+use crate::layers::Plot;
 use crate::layout::{self, Note};
+use crate::replica::Stop;
 use crate::state::damaged;
 
 /// So long is a part of the state in the store.
 const PART_BYTES: usize = 256 << 10;
+/// Maximum number of per-key states that are decoded when a replica opens.
+const SAMPLED_STATES: usize = 16;
 
 /// As it lies in the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,8 +36,6 @@ pub(crate) struct Running {
     pub(crate) machine: Arc<dyn Machine>,
     /// The highest of its commands so far.
     pub(crate) version: u32,
-    /// What all members of the group understand, as far as this replica knows.
-    pub(crate) understood: u32,
     /// The only state; none: there is one for each key, in the store.
     pub(crate) one: Option<One>,
 }
@@ -53,20 +56,22 @@ pub(crate) enum Found {
     /// A machine that this program runs.
     Running(Running),
     /// One that it does not run, or whose state it cannot read: why.
-    Lacking(String),
+    Lacking(Stop),
 }
 
 impl Running {
     /// A machine that nothing was asked of yet. An error says why this program cannot run it.
-    pub(crate) fn begin(name: &str, machines: &Machines) -> Result<Running, String> {
+    pub(crate) fn begin(name: &str, machines: &Machines) -> Result<Running, Stop> {
         let machine = machines.get(name);
-        let machine = machine.ok_or_else(|| format!("this program has no machine {name}"))?;
-        let state = guarded(|| machine.is_one().then(|| machine.state(None)).transpose())?;
+        let machine = machine.ok_or_else(|| Stop::machine_missing(name))?;
+        let state = guarded(|| machine.is_one().then(|| machine.state(None)).transpose());
+        let state = state.map_err(|error| {
+            Stop::new(format!("machine {name} cannot create its state: {error}"))
+        })?;
         Ok(Running {
             name: name.to_owned(),
             machine: machine.clone(),
             version: 1,
-            understood: 1,
             one: state.map(|state| One {
                 state,
                 saved_bytes: 0,
@@ -81,7 +86,6 @@ impl Running {
             name: self.name.clone(),
             machine: self.machine.clone(),
             version: self.version,
-            understood: self.understood,
             one: None,
         })
     }
@@ -99,9 +103,14 @@ impl Running {
         };
         running.version = head.version;
         let machine = &running.machine;
-        if head.version > machine.version() || head.bytes.is_some() != machine.is_one() {
-            let why = format!("its machine {} is another one, or older", head.machine);
-            return Ok(Found::Lacking(why));
+        if let Err(stop) = check_version(&head.machine, &**machine, head.version) {
+            return Ok(Found::Lacking(stop));
+        }
+        if head.bytes.is_some() != machine.is_one() {
+            return Ok(Found::Lacking(Stop::new(format!(
+                "machine {} has changed between `Node::machine` and `Node::machines`",
+                head.machine
+            ))));
         }
         let (Some(one), Some(bytes)) = (&mut running.one, head.bytes) else {
             return Ok(Found::Running(running));
@@ -117,13 +126,35 @@ impl Running {
         }
         match guarded(|| machine.state(Some(&written))) {
             Ok(state) => one.state = state,
-            Err(why) => {
-                let why = format!("its machine {} cannot read its state: {why}", head.machine);
-                return Ok(Found::Lacking(why));
-            }
+            Err(error) => return Ok(Found::Lacking(Stop::bad_state(&head.machine, &error))),
         }
         one.saved_bytes = written.len();
         Ok(Found::Running(running))
+    }
+
+    /// Decodes the states of a few keys, and returns a stop if there are some and none decodes.
+    ///
+    /// An incompatible program is thus noticed when it starts, and not only at the next command.
+    /// A single undecodable state fails the calls for its key alone.
+    pub(crate) fn check_keyed_states(&self, plot: &Plot<'_>) -> Result<Option<Stop>, Unreadable> {
+        if self.one.is_some() {
+            return Ok(None);
+        }
+        let (place, mut slot, mut stop) = (Place::default(), 0, None);
+        for _ in 0..SAMPLED_STATES {
+            let Some(used) = plot.next_slot(place, slot)? else {
+                break;
+            };
+            let (from, to) = place.heads(used, 0);
+            for (_, written) in plot.range(&from, &to, 1)? {
+                match guarded(|| self.machine.state(Some(&written))) {
+                    Ok(_) => return Ok(None),
+                    Err(error) => stop = Some(Stop::bad_state(&self.name, &error)),
+                }
+            }
+            slot = used + 1;
+        }
+        Ok(stop)
     }
 
     /// The row that names it, in a plot.
@@ -149,5 +180,15 @@ impl Running {
         });
         let head = self.head(plot, Some(written.len() as u64));
         std::iter::once(head).chain(parts).collect()
+    }
+}
+
+/// Fails if this program's `machine` is older than the `version` that its group has reached.
+pub(crate) fn check_version(name: &str, machine: &dyn Machine, version: u32) -> Result<(), Stop> {
+    match machine.version() {
+        own if own >= version => Ok(()),
+        own => Err(Stop::new(format!(
+            "machine {name} has reached version {version}, and this program has version {own}"
+        ))),
     }
 }

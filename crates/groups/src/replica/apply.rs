@@ -124,12 +124,7 @@ impl Replica {
     }
 
     pub(super) fn cannot_read(&mut self, index: u64) {
-        tracing::error!(
-            group = self.of.number,
-            index,
-            "an entry of a strong keyspace cannot be read: this replica stops here"
-        );
-        self.has_ended = true;
+        self.stop(super::Stop::bad_entry(index, "it cannot be decoded"));
     }
 
     /// Notes how far the state is, in the batch that brings it there.

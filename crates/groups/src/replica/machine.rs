@@ -1,7 +1,8 @@
 //! Runs a program's own state machines: the leader logs their commands, and each replica applies them once a majority has them.
 //!
 //! A command that is in the log takes effect on all replicas or on none, whatever becomes of it: where the machine's own code fails
-//! or panics, it does so everywhere, and the caller is told. What a command wants done outside is done by the leader that took
+//! or panics, it does so everywhere, and the caller is told. Decoding is the exception, because it depends on the program: a replica
+//! that cannot decode a command or its state stops (see `stop`). What a command wants done outside is done by the leader that took
 //! it on, if that still leads in the same term when it applies it.
 
 use bytes::Bytes;
@@ -12,10 +13,11 @@ use rkv_types::place::slot_of;
 use rkv_types::{Place, Table, Unreadable};
 
 use super::leader::{Ahead, Asked};
+use super::stop::{Stop, check_command};
 use super::{Around, Replica};
 use crate::layers::Layered;
 use crate::machine::command::Command;
-use crate::machine::running::Running;
+use crate::machine::running::{Running, check_version};
 use crate::machine::{Applied, Context, Role, State, ask, guarded};
 use crate::outcome::Outcome;
 use crate::own::Deed;
@@ -25,6 +27,17 @@ use crate::state::detached;
 const HOLD_MS: u64 = 200;
 /// An entry without a command is taken for so long.
 const OTHER_BYTES: usize = 64;
+/// Duration for which the balancer leaves a leader in place that a client has chosen.
+const PIN_MS: u64 = 15 * 60 * 1_000;
+
+/// The part of a replica's knowledge about its machine that is not replicated.
+#[derive(Default)]
+pub(super) struct Hosting {
+    /// The highest version that all members support; `None` until all have reported theirs.
+    common_version: Option<u32>,
+    /// Until this time, the balancer does not move leadership away from this replica.
+    pinned_until: u64,
+}
 
 impl Replica {
     // ---- the leader --------------------------------------------------------------------------------------------------
@@ -48,14 +61,15 @@ impl Replica {
             Some(Err(why)) => return asked.refuse(&why, around),
             None => return asked.ask_elsewhere(around),
         }
+        let version = match self.version_for(&wanted) {
+            Ok(Some(version)) => version,
+            Ok(None) => return asked.answer(GroupAnswer::Busy, Bytes::new(), around),
+            Err(why) => return asked.refuse(&why, around),
+        };
         let command = Command {
             machine: wanted.machine,
             node: self.id.site.node.to_string(),
-            version: self
-                .state
-                .running
-                .as_ref()
-                .map_or(1, |it| it.version.max(it.understood)),
+            version,
             key: wanted.key,
             body: wanted.body,
         };
@@ -67,6 +81,28 @@ impl Replica {
         if let Some(ahead) = &mut self.ahead {
             ahead.above.keys = ahead.above.keys.max(1);
             ahead.has_machine = true;
+        }
+    }
+
+    /// Returns the version to log a command with, or `None` while the versions of the other
+    /// members are unknown. Fails if a member's program is too old to decode the command.
+    fn version_for(&self, wanted: &ask::Asked) -> Result<Option<u32>, String> {
+        let common = self.hosting.common_version;
+        let running = self.state.running.as_ref();
+        let current = running.map_or(1, |it| it.version.max(common.unwrap_or(1)));
+        let machine = self.state.machines.get(&wanted.machine);
+        let Some(machine) = machine.filter(|machine| machine.version() > current) else {
+            return Ok(Some(current));
+        };
+        let needed = guarded(|| machine.decode_command(&wanted.body))?;
+        match common {
+            _ if needed <= current => Ok(Some(current)),
+            Some(common) if common < needed => Err(format!(
+                "the command needs version {needed} of machine {}, and a replica runs version \
+                 {common}; upgrade all nodes first",
+                wanted.machine
+            )),
+            known => Ok(known.map(|_| needed)),
         }
     }
 
@@ -112,7 +148,8 @@ impl Replica {
         }
     }
 
-    /// Begins to hand leadership over, and says to whom.
+    /// Begins to hand leadership over, and says to whom. A request for the current leader pins
+    /// leadership to it; clients send one when the transfer has completed.
     fn hand_over_to(&mut self, to: &[u8], around: &mut Around<'_>) -> Result<NodeName, String> {
         let (me, to) = (&self.id, String::from_utf8_lossy(to));
         let members = self.group.members();
@@ -128,10 +165,18 @@ impl Replica {
             });
         };
         let node = found.site.node.clone();
-        if found != self.id {
+        if found == self.id {
+            self.hosting.pinned_until = around.now + PIN_MS;
+        } else {
+            self.hosting.pinned_until = 0;
             self.take(around.now, Event::Transfer { to: found });
         }
         Ok(node)
+    }
+
+    /// Returns whether a client has recently chosen this replica as the leader.
+    pub(crate) fn is_pinned(&self, now: u64) -> bool {
+        now < self.hosting.pinned_until
     }
 
     /// Hands leadership to the replica on `node` if that has all.
@@ -187,14 +232,13 @@ impl Replica {
     ) {
         let bytes = body.len();
         let Some(command) = Command::decode(body) else {
-            return self.cannot_read(index);
+            return self.cannot_go_on(&Stop::bad_entry(index, "it is corrupt"));
         };
         if let Err(why) = self.runs(&command.machine, command.version) {
             return self.cannot_go_on(&why);
         }
         let before = self.state.applied;
         (self.state.applied.index, self.state.applied.time_ms) = (index, time_ms);
-        let asked = request.and_then(|request| self.asked.remove(&request));
         let standing = id.as_ref().map(|id| self.state.sessions.look(id));
         let reply = match standing {
             Some(Standing::Closed) => None,
@@ -207,13 +251,14 @@ impl Replica {
                         }
                         Some(reply)
                     }
-                    Err(error) => {
+                    Err(stop) => {
                         self.state.applied = before;
-                        return self.cannot_go_on(&error.to_string());
+                        return self.cannot_go_on(&stop);
                     }
                 }
             }
         };
+        let asked = request.and_then(|request| self.asked.remove(&request));
         match (asked, reply) {
             (Some(asked), Some(reply)) => asked.done(reply, around),
             // Its coordinator waits for nothing any more.
@@ -235,7 +280,7 @@ impl Replica {
     }
 
     /// Whether this program can carry out commands of this version; the first one says whose the group is.
-    pub(super) fn runs(&mut self, machine: &str, version: u32) -> Result<(), String> {
+    pub(super) fn runs(&mut self, machine: &str, version: u32) -> Result<(), Stop> {
         if self.state.running.is_none() {
             let running = Running::begin(machine, &self.state.machines)?;
             if running.one.is_some() {
@@ -251,17 +296,12 @@ impl Replica {
         }
         let running = self.state.running.as_mut().expect("it was just begun");
         if running.name != machine {
-            return Err(format!(
+            return Err(Stop::new(format!(
                 "it has the machine {}, not {machine}",
                 running.name
-            ));
+            )));
         }
-        if running.machine.version() < version {
-            let name = &running.name;
-            return Err(format!(
-                "its machine {name} is older than version {version}"
-            ));
-        }
+        check_version(machine, &*running.machine, version)?;
         if running.version < version {
             running.version = version;
             if running.one.is_none() {
@@ -272,13 +312,14 @@ impl Replica {
         Ok(())
     }
 
-    /// Changes the state, and notes the reply in the session. An error is this disk's.
+    /// Changes the state, and notes the reply in the session. Fails, without having changed anything, if
+    /// the command or the state of its key cannot be read or decoded.
     fn apply_command(
         &mut self,
         command: &Command,
         id: Option<&CommandId>,
         around: &mut Around<'_>,
-    ) -> Result<(Bytes, Vec<crate::machine::Later>), Unreadable> {
+    ) -> Result<(Bytes, Vec<crate::machine::Later>), Stop> {
         let index = self.state.applied.index;
         let cx = Context {
             node: &command.node,
@@ -295,10 +336,14 @@ impl Replica {
                 guarded(|| one.state.apply(cx, &command.body))
             }
             None => {
-                let written = self.written(&command.key)?;
+                let written = self.written(&command.key);
+                let written = written.map_err(|error| Stop::bad_entry(index, error))?;
                 let running = self.state.running.as_ref().expect("it runs");
-                let applied = guarded(|| {
-                    let mut state = running.machine.state(written.as_deref())?;
+                let state = guarded(|| running.machine.state(written.as_deref()));
+                let mut state = state.map_err(|error| {
+                    Stop::bad_entry(index, Stop::bad_state(&running.name, &error).reason)
+                })?;
+                let applied = guarded(move || {
                     let applied = state.apply(cx, &command.body)?;
                     let left = (!state.is_gone()).then(|| state.written()).transpose()?;
                     Ok((applied, left))
@@ -313,6 +358,9 @@ impl Replica {
                 })
             }
         };
+        if let (Err(_), Some(running)) = (&result, &self.state.running) {
+            check_command(&*running.machine, command, index)?;
+        }
         let reply = result.map(
             |Applied {
                  reply,
@@ -347,13 +395,6 @@ impl Replica {
         }
     }
 
-    /// This program has not what it takes. Another one may go on from here.
-    pub(super) fn cannot_go_on(&mut self, why: &str) {
-        tracing::error!(group = self.of.number, %why, "a replica of a strong keyspace stops here");
-        self.note_applied();
-        self.has_ended = true;
-    }
-
     /// The machine of the group, and the version of its commands that are in the log; none: no command was carried out yet.
     pub(crate) fn machine(&self) -> Option<(&str, u32)> {
         let running = self.state.running.as_ref()?;
@@ -362,9 +403,7 @@ impl Replica {
 
     /// All members understand commands up to this version.
     pub(crate) fn all_understand(&mut self, version: u32) {
-        if let Some(running) = &mut self.state.running {
-            running.understood = version;
-        }
+        self.hosting.common_version = Some(version);
     }
 
     // ---- hooks -------------------------------------------------------------------------------------------------------

@@ -216,6 +216,8 @@ impl Replica {
         if let Some((machine, version)) = &head.machine
             && let Err(why) = self.runs(machine, *version)
         {
+            // A program that has the machine must apply this entry again.
+            self.state.applied.index = index - 1;
             return self.cannot_go_on(&why);
         }
         let time_ms = self.state.applied.time_ms;

@@ -300,8 +300,8 @@ impl Replica {
         match State::open(store, incoming.plot, machines) {
             Ok(state) => self.state = state,
             Err(error) => {
-                tracing::error!(group = self.of.number, %error, "a received state cannot be read");
-                self.has_ended = true;
+                let reason = format!("failed to read a received snapshot: {error}");
+                self.stop(super::Stop::new(reason));
             }
         }
         // What the state notes of itself may be below the index, if the last entries changed nothing.

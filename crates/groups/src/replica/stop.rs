@@ -1,0 +1,138 @@
+//! Stops a replica at data that it cannot apply, and records the reason for operators.
+//!
+//! Skipping a committed entry would lose an acknowledged write and make the replicas diverge. A
+//! stopped replica therefore neither votes nor serves, and leaves its log and its state on disk
+//! as they are. A program that can decode them continues from the same entry.
+
+use rkv_raft::{Content, Entry, Proposal, Saved};
+
+use super::{Around, Replica};
+use crate::machine::command::Command;
+use crate::machine::running::check_version;
+use crate::machine::{Machine, guarded};
+use crate::state::State;
+
+/// The reason why a replica cannot continue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Stop {
+    /// Names the state machine, the entry or field, and the error.
+    pub reason: String,
+    /// Whether the program lacks the state machine altogether, which may be intended.
+    pub is_machine_missing: bool,
+}
+
+impl Stop {
+    pub(crate) fn new(reason: String) -> Stop {
+        Stop {
+            reason,
+            is_machine_missing: false,
+        }
+    }
+
+    pub(crate) fn machine_missing(machine: &str) -> Stop {
+        Stop {
+            reason: format!("this program has no machine {machine}"),
+            is_machine_missing: true,
+        }
+    }
+
+    pub(crate) fn bad_state(machine: &str, error: &str) -> Stop {
+        Stop::new(format!("machine {machine} {error}"))
+    }
+
+    pub(super) fn bad_entry(index: u64, error: impl std::fmt::Display) -> Stop {
+        Stop::new(format!("failed to apply log entry {index}: {error}"))
+    }
+}
+
+/// Fails if `machine` cannot decode the command in the entry at `index`.
+pub(super) fn check_command(
+    machine: &dyn Machine,
+    command: &Command,
+    index: u64,
+) -> Result<(), Stop> {
+    let name = &command.machine;
+    check_version(name, machine, command.version)?;
+    let decoded = guarded(|| machine.decode_command(&command.body));
+    let failed = |error| Stop::bad_entry(index, format!("machine {name} {error}"));
+    decoded.map(drop).map_err(failed)
+}
+
+/// Whether a replica has stopped, or is going to.
+pub(super) enum Progress {
+    /// No obstacle is known.
+    Clear,
+    /// The log held an undecodable command at this index when the replica opened. The replica
+    /// runs until then, because a new leader may still overwrite an uncommitted entry.
+    StopsAt(u64, Stop),
+    /// The replica has stopped.
+    Stopped(Stop),
+}
+
+impl Progress {
+    /// Checks the commands that `saved` holds beyond `state`.
+    ///
+    /// A restarted replica applies them only after it has heard from a leader. Without this check
+    /// its node would report ready until then, and a rolling upgrade would move on.
+    pub(super) fn at_open(state: &State, saved: &Saved) -> Progress {
+        if state.machines.names().next().is_none() {
+            return Progress::Clear;
+        }
+        let entries = (saved.base.at.index + 1..).zip(&saved.entries);
+        let mut unapplied = entries.filter(|(index, _)| *index > state.applied.index);
+        let first = unapplied.find_map(|(index, bytes)| {
+            let content = Entry::decode(bytes).ok()?.content;
+            let Content::Proposal(Proposal::Command { body, .. }) = content else {
+                return None;
+            };
+            let command = Command::decode(body)?;
+            let machine = state.machines.get(&command.machine)?;
+            let stop = check_command(&**machine, &command, index).err()?;
+            Some(Progress::StopsAt(index, stop))
+        });
+        first.unwrap_or(Progress::Clear)
+    }
+}
+
+impl Replica {
+    /// Stops the replica. It takes no more events until the node restarts.
+    pub(super) fn stop(&mut self, stop: Stop) {
+        let (group, reason) = (self.of.number, &stop.reason);
+        tracing::error!(group, %reason, "a replica of a strong keyspace stops here");
+        self.has_ended = true;
+        self.progress = Progress::Stopped(stop);
+    }
+
+    /// Stops the replica after recording how far its state has been applied.
+    pub(super) fn cannot_go_on(&mut self, stop: &Stop) {
+        self.note_applied();
+        self.stop(stop.clone());
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        matches!(self.progress, Progress::Stopped(_))
+    }
+
+    /// Makes a stopped replica give up leadership and release its pending requests.
+    pub(super) fn step_down_if_stopped(&mut self, around: &mut Around<'_>) {
+        if !self.has_stopped() {
+            return;
+        }
+        self.refuse_all(around);
+        self.outgoing.clear();
+        if self.ahead.take().is_some() {
+            self.tell_role();
+        }
+    }
+
+    /// Returns why the replica has stopped, or is about to stop.
+    pub(crate) fn stop_reason(&self) -> Option<&Stop> {
+        let is_unapplied = |index| self.state.applied.index < index && index <= self.group.last();
+        match &self.progress {
+            _ if self.has_left => None,
+            Progress::Stopped(stop) => Some(stop),
+            Progress::StopsAt(index, stop) if is_unapplied(*index) => Some(stop),
+            Progress::StopsAt(..) | Progress::Clear => None,
+        }
+    }
+}
