@@ -293,7 +293,7 @@ impl Client {
 fn written((reply, _): (Reply, Bytes)) -> Result<Outcome, Error> {
     match reply {
         Reply::Written { replicas, .. } => Ok(Outcome::finished((), replicas)),
-        _ => Err(another_answer()),
+        _ => Err(another_answer().after_write()),
     }
 }
 

@@ -47,7 +47,8 @@ pub enum Error {
     /// Fewer replicas answered than were asked for.
     #[error("{}", .0.message)]
     QuorumNotMet(Box<QuorumNotMet>),
-    /// A write left, and nobody told what became of it: its connection was lost, or its time was over.
+    /// A write left, and nobody told what became of it: its connection was lost, its time was over, or its
+    /// reply could not be decoded.
     #[error("{0}; the write may have been applied")]
     Unknown(String),
     /// The time was over before anything came of it; nothing was applied.
@@ -104,6 +105,12 @@ impl Error {
             Error::QuorumNotMet(error) => &error.result,
             _ => &[],
         }
+    }
+
+    /// Adapts an error from interpreting a node's reply to a write. The node has not rejected the
+    /// write, so the error must not promise that it was not applied.
+    pub(crate) fn after_write(self) -> Error {
+        Error::Unknown(format!("failed to decode the reply ({self})"))
     }
 
     pub(crate) fn invalid(reason: &str, message: impl Into<String>) -> Error {

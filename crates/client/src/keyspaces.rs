@@ -128,7 +128,7 @@ impl Client {
         args.extend(policy.arguments());
         match self.about(keyspace, args).await? {
             Reply::Integer(created) => Ok(created == 1),
-            _ => Err(another_answer()),
+            _ => Err(another_answer().after_write()),
         }
     }
 

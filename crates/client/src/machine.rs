@@ -40,7 +40,10 @@ const LOOKS: u32 = 50;
 /// must come to the same everywhere: it takes the time from [`Cx::unix_ms`], draws no random numbers, and does not depend on the order
 /// of a `HashMap`. Its state survives the death of any minority of its nodes.
 ///
-/// A state is stored as serde writes it: a field that was added with `#[serde(default)]` reads older states.
+/// States and commands are stored as serde writes them, so a new program must decode those of the
+/// old one: add fields with `#[serde(default)]`, and keep old variants. A replica that cannot decode
+/// a logged command or its state stops, leaves its data unchanged, and raises an alarm in
+/// `rkv status`. Its node is not ready until it runs a program that can.
 ///
 /// These functions run on the thread that serves all strong keyspaces of a node. What takes longer than some milliseconds belongs into
 /// [`Cx::on_leader`]. If one panics, its caller is told so, and what it had changed of an only state stays, on all replicas alike.
@@ -71,6 +74,16 @@ pub trait Machine: Data + Default {
     fn check(&self, command: &Self::Command) -> Result<(), String> {
         let _ = command;
         Ok(())
+    }
+
+    /// Returns the lowest [`VERSION`](Machine::VERSION) whose programs can decode `command`.
+    ///
+    /// The leader rejects the command with [`Error::Refused`] until every replica runs at least
+    /// that version. Without this check, a new enum variant that is sent during a rolling upgrade
+    /// stops the replicas that have not been upgraded yet. Merging machines ignore it.
+    fn min_version(command: &Self::Command) -> u32 {
+        let _ = command;
+        1
     }
 
     /// Where there is a state for each key: whether this one can go, because there is nothing left to remember. The key begins anew
@@ -241,8 +254,8 @@ impl<M: Machine> Machines<M> {
 ///
 /// # Errors
 ///
-/// After [`Error::Unknown`] a command may have been carried out: its time was over first, or the node that was asked died. Everything
-/// else is a promise that it was not. [`Error::NoLeader`]: no majority was there in time.
+/// After [`Error::Unknown`] a command may have been carried out: its time was over first, the node that was asked died, or its reply
+/// is too large or not a [`Machine::Reply`]. Everything else is a promise that it was not. [`Error::NoLeader`]: no majority was there in time.
 pub struct Replicated<M> {
     all: Machines<M>,
     key: Bytes,
@@ -286,6 +299,9 @@ impl<M: Machine> Replicated<M> {
     }
 
     /// Lets the replica on this node lead from now on, before maintenance, say; `None`: whichever is furthest. Returns who leads then.
+    ///
+    /// The balancer leaves the new leader in place for 15 minutes; call again to extend that. An
+    /// election still replaces a leader that fails.
     pub async fn hand_over(&self, to: Option<&NodeName>) -> Result<NodeName> {
         let timeout = self.all.client.within(self.all.timeout)?;
         let until = Instant::now() + timeout;
@@ -296,9 +312,14 @@ impl<M: Machine> Replicated<M> {
         loop {
             let heir: NodeName = self.ask(Ask::HandOver(to.cloned()), left()?).await?;
             for _ in 0..LOOKS {
-                let leader: NodeName = self.ask(Ask::Leader(()), left()?).await?;
-                if leader == heir {
-                    return Ok(leader);
+                if self.ask::<NodeName>(Ask::Leader(()), left()?).await? == heir {
+                    // The same request to the new leader pins leadership there, unless the
+                    // balancer has moved it in between.
+                    let pin = Ask::HandOver(Some(heir.clone()));
+                    self.ask::<NodeName>(pin, left()?).await?;
+                    if self.ask::<NodeName>(Ask::Leader(()), left()?).await? == heir {
+                        return Ok(heir);
+                    }
                 }
                 sleep(LOOK_AGAIN).await;
             }
@@ -319,7 +340,10 @@ impl<M: Machine> Replicated<M> {
         let asked = (service, self.key.clone(), command);
         let client = &self.all.client;
         let answered = client.command("machine", asked, is_repeatable, timeout);
-        decode(&answered.await?.0)
+        decode(&answered.await?.0).map_err(|error| match is_repeatable {
+            true => error,
+            false => error.after_write(),
+        })
     }
 }
 

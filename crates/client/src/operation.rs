@@ -10,6 +10,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
+use rkv_messages::MAX_BODY;
+use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
 use rkv_messages::request::{Remedy, Reply, Request};
 use rkv_wire::transport::Peer;
 use smallvec::SmallVec;
@@ -49,6 +51,29 @@ enum Verdict {
 }
 
 impl Operation {
+    /// Adapts an error from interpreting the reply: see [`Error::after_write`].
+    pub(crate) fn bad_reply(&self, error: Error) -> Error {
+        match self.is_repeatable {
+            true => error,
+            false => error.after_write(),
+        }
+    }
+
+    /// Fails if the request does not fit into a message.
+    fn check_size(&self) -> Result<(), Error> {
+        let (what, inline_bytes) = match &self.request {
+            Request::Custom {
+                service,
+                key,
+                command,
+            } => ("the call", service.len() + key.len() + command.len()),
+            _ => ("the key", self.key.len()),
+        };
+        check_size(what, inline_bytes, MAX_INLINE_BYTES)
+            .and_then(|()| check_size("the value", self.value.len(), MAX_BODY))
+            .map_err(|message| Error::invalid("value_too_large", message))
+    }
+
     /// Its time is over.
     fn is_late(&self) -> Error {
         match self.is_repeatable {
@@ -75,6 +100,7 @@ async fn first_heard<'a>(asked: &mut SmallVec<[(&'a Peer, Asked<'_>); 2]>) -> (&
 impl Client {
     /// Carries `operation` out, within its time.
     pub(crate) async fn run(&self, operation: &Operation) -> Result<(Reply, Bytes), Error> {
+        operation.check_size()?;
         let span = tracing::debug_span!(
             "rkv",
             op = operation.name,

@@ -34,7 +34,7 @@ impl Service {
         value: impl Into<Bytes>,
     ) -> Result<Located<()>, Error> {
         let options = WriteOptions::default();
-        located(self.client.put_with(key, value, &options).await?)
+        located(self.client.put_with(key, value, &options).await?).map_err(Error::after_write)
     }
 
     /// As [`Client::get`].
@@ -44,11 +44,8 @@ impl Service {
 
     /// As [`Client::delete`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Located<()>, Error> {
-        located(
-            self.client
-                .delete_with(key, &WriteOptions::default())
-                .await?,
-        )
+        let options = WriteOptions::default();
+        located(self.client.delete_with(key, &options).await?).map_err(Error::after_write)
     }
 
     /// Has a service of the nodes' own program carry out a command on `key`. What the command means is between the service and its
@@ -121,7 +118,7 @@ impl Client {
                 let answer = if answer.is_empty() { body } else { answer };
                 Ok((answer, node, partition))
             }
-            _ => Err(another_answer()),
+            _ => Err(operation.bad_reply(another_answer())),
         }
     }
 }

@@ -157,9 +157,9 @@ impl Client {
         };
         match self.run(&operation).await? {
             (Reply::Custom { .. }, told) => {
-                rmp_serde::from_slice(&told).map_err(|_| another_answer())
+                rmp_serde::from_slice(&told).map_err(|_| operation.bad_reply(another_answer()))
             }
-            _ => Err(another_answer()),
+            _ => Err(operation.bad_reply(another_answer())),
         }
     }
 }

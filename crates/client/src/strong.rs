@@ -128,8 +128,11 @@ impl<V> Strong<V> {
             timeout: self.client.within(self.timeout)?,
         };
         match self.client.run(&operation).await {
-            Ok((request::Reply::Custom { .. }, reply)) => read(reply),
-            Ok(_) => Err(another_answer()),
+            Ok((request::Reply::Custom { .. }, reply)) => match read(reply) {
+                Err(error @ Error::Protocol(_)) => Err(operation.bad_reply(error)),
+                result => result,
+            },
+            Ok(_) => Err(operation.bad_reply(another_answer())),
             Err(Error::Invalid { reason, .. }) if reason == "no_such_service" => {
                 let message = "the node that was asked is of a version without strong keyspaces";
                 Err(Error::invalid(&reason, message))
@@ -254,10 +257,11 @@ fn copied(key: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(key.as_ref())
 }
 
+/// Returns the integer that a write has replied with.
 fn number(reply: Reply) -> Result<i64> {
     match reply {
         Reply::Integer(number) => Ok(number),
-        _ => Err(another_answer()),
+        _ => Err(another_answer().after_write()),
     }
 }
 
