@@ -134,6 +134,22 @@ impl TestCluster {
         Ok(cluster)
     }
 
+    /// Sets the services of nodes that start from now on: see `rkv_node::Node::deploy`.
+    #[doc(hidden)]
+    pub fn set_services(&mut self, services: Services) {
+        self.services = services;
+    }
+
+    /// Returns the alarms of a running node, as `rkv status` words them.
+    pub fn alarms(&self, node: impl Which) -> Result<Vec<String>> {
+        let place = &self.nodes[self.number(node)?];
+        let Some(running) = &place.running else {
+            return Err(error(format!("{} is not running", place.name)));
+        };
+        let alarms = running.node.engine().host().troubles();
+        Ok(alarms.into_iter().map(|alarm| alarm.what).collect())
+    }
+
     /// One more node joins. Returns its name when all is settled.
     pub async fn add(&mut self) -> Result<NodeName> {
         let member = self.nodes.iter().position(|place| place.running.is_some());
@@ -142,6 +158,12 @@ impl TestCluster {
             self.join(i..i + 1, member).await?;
         }
         self.settled().await?;
+        let running = self.nodes[i].running.as_ref();
+        if running.is_some_and(|running| running.node.reconcile_services()) {
+            self.stop(i).await?;
+            self.run(i).await?;
+            self.settled().await?;
+        }
         Ok(self.nodes[i].name.clone())
     }
 

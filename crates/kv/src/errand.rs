@@ -12,6 +12,8 @@ use crate::engine::{Done, Engine};
 /// One command on its way to whoever owns a key.
 struct Errand {
     service: ServiceId,
+    /// The name that an owner must have for the service; `None`: the same as this node.
+    name: Option<String>,
     key: Bytes,
     command: Bytes,
     until_ms: u64,
@@ -33,8 +35,22 @@ impl Engine {
         timeout_ms: u64,
         done: Done<Option<(Partition, Reply)>>,
     ) {
+        self.ask_named((service, None), key, command, timeout_ms, done);
+    }
+
+    /// Like [`ask`](Engine::ask), but with a name it skips owners that run another service under
+    /// the same number.
+    pub fn ask_named(
+        self: &Arc<Self>,
+        (service, name): (ServiceId, Option<String>),
+        key: &[u8],
+        command: Bytes,
+        timeout_ms: u64,
+        done: Done<Option<(Partition, Reply)>>,
+    ) {
         self.run_errand(Errand {
             service,
+            name,
             key: Bytes::copy_from_slice(key),
             command,
             until_ms: self.now_ms() + timeout_ms,
@@ -54,7 +70,11 @@ impl Engine {
         let mut places = preflist.places.iter();
         let place = places.find(|place| {
             let has_refused = errand.refused_by.contains(&place.node);
-            place.up && !has_refused && view.offers(&place.node, errand.service)
+            let runs_it = match &errand.name {
+                Some(name) => view.offers_named(&place.node, errand.service, name),
+                None => view.offers(&place.node, errand.service),
+            };
+            place.up && !has_refused && runs_it
         });
         let Some(place) = place else {
             if errand.refused_by.is_empty() {

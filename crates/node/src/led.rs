@@ -1,18 +1,18 @@
 //! Runs a machine that has a leader: converts between its types and the bytes that groups carry.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use rkv_client::machine::{Cx, Role};
-use rkv_client::typed::{decode, encode};
-use rkv_client::{Data, Machine, Policy};
+use rkv_client::{Machine, Policy};
 use rkv_groups::machine::{self, Applied, Context as Told, State};
 use rkv_ring::keyspace::Settings;
-use rkv_server::led;
+use rkv_server::{Unnumbered, led};
 
-use crate::machine::number;
+use crate::codec::{decode, encode};
+use crate::isolated::reject;
 use crate::{
-    Answer, Bytes, Command, Context, Decision, Merged, NodeName, Partition, Service, ServiceId,
-    Vnode,
+    Bytes, Command, Context, Decision, Merged, NodeName, Partition, Service, ServiceId, Vnode,
 };
 
 /// A machine of a program.
@@ -34,13 +34,7 @@ impl<M> Led<M> {
 /// A state, or a key's.
 struct Held<M>(M);
 
-fn written(value: &impl Data) -> Result<Bytes, String> {
-    encode(value).map_err(|error| error.to_string())
-}
-
-fn read<T: Data>(bytes: &[u8], what: &str) -> Result<T, String> {
-    decode(bytes).map_err(|error| format!("{what}: {error}"))
-}
+const COMMAND: &str = "the command";
 
 impl<M: Machine> machine::Machine for Led<M> {
     fn version(&self) -> u32 {
@@ -57,20 +51,22 @@ impl<M: Machine> machine::Machine for Led<M> {
     }
 
     fn state(&self, written: Option<&[u8]>) -> Result<Box<dyn State>, String> {
-        let state = written.map(|written| read::<M>(written, "no state of this machine"));
+        let state = written.map(|written| decode::<M>(written, "its saved state"));
         Ok(Box::new(Held(state.transpose()?.unwrap_or_default())))
+    }
+
+    fn decode_command(&self, command: &[u8]) -> Result<u32, String> {
+        Ok(M::min_version(&decode(command, COMMAND)?))
     }
 }
 
-const NO_COMMAND: &str = "no command of this machine";
-
 impl<M: Machine> State for Held<M> {
     fn check(&self, command: &[u8]) -> Result<(), String> {
-        self.0.check(&read(command, NO_COMMAND)?)
+        self.0.check(&decode(command, COMMAND)?)
     }
 
     fn apply(&mut self, told: Told<'_>, command: &[u8]) -> Result<Applied, String> {
-        let command = read(command, NO_COMMAND)?;
+        let command = decode(command, COMMAND)?;
         let mut cx = Cx::new(
             told.node,
             told.key,
@@ -79,13 +75,13 @@ impl<M: Machine> State for Held<M> {
         );
         let reply = self.0.apply(&mut cx, command);
         Ok(Applied {
-            reply: written(&reply)?,
+            reply: encode(&reply)?,
             later: cx.into_later(),
         })
     }
 
     fn query(&self, query: &[u8]) -> Result<Bytes, String> {
-        written(&self.0.query(read(query, "no question to this machine")?))
+        encode(&self.0.query(decode(query, "the query")?))
     }
 
     fn is_gone(&self) -> bool {
@@ -93,7 +89,7 @@ impl<M: Machine> State for Held<M> {
     }
 
     fn written(&self) -> Result<Bytes, String> {
-        written(&self.0)
+        encode(&self.0)
     }
 
     fn on_role(&self, role: &machine::Role) {
@@ -114,19 +110,24 @@ impl<M: Machine> State for Held<M> {
 #[derive(Clone, Copy)]
 pub(crate) struct Known {
     name: &'static str,
+    id: ServiceId,
 }
 
 impl Known {
     /// Once for each machine of a program.
-    pub(crate) fn new(name: &str) -> Known {
-        let name = String::leak(led(name));
-        Known { name }
+    pub(crate) fn unnumbered(name: &str) -> Unnumbered {
+        let name: &'static str = String::leak(led(name));
+        Unnumbered {
+            name,
+            has_entries: false,
+            build: Arc::new(move |id| Arc::new(Known { name, id })),
+        }
     }
 }
 
 impl Service for Known {
     fn id(&self) -> ServiceId {
-        ServiceId(number(self.name))
+        self.id
     }
 
     fn name(&self) -> &'static str {
@@ -144,11 +145,10 @@ impl Service for Known {
 
 impl Vnode for Known {
     fn handle_command(&mut self, _: &Context<'_>, _: Command, _: Bytes) -> Decision {
-        let refusal = Answer::Failed {
-            text: format!("{} has a leader, who takes its commands", self.name),
-            maybe_applied: false,
-        };
-        Decision::Answer(refusal, Bytes::new())
+        reject(format!(
+            "{} has a leader, who takes its commands",
+            self.name
+        ))
     }
 
     fn merge(&self, _: Option<&Bytes>, _: &Bytes) -> Merged {

@@ -15,8 +15,12 @@
 //! line of `rkv-cli`. In reading order:
 //!
 //! - `start`: starts and stops the node and its listeners; `log`, `signals` and `tls` support it
-//! - `led`, `machine`: host user-defined state machines, with Raft and with merging
+//! - `led`, `machine`: host user-defined state machines, with Raft and with merging; `codec`
+//!   encodes their types
+//! - `isolated`: contains the panics of user-defined services
 
+mod codec;
+mod isolated;
 mod led;
 mod log;
 mod machine;
@@ -42,12 +46,13 @@ pub use rkv_client::{Cx, Machine, Merging, Policy};
 pub use rkv_messages::message::{Answer, Command, ServiceId};
 #[doc(inline)]
 pub use rkv_ring::{NodeName, Partition, Slot};
-use rkv_server::Services;
+use rkv_server::{Services, Unnumbered};
 #[doc(inline)]
 pub use rkv_storage::{Space, StoreKey};
 #[doc(inline)]
 pub use rkv_vnode::{Context, Decision, Merged, Nature, Service, Vnode};
 
+use isolated::Isolated;
 use machine::Hosted;
 
 /// A program that is a node.
@@ -63,9 +68,9 @@ pub struct Node {
 
 impl Node {
     /// Runs this service on the ring too. Its number, from 7 on, and its name are the same in all programs of the cluster. A member
-    /// whose program lacks it gets no copies of its data.
+    /// whose program lacks it gets no copies of its data. A panic in [`Vnode::handle_command`] fails that command only.
     pub fn service(mut self, service: impl Service) -> Node {
-        self.services.on_ring.push(Arc::new(service));
+        self.services.on_ring.push(Arc::new(Isolated(service)));
         self
     }
 
@@ -86,16 +91,21 @@ impl Node {
         self.led::<M>(name, Some(policy))
     }
 
-    fn led<M: Machine>(self, name: &'static str, policy: Option<Policy>) -> Node {
-        let mut node = self.service(led::Known::new(name));
+    fn led<M: Machine>(mut self, name: &'static str, policy: Option<Policy>) -> Node {
+        self.services.unnumbered.push(led::Known::unnumbered(name));
         let machine = Arc::new(led::Led::<M>::new(policy));
-        node.services.machines.add(name, machine);
-        node
+        self.services.machines.add(name, machine);
+        self
     }
 
     /// Runs a machine of this name, one for each key, without leaders. A member whose program lacks it gets no copies of its data.
-    pub fn merging<M: Merging>(self, name: &'static str) -> Node {
-        self.service(Hosted::<M>::new(name))
+    pub fn merging<M: Merging>(mut self, name: &'static str) -> Node {
+        self.services.unnumbered.push(Unnumbered {
+            name,
+            has_entries: true,
+            build: Arc::new(move |id| Arc::new(Isolated(Hosted::<M>::new(name, id)))),
+        });
+        self
     }
 
     /// Nodes like this one in a test's process. Their data is on disk, and there again when one was killed and is restarted.
@@ -103,6 +113,12 @@ impl Node {
     #[doc = concat!("```\n", include_str!("../examples/members.rs"), "```")]
     pub async fn test_cluster(self, nodes: usize) -> Result<TestCluster, TestClusterError> {
         TestCluster::start_serving(nodes, self.services).await
+    }
+
+    /// Makes this the program of every node of `cluster` that is restarted or added from now on.
+    /// Use it to test an upgrade against the data of the previous program.
+    pub fn deploy(self, cluster: &mut TestCluster) {
+        cluster.set_services(self.services);
     }
 
     /// Carries out the command line, as `rkv` does: `start` runs the node until it is told to stop.

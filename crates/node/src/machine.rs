@@ -3,49 +3,41 @@
 use std::marker::PhantomData;
 
 use rkv_client::machine::{Ask, Cx};
-use rkv_client::typed::{decode, encode};
 use rkv_client::{Data, Machine, Merging};
 use tokio::runtime::Handle;
 
+use crate::codec::{decode, encode};
+use crate::isolated::{check_sizes, reject};
 use crate::{
     Answer, Bytes, Command, Context, Decision, Merged, Nature, Partition, Service, ServiceId, Slot,
     Space, StoreKey, Vnode,
 };
 
-/// Numbers from here on are given to machines; those below are for services that choose theirs.
-const FIRST: u8 = 128;
+const STATE: &str = "the state";
 
 /// A machine's service and its vnodes.
 pub(crate) struct Hosted<M> {
     name: &'static str,
+    id: ServiceId,
     /// Where commands have something done outside; there once the node runs.
     runtime: Option<Handle>,
     machine: PhantomData<fn() -> M>,
 }
 
 impl<M> Hosted<M> {
-    pub(crate) fn new(name: &'static str) -> Hosted<M> {
+    pub(crate) fn new(name: &'static str, id: ServiceId) -> Hosted<M> {
         Hosted {
             name,
+            id,
             runtime: Handle::try_current().ok(),
             machine: PhantomData,
         }
     }
-
-    fn number(&self) -> u8 {
-        number(self.name)
-    }
-}
-
-/// A machine's number as a service. It follows from the name, so that all programs of a cluster agree.
-pub(crate) fn number(name: &str) -> u8 {
-    let hash = xxhash_rust::xxh3::xxh3_64(name.as_bytes());
-    FIRST + (hash % u64::from(u8::MAX - FIRST + 1)) as u8
 }
 
 impl<M: Merging> Service for Hosted<M> {
     fn id(&self) -> ServiceId {
-        ServiceId(self.number())
+        self.id
     }
 
     fn name(&self) -> &'static str {
@@ -53,7 +45,7 @@ impl<M: Merging> Service for Hosted<M> {
     }
 
     fn vnode(&self, _: Partition) -> Box<dyn Vnode> {
-        Box::new(Hosted::<M>::new(self.name))
+        Box::new(Hosted::<M>::new(self.name, self.id))
     }
 }
 
@@ -66,39 +58,30 @@ fn gone_ms<M: Data>(entry: &[u8]) -> Option<u64> {
     let (state, end) = entry.split_at(behind);
     let ms = end.strip_prefix(GONE)?.try_into().ok()?;
     // A state may end so by itself, and is none without that end.
-    decode::<M>(state).ok()?;
+    decode::<M>(state, STATE).ok()?;
     Some(u64::from_be_bytes(ms))
 }
 
 /// A state as it is stored.
 fn stored<M: Machine>(state: &M, gone_ms: Option<u64>) -> Result<Bytes, String> {
-    let written = written(state)?;
+    let written = encode(state)?;
     Ok(match gone_ms.filter(|_| state.is_gone()) {
         Some(ms) => [&written, GONE, &ms.to_be_bytes()].concat().into(),
         None => written,
     })
 }
 
-/// A value as it travels and as it is stored, or why it cannot.
-fn written(value: &impl Data) -> Result<Bytes, String> {
-    encode(value).map_err(text)
-}
-
-fn text(error: impl ToString) -> String {
-    error.to_string()
-}
-
 impl<M: Merging> Hosted<M> {
     fn ask(&self, cx: &Context<'_>, asked: &Bytes, key: &Bytes) -> Result<Decision, String> {
-        let ask = decode::<Ask<M::Command, M::Query>>(asked).map_err(text)?;
-        let place = StoreKey::entry(Space::Data, self.number(), Slot::of(key).0, 0, key);
-        let held = (cx.held)(&place).map_err(text)?;
-        let state = held.as_ref().map(|held| decode::<M>(held)).transpose();
-        let mut state = state.map_err(text)?.unwrap_or_default();
+        let ask = decode::<Ask<M::Command, M::Query>>(asked, "the request")?;
+        let place = StoreKey::entry(Space::Data, self.id.0, Slot::of(key).0, 0, key);
+        let held = (cx.held)(&place).map_err(|error| error.to_string())?;
+        let state = held.as_ref().map(|held| decode::<M>(held, STATE));
+        let mut state = state.transpose()?.unwrap_or_default();
         let command = match ask {
             Ask::Write(command) => command,
             Ask::Read(query) | Ask::Stale(query) => {
-                let answer = Answer::Custom(written(&state.query(query))?);
+                let answer = Answer::Custom(encode(&state.query(query))?);
                 return Ok(Decision::Answer(answer, Bytes::new()));
             }
             Ask::Leader(()) | Ask::HandOver(_) => {
@@ -111,25 +94,28 @@ impl<M: Merging> Hosted<M> {
         state.check(&command)?;
         let mut told = Cx::new(cx.node.as_str(), key, cx.wall_ms, (0, M::VERSION));
         let reply = state.apply(&mut told, command);
+        // One that could go before can go since then.
+        let gone_ms = held.as_ref().and_then(|held| gone_ms::<M>(held));
+        let gone_ms = gone_ms.unwrap_or(cx.wall_ms);
+        let value = stored(&state, Some(gone_ms))?;
+        let answer = Answer::Custom(encode(&reply)?);
+        let decision = match held.as_ref() == Some(&value) {
+            true => Decision::Answer(answer, Bytes::new()),
+            false => Decision::Write {
+                key: place,
+                value,
+                answer,
+                known: None,
+            },
+        };
+        // A command that is rejected must not start its effects.
+        check_sizes(&decision)?;
         if let Some(runtime) = &self.runtime {
             told.into_later()
                 .into_iter()
                 .for_each(|later| drop(runtime.spawn(later)));
         }
-        // One that could go before can go since then.
-        let gone_ms = held.as_ref().and_then(|held| gone_ms::<M>(held));
-        let gone_ms = gone_ms.unwrap_or(cx.wall_ms);
-        let value = stored(&state, Some(gone_ms))?;
-        let answer = Answer::Custom(written(&reply)?);
-        if held.as_ref() == Some(&value) {
-            return Ok(Decision::Answer(answer, Bytes::new()));
-        }
-        Ok(Decision::Write {
-            key: place,
-            value,
-            answer,
-            known: None,
-        })
+        Ok(decision)
     }
 }
 
@@ -139,32 +125,28 @@ impl<M: Merging> Vnode for Hosted<M> {
             Command::Custom(asked) => self.ask(cx, &asked, &key),
             _ => Err("a machine has commands and queries".to_owned()),
         };
-        decided.unwrap_or_else(|text| {
-            let maybe_applied = false;
-            let refusal = Answer::Failed {
-                text,
-                maybe_applied,
-            };
-            Decision::Answer(refusal, Bytes::new())
-        })
+        decided.unwrap_or_else(reject)
     }
 
     fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged {
-        let Ok(other) = decode::<M>(incoming) else {
-            return Merged::Unchanged;
-        };
+        self.try_merge(held, incoming).unwrap_or(Merged::Unchanged)
+    }
+
+    fn try_merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
         let Some(held) = held else {
-            return Merged::Changed(incoming.clone());
+            // Kept even if this program cannot decode it: the sender may delete its replica next.
+            return Ok(Merged::Changed(incoming.clone()));
         };
-        let gone_ms = gone_ms::<M>(held).max(gone_ms::<M>(incoming));
-        let merged = decode::<M>(held).map(|mut state| {
-            state.merge(other);
-            stored(&state, gone_ms)
-        });
-        match merged {
-            Ok(Ok(merged)) if merged != *held => Merged::Changed(merged),
-            _ => Merged::Unchanged,
+        if held == incoming {
+            return Ok(Merged::Unchanged);
         }
+        let mut state = decode::<M>(held, STATE)?;
+        state.merge(decode(incoming, STATE)?);
+        let merged = stored(&state, gone_ms::<M>(held).max(gone_ms::<M>(incoming)))?;
+        Ok(match merged == *held {
+            true => Merged::Unchanged,
+            false => Merged::Changed(merged),
+        })
     }
 
     fn nature(&self, entry: &[u8]) -> Nature {
@@ -219,7 +201,7 @@ mod tests {
     /// Lost without it: states that nobody needs fill the disks for ever, or one goes that is needed.
     #[test]
     fn a_state_that_can_go_says_since_when() {
-        let vnode = Hosted::<Highest>::new("highest");
+        let vnode = Hosted::<Highest>::new("highest", ServiceId(200));
         let entry = |number, ms| stored(&Highest(number, "a".into()), Some(ms)).unwrap();
         let trace = |entry: &Bytes| vnode.nature(entry).trace_ms;
         assert_eq!((trace(&entry(0, 7)), trace(&entry(3, 7))), (Some(7), None));
@@ -232,7 +214,7 @@ mod tests {
         let stays = Merged::Changed(entry(3, 0));
         assert_eq!(vnode.merge(Some(&entry(0, 7)), &entry(3, 0)), stays);
         let text = String::from_utf8([GONE, &[0; 8]].concat()).unwrap();
-        let ends_so = written(&Highest(3, text)).unwrap();
+        let ends_so = encode(&Highest(3, text)).unwrap();
         assert_eq!(trace(&ends_so), None);
     }
 }

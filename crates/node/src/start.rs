@@ -197,6 +197,11 @@ async fn serve(
                 );
             }
         },
+        () = node.services_renumbered() => {
+            tracing::warn!("restarting to use the service numbers of the cluster");
+            then = Then::Return;
+            Duration::ZERO
+        }
         part = node.broken() => {
             // Who half lives answers some and keeps others waiting; whoever is dead is missed, and waited for by nobody.
             let _ = tokio::time::timeout(FINISH, node.kill()).await;

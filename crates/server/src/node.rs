@@ -143,6 +143,19 @@ impl Node {
         }
     }
 
+    /// Compares this node's service numbers with those of its cluster. Returns whether the node has
+    /// adopted other numbers, which take effect when it is started again.
+    pub fn reconcile_services(&self) -> bool {
+        self.parts.registry.reconcile(self.parts.engine.host())
+    }
+
+    /// Calls [`reconcile_services`](Node::reconcile_services) periodically until it returns true.
+    pub async fn services_renumbered(&self) {
+        while !self.reconcile_services() {
+            tokio::time::sleep(VITAL_SIGNS).await;
+        }
+    }
+
     /// Whether this node is on its way out of the cluster. It may not know yet that nothing is left to hand off.
     pub fn is_leaving_ring(&self) -> bool {
         let view = self.parts.engine.view();

@@ -28,7 +28,8 @@ use crate::node::Ending;
 use crate::ring_disk::RingDisk;
 use crate::ring_file::RingFile;
 use crate::routine::{Pulse, TICK, keep};
-use crate::services::{check, check_machines, services};
+use crate::service_registry::ServiceRegistry;
+use crate::services::{check, check_machines, check_names, services};
 use crate::settings::{Settings, Switches};
 use crate::strong::Strong;
 use crate::world::RealWorld;
@@ -46,6 +47,7 @@ pub(crate) struct Parts {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) engine: Arc<Engine>,
     pub(crate) strong: Arc<Strong>,
+    pub(crate) registry: ServiceRegistry,
     pub(crate) transport: Arc<TcpTransport>,
     pub(crate) gossip: Arc<Chat>,
     pub(crate) keeper: JoinHandle<()>,
@@ -61,7 +63,7 @@ impl Parts {
     /// Lets everything go, the folder last. Waits for threads.
     pub(crate) fn end(self) {
         self.strong.close();
-        drop((self.strong, self.engine, self.world));
+        drop((self.strong, self.registry, self.engine, self.world));
         drop(self.gossip);
         let until = Instant::now() + KEEPER_ENDS;
         while !self.keeper.is_finished() {
@@ -84,6 +86,7 @@ pub(crate) async fn open(
     ending: watch::Sender<Option<Ending>>,
 ) -> anyhow::Result<Parts> {
     check(&services(settings))?;
+    check_names(&settings.services)?;
     check_machines(&settings.services.machines)?;
     let (me, dir) = (&settings.name, &settings.data_dir);
     let mut identity = Identity::open(dir, me)?;
@@ -184,6 +187,10 @@ pub(crate) async fn open(
         anti_entropy_ms: ANTI_ENTROPY_MS,
         fault: Fault::None,
     };
+    let mut numbered = settings.clone();
+    let partitions = stored.ring.partitions;
+    let registry = ServiceRegistry::open(dir, store.clone(), partitions, &mut numbered.services)?;
+    let settings = &numbered;
     let host = Host::open(
         me.clone(),
         stored.ring.clone(),
@@ -265,6 +272,7 @@ pub(crate) async fn open(
         store,
         engine,
         strong,
+        registry,
         transport,
         gossip,
         keeper,
@@ -276,7 +284,7 @@ pub(crate) async fn open(
 }
 
 /// All that was written so far is on the disk when this returns.
-fn synced(store: &dyn Store) -> Result<(), rkv_storage::Error> {
+pub(crate) fn synced(store: &dyn Store) -> Result<(), rkv_storage::Error> {
     let (tell, told) = mpsc::channel();
     store.sync(Box::new(move |result| drop(tell.send(result))));
     told.recv().unwrap_or(Err(rkv_storage::Error::Closed))

@@ -150,22 +150,14 @@ fn custom(
     within_ms: u32,
     done: Done,
 ) {
-    let most = engine.bounds().key_bytes;
-    if key.is_empty() || key.len() > most {
-        let length = key.len();
-        return done(refused(&KvError::Key { length, most }), Bytes::new());
-    }
-    let Some(id) = engine.host().service_named(service) else {
-        let text = format!("there is no service '{service}' on this node");
-        return done(
-            refusal(Remedy::Yours, "usage", "no_such_service", text),
-            Bytes::new(),
-        );
+    let id = match crate::service_call::check(engine, service, key, &command) {
+        Ok(id) => id,
+        Err(refusal) => return done(*refusal, Bytes::new()),
     };
     let (_, preflist) = engine.preflist(key);
     let view = engine.view();
     let mut places = preflist.places.iter();
-    let is_anyone_up = places.any(|place| place.up && view.offers(&place.node, id));
+    let is_anyone_up = places.any(|place| place.up && view.offers_named(&place.node, id, service));
     let told = Box::new(move |answered: Option<(Partition, coordinate::Reply)>| {
         let reply = match answered {
             Some((partition, reply)) => answer(partition, reply),
@@ -180,7 +172,8 @@ fn custom(
         };
         done(reply, Bytes::new());
     });
-    engine.ask(id, key, command, u64::from(within_ms), told);
+    let service = (id, Some(service.to_owned()));
+    engine.ask_named(service, key, command, u64::from(within_ms), told);
 }
 
 fn answer(partition: Partition, reply: coordinate::Reply) -> Reply {

@@ -7,6 +7,7 @@ use rkv_groups::Machines;
 use rkv_kv::KvService;
 use rkv_messages::message::ServiceId;
 use rkv_messages::request::STRONG_SERVICE;
+use rkv_messages::siblings::SIBLINGS_SERVICE;
 use rkv_ring::keyspace::{DEFAULT_NAME, is_name};
 use rkv_ring::{KeyspaceChange, Keyspaces};
 use rkv_vnode::ping::Ping;
@@ -25,11 +26,29 @@ pub fn led(name: &str) -> String {
     format!("{LED}{name}")
 }
 
+/// Returns the name under which the program has registered a service or machine.
+pub(crate) fn registered_name(name: &str) -> &str {
+    name.strip_prefix(LED).unwrap_or(name)
+}
+
+/// A service whose number the node assigns when it starts.
+#[derive(Clone)]
+pub struct Unnumbered {
+    /// See [`Service::name`].
+    pub name: &'static str,
+    /// See [`Service::has_entries`].
+    pub has_entries: bool,
+    /// Creates the service with its number.
+    pub build: Arc<dyn Fn(ServiceId) -> Arc<dyn Service> + Send + Sync>,
+}
+
 /// What a program brings.
 #[derive(Clone, Default)]
 pub struct Services {
-    /// Services on the ring, and one without entries for each of the machines, called [`led`]: so members know who has it.
+    /// Services on the ring that have a number.
     pub on_ring: Vec<Arc<dyn Service>>,
+    /// Merging machines, and a service without entries for each of `machines`, called [`led`]: so members know who has it.
+    pub unnumbered: Vec<Unnumbered>,
     /// Machines with leaders.
     pub machines: Machines,
 }
@@ -37,7 +56,8 @@ pub struct Services {
 impl fmt::Debug for Services {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.on_ring.iter().map(|service| service.name());
-        f.debug_list().entries(names).finish()
+        let unnumbered = self.unnumbered.iter().map(|service| service.name);
+        f.debug_list().entries(names.chain(unnumbered)).finish()
     }
 }
 
@@ -60,19 +80,32 @@ pub(crate) fn offered(services: &[Arc<dyn Service>]) -> Offered {
         .collect()
 }
 
-/// Refuses services that would take each other's data or calls.
-pub(crate) fn check(services: &[Arc<dyn Service>]) -> anyhow::Result<()> {
-    let plain = |service: &Arc<dyn Service>| {
-        let name = service.name();
-        name.strip_prefix(LED).unwrap_or(name)
-    };
-    for (at, service) in services.iter().enumerate() {
-        let (ServiceId(number), name) = (service.id(), plain(service));
-        let is_led = name != service.name();
+/// Rejects machine names that are reserved, invalid or used twice.
+pub(crate) fn check_names(services: &Services) -> anyhow::Result<()> {
+    let numbered = own_services().into_iter().chain(services.on_ring.clone());
+    let mut taken: Vec<&str> = numbered.map(|it| registered_name(it.name())).collect();
+    for service in &services.unnumbered {
+        let name = registered_name(service.name);
+        let is_led = name != service.name;
         anyhow::ensure!(
             !is_led || (is_name(name) && name != DEFAULT_NAME),
             "machine '{name}' needs another name: one that a keyspace can have, and not '{DEFAULT_NAME}'"
         );
+        anyhow::ensure!(
+            ![STRONG_SERVICE, SIBLINGS_SERVICE].contains(&name),
+            "machine '{name}' needs another name: rkv uses this one"
+        );
+        anyhow::ensure!(!taken.contains(&name), "two services are called '{name}'");
+        taken.push(name);
+    }
+    Ok(())
+}
+
+/// Refuses services that would take each other's data or calls.
+pub(crate) fn check(services: &[Arc<dyn Service>]) -> anyhow::Result<()> {
+    let plain = |service: &Arc<dyn Service>| registered_name(service.name());
+    for (at, service) in services.iter().enumerate() {
+        let (ServiceId(number), name) = (service.id(), plain(service));
         for other in &services[..at] {
             let other_name = plain(other);
             anyhow::ensure!(

@@ -163,6 +163,13 @@ impl View {
         theirs.is_some_and(|theirs| own.is_none_or(|own| own == theirs))
     }
 
+    /// Returns whether `node` runs the service `name` under this number, or has not announced its
+    /// services yet. Unlike [`offers`](View::offers), this does not depend on the local program.
+    pub fn offers_named(&self, node: &NodeName, service: ServiceId, name: &str) -> bool {
+        let offered = self.offered.get(node);
+        offered.is_none_or(|offered| offered.get(&service).is_some_and(|theirs| theirs == name))
+    }
+
     /// The owners of a copy: those of its partition whose programs have the service.
     pub fn owners_of(&self, copy: CopyId) -> Vec<NodeName> {
         let mut owners = self.owners(copy.partition);

@@ -150,6 +150,12 @@ pub trait Vnode: Send {
     /// come in any order, late and twice. Bytes that are no entry are `Unchanged`.
     fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged;
 
+    /// Like [`merge`](Vnode::merge), for a write that another owner is waiting to have
+    /// acknowledged. An error means that this replica has not stored the write.
+    fn try_merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Result<Merged, String> {
+        Ok(self.merge(held, incoming))
+    }
+
     /// Tells versions of an entry apart: equal for equal versions on every node.
     fn digest(&self, entry: &[u8]) -> u64 {
         xxhash_rust::xxh3::xxh3_64(entry)

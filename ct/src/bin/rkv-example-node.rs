@@ -1,6 +1,10 @@
 //! A node that hosts the state machines of the `limiter` and `store` examples, for the process tests.
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
+
+use limiter::Limiter;
+use rkv_node::{Cx, Machine};
 
 #[expect(dead_code, reason = "the example has a `main` of its own")]
 #[path = "../../../crates/node/examples/limiter.rs"]
@@ -9,9 +13,36 @@ mod limiter;
 #[path = "../../../crates/node/examples/store.rs"]
 mod store;
 
+/// A successor of `store` that cannot decode its commands.
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Incompatible(BTreeMap<String, String>);
+
+impl Machine for Incompatible {
+    const VERSION: u32 = 2;
+
+    type Command = u64;
+    type Reply = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: &mut Cx<'_>, _: u64) {}
+
+    fn query(&self, (): ()) {}
+}
+
 fn main() -> ExitCode {
-    rkv_node::Node::default()
-        .merging::<limiter::Limiter>("limiter")
-        .machine::<store::Store>("store")
-        .main()
+    // Tests choose another program by the name of a symbolic link to this one.
+    let path = std::env::args().next().unwrap_or_default();
+    let node = rkv_node::Node::default();
+    let node = match path.rsplit('/').next() {
+        Some("incompatible") => node.machine::<Incompatible>("store"),
+        Some("tokens-only") => node.merging::<Limiter>("tokens"),
+        Some("tasks-and-tokens") => node
+            .merging::<Limiter>("tasks")
+            .merging::<Limiter>("tokens"),
+        _ => node
+            .merging::<Limiter>("limiter")
+            .machine::<store::Store>("store"),
+    };
+    node.main()
 }

@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rkv_client::{Client, Cx, Machine};
-use rkv_ct::processes::{Processes, Shape, binary, eventually};
+use rkv_ct::processes::{Node, Processes, Shape, binary, eventually};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
+
+use crate::truth::ready;
 
 const LIMIT: u64 = 1_000_000;
 const CALLERS: u64 = 12;
@@ -194,7 +197,7 @@ fn a_machine_outlives_its_leader_and_is_shown_and_dropped() -> Result<()> {
     put("first")?;
     cluster.settle()?;
     let leader = runtime.block_on(store.leader())?;
-    let names = |node: &rkv_ct::processes::Node| node.name == leader.as_str();
+    let names = |node: &Node| node.name == leader.as_str();
     let leads = cluster.nodes.iter().position(names);
     let leads = leads.context("a leader is a node")?;
     cluster.nodes[leads].kill()?;
@@ -226,4 +229,100 @@ fn a_machine_outlives_its_leader_and_is_shown_and_dropped() -> Result<()> {
     put("second")?;
     ensure!(read()?.is_none(), "its state is gone");
     Ok(())
+}
+
+#[test]
+fn stopped_replica_is_reported_and_holds_up_a_rolling_upgrade() -> Result<()> {
+    let mut cluster = programs(3, "fjall")?;
+    let runtime = Runtime::new()?;
+    let client = runtime.block_on(client(&cluster))?;
+    let store = client.machine::<Store>("store");
+    let store = store.within(Duration::from_secs(30));
+    runtime.block_on(store.write(Put("key".into(), "value".into())))?;
+    cluster.settle()?;
+    let directory = tempfile::tempdir()?;
+    let incompatible = directory.path().join("incompatible");
+    std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_rkv-example-node"), &incompatible)?;
+    let restart = |node: &mut Node, program: Option<&Path>| {
+        node.stop()?;
+        node.program = program.map(Path::to_owned);
+        node.start()
+    };
+    let status = |node: &Node| node.cli_raw(&["status"]).unwrap_or_default().1;
+
+    restart(&mut cluster.nodes[2], Some(&incompatible))?;
+    eventually("the upgraded node names its stopped replica", || {
+        let (code, document) = ready(&cluster.nodes[2]).unwrap_or_default();
+        assert_ne!(code, 200, "the upgraded node was ready");
+        document["reason"] == "replica_stopped"
+    })?;
+    let mut shown = Value::Null;
+    eventually("status shows only the stopped replica", || {
+        shown = status(&cluster.nodes[0]);
+        shown["troubles"].as_array().map(Vec::len) == Some(1) && shown["health"] == "degraded"
+    })?;
+    let alarm = &shown["troubles"][0];
+    ensure!(alarm["node"] == "node3", "{alarm}");
+    let what = alarm["what"].as_str().unwrap_or_default();
+    let parts = ["machine store", "log entry", "cannot decode the command"];
+    ensure!(parts.iter().all(|part| what.contains(part)), "{what}");
+    eventually("the next node may not stop", || {
+        let next = cluster.nodes[0].cli_raw(&["cluster", "can-stop"]);
+        next.is_ok_and(|(_, document)| document["keyspaces"][0] == "store")
+    })?;
+
+    for node in &mut cluster.nodes[..2] {
+        restart(node, Some(&incompatible))?;
+    }
+    eventually("the machine serves nothing", || {
+        status(&cluster.nodes[0])["health"] == "no-quorum"
+    })?;
+
+    for node in &mut cluster.nodes {
+        restart(node, None)?;
+    }
+    let value = runtime.block_on(store.read("key".into()))?;
+    ensure!(value.as_deref() == Some("value"));
+    eventually("all nodes are ready again", || {
+        let is_ready = |node| ready(node).is_ok_and(|(code, _)| code == 200);
+        cluster.nodes.iter().all(is_ready)
+    })
+}
+
+#[test]
+fn new_member_restarts_by_itself_to_adopt_the_service_numbers() -> Result<()> {
+    let directory = tempfile::tempdir()?;
+    let both = directory.path().join("tasks-and-tokens");
+    let tokens_only = directory.path().join("tokens-only");
+    let mut cluster = Processes::start(2, "fjall", "batch")?;
+    for link in [&both, &tokens_only] {
+        std::os::unix::fs::symlink(env!("CARGO_BIN_EXE_rkv-example-node"), link)?;
+    }
+    // The two names hash to the same number. node1 gives it to `tokens`, and node2 to `tasks`.
+    for (node, program) in [(0, &tokens_only), (0, &both), (1, &both)] {
+        let node = &mut cluster.nodes[node];
+        node.stop()?;
+        node.program = Some(program.clone());
+        node.start()?;
+    }
+    let runtime = Runtime::new()?;
+    let count = |node: &Node| -> Result<Option<u64>> {
+        let seed = format!("127.0.0.1:{}", node.peer);
+        let client = runtime.block_on(Client::connect([seed]))?;
+        let tokens = client.machines::<Limiter>("tokens").at("ada");
+        Ok(runtime.block_on(tokens.write((LIMIT, u64::MAX)))?)
+    };
+    ensure!(count(&cluster.nodes[0])? == Some(LIMIT - 1));
+
+    cluster.join()?;
+    let mut left = None;
+    eventually("both members serve the machine", || {
+        left = count(&cluster.nodes[1]).unwrap_or_default();
+        left.is_some()
+    })?;
+    ensure!(left < Some(LIMIT - 1), "{left:?}");
+    eventually("the alarm is cleared", || {
+        let status = cluster.nodes[0].cli(&["status"]);
+        status.is_ok_and(|status| status["health"] == "ok")
+    })
 }

@@ -48,7 +48,7 @@ fn first_lines(node: &Node) -> Result<String> {
 }
 
 /// What a load balancer is told.
-fn ready(node: &Node) -> Result<(u16, Value)> {
+pub(crate) fn ready(node: &Node) -> Result<(u16, Value)> {
     let agent = ureq::Agent::config_builder()
         .timeout_global(Some(Duration::from_secs(2)))
         .http_status_as_error(false);

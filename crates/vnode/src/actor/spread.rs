@@ -276,12 +276,19 @@ impl Actor {
             Ok(held) => held,
             Err(error) => return answer(due.to, failed(&error), effects),
         };
-        match self.vnode.merge(held.as_ref(), &entry) {
-            Merged::Changed(merged) => {
+        match self.vnode.try_merge(held.as_ref(), &entry) {
+            Ok(Merged::Changed(merged)) => {
                 let write = Write::put(key, merged);
                 self.write_and_answer(cx, write, &[], due, effects);
             }
-            Merged::Unchanged => self.answer_when_held(cx, &key, &[], due, effects),
+            Ok(Merged::Unchanged) => self.answer_when_held(cx, &key, &[], due, effects),
+            Err(text) => {
+                let refusal = Answer::Failed {
+                    text,
+                    maybe_applied: false,
+                };
+                answer(due.to, refusal, effects);
+            }
         }
     }
 }

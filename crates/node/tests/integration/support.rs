@@ -1,0 +1,59 @@
+//! State machines and helpers that several test modules share.
+
+use std::time::{Duration, Instant};
+
+use rkv_node::{Cx, Machine, Merging, Node, TestCluster};
+use serde::{Deserialize, Serialize};
+
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The highest number written so far. It runs with a leader or by merging.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Max(pub(crate) u64);
+
+impl Machine for Max {
+    type Command = u64;
+    type Reply = u64;
+    type Query = ();
+    type Answer = u64;
+
+    fn apply(&mut self, _: &mut Cx<'_>, number: u64) -> u64 {
+        self.0 = self.0.max(number);
+        self.0
+    }
+
+    fn query(&self, (): ()) -> u64 {
+        self.0
+    }
+}
+
+impl Merging for Max {
+    fn merge(&mut self, other: Max) {
+        self.0 = self.0.max(other.0);
+    }
+}
+
+/// Stops all nodes and starts them again with `program`.
+pub(crate) async fn restart_all(cluster: &mut TestCluster, program: Node) {
+    let nodes = 0..cluster.seeds().len();
+    program.deploy(cluster);
+    for node in nodes.clone() {
+        cluster.stop(node).await.unwrap();
+    }
+    for node in nodes {
+        cluster.restart(node).await.unwrap();
+    }
+}
+
+/// Waits until `node` has an alarm whose text contains `text`, and returns the whole text.
+pub(crate) async fn alarm(cluster: &TestCluster, node: usize, text: &str) -> String {
+    let deadline = Instant::now() + Duration::from_secs(20);
+    loop {
+        let alarms = cluster.alarms(node).unwrap();
+        if let Some(found) = alarms.iter().find(|alarm| alarm.contains(text)) {
+            return found.clone();
+        }
+        assert!(Instant::now() < deadline, "no '{text}' in {alarms:?}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}

@@ -1,0 +1,54 @@
+//! Validates a client's call of a service or merging machine before it is routed.
+
+use rkv_kv::{Engine, KvError};
+use rkv_messages::machine::{MAX_INLINE_BYTES, check_size};
+use rkv_messages::message::ServiceId;
+use rkv_messages::request::{Remedy, Reply};
+
+use crate::request::{refusal, refused};
+use crate::service_registry::conflict;
+use crate::services::{own_services, registered_name};
+
+/// Returns the number of the service `name`, or the reply that rejects the call.
+pub(crate) fn check(
+    engine: &Engine,
+    name: &str,
+    key: &[u8],
+    command: &[u8],
+) -> Result<ServiceId, Box<Reply>> {
+    let usage = |reason, text: String| refusal(Remedy::Yours, "usage", reason, text);
+    let Some(id) = engine.host().service_named(name) else {
+        return Err(usage("no_such_service", unknown_name(engine, name)).into());
+    };
+    let (length, most) = (key.len(), engine.bounds().key_bytes);
+    if key.is_empty() || length > most {
+        let error = KvError::Key { length, most };
+        return Err(Box::new(match length {
+            0 => usage(error.reason(), format!("a call of '{name}' needs a key")),
+            _ => refused(&error),
+        }));
+    }
+    check_size("the command", command.len(), MAX_INLINE_BYTES)
+        .map_err(|text| usage("value_too_large", text))?;
+
+    // Owners that disagree about the number would each keep a state of their own.
+    let (view, (_, preflist)) = (engine.view(), engine.preflist(key));
+    let owners = preflist.places.iter().map(|place| &place.node);
+    match conflict(&view, name, id, owners.chain([&view.ring().claimant])) {
+        Some(text) => Err(refusal(Remedy::Again, "refused", "service_conflict", text).into()),
+        None => Ok(id),
+    }
+}
+
+fn unknown_name(engine: &Engine, name: &str) -> String {
+    let (view, builtin) = (engine.view(), own_services());
+    let offered = view.offered(view.me()).into_iter().flatten();
+    let user_defined = offered.filter(|(id, _)| builtin.iter().all(|it| it.id() != **id));
+    let mut names: Vec<&str> = user_defined.map(|(_, it)| registered_name(it)).collect();
+    names.sort_unstable();
+    let known = match names.is_empty() {
+        true => "none".to_owned(),
+        false => names.join(", "),
+    };
+    format!("there is no service '{name}' and no machine of that name; this node has {known}")
+}
