@@ -15,6 +15,9 @@
 //! which address · `reached` whether addresses lead to members · `ring_disk` makes the ring's files fail on
 //! purpose · `world` sockets and clocks · [`process`] resource usage and limits · `strong` the strong keyspaces, `asides` what is kept of theirs · `redis_peers` what Redis listeners tell each other · `inbox` messages that arrive ·
 //! [`clients`] which requests of clients are accepted · [`users`] ACL rules for them · `request` carries them out, `strong_request` those to strong keyspaces, [`plain_values`] gets and puts there, `keyspace_request` those about them, `siblings_request` those about values side by side.
+//!
+//! For user-defined state machines: `service_numbers` assigns their numbers · `service_registry`
+//! persists them · `service_call` validates calls · `stopped_replicas` raises their alarms.
 
 mod address_book;
 mod asides;
@@ -42,9 +45,13 @@ mod ring_disk;
 pub mod ring_file;
 mod routine;
 mod seeds;
+mod service_call;
+mod service_numbers;
+mod service_registry;
 mod services;
 pub mod settings;
 mod siblings_request;
+mod stopped_replicas;
 mod strong;
 mod strong_request;
 mod twins;
@@ -54,7 +61,7 @@ mod world;
 pub use node::{Ending, Node};
 pub use redis_peers::RedisPeers;
 pub use rkv_raft::GroupId;
-pub use services::{Services, custom_names, led};
+pub use services::{Services, Unnumbered, custom_names, led};
 pub use settings::{Settings, Switches};
 pub use strong::{Strong, seen_by_groups};
 pub use twins::Twin;

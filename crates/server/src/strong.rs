@@ -28,6 +28,7 @@ use crate::asides;
 use crate::join_gate::JoinGate;
 use crate::routine::TICK;
 use crate::services::led;
+use crate::stopped_replicas;
 use crate::world::RealWorld;
 
 /// How often the groups are told the time of the wall clock.
@@ -101,6 +102,8 @@ impl Strong {
         let reports = move || told.upgrade().map_or(Vec::new(), |strong| strong.reports());
         engine.host().knows_groups(Box::new(reports));
         world.strong_is(&strong);
+        // Before the node can report ready.
+        stopped_replicas::report(engine.host(), &strong.carrier.told().stopped);
         strong.look(engine);
         Ok(strong)
     }
@@ -120,6 +123,7 @@ impl Strong {
                 self.carrier.clock_at(before, unix_ms);
             }
             say_who_is_leaderless(engine, &self.carrier.told().leaderless);
+            stopped_replicas::report(engine.host(), &self.carrier.told().stopped);
         }
         // Read the view under the lock, so that two callers cannot deliver views out of order.
         let mut seen = self.seen.lock();
