@@ -31,36 +31,37 @@ fn put(n: u32, value: &Bytes) -> Batch {
     batch
 }
 
-/// Submits a group at once and waits for its last completion.
+/// Submits a group of puts and waits for the last completion.
 fn commit_group(store: &dyn Store, first: u32, value: &Bytes, sync: bool) {
-    // Only the last one wakes us: what a completion does is the caller's business, not the store's.
+    // Only the last completion wakes this thread, so that wake-ups are not measured as store time.
     let left = Arc::new(AtomicU32::new(GROUP));
-    let (told, heard) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     for n in first..first + GROUP {
-        let (left, told) = (Arc::clone(&left), told.clone());
+        let (left, sender) = (Arc::clone(&left), sender.clone());
         store.submit(Job {
             batch: put(n % KEYS, value),
             sync,
             done: Box::new(move |result| {
-                result.expect("a bench's disk works");
+                result.expect("write failed");
                 if left.fetch_sub(1, Ordering::AcqRel) == 1 {
-                    told.send(()).expect("it is waited for");
+                    sender.send(()).expect("receiver dropped");
                 }
             }),
         });
     }
-    heard.recv().expect("the last completion comes");
+    receiver.recv().expect("completion was dropped");
 }
 
 fn stores(c: &mut Criterion) {
     let value = Bytes::from(vec![7; 100]);
     for kind in [BackendKind::Memory, BackendKind::Sled, BackendKind::Fjall] {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
         let backend = open(kind, dir.path())
-            .expect("an empty folder opens")
+            .expect("failed to open the store")
             .backend;
         let store: Arc<dyn Store> =
-            start(backend, Durability::Os, Duration::MAX, Faults::default()).expect("it starts");
+            start(backend, Durability::Os, Duration::MAX, Faults::default())
+                .expect("failed to start the store");
         for first in (0..KEYS).step_by(GROUP as usize) {
             commit_group(&*store, first, &value, false);
         }

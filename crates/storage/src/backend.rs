@@ -1,4 +1,4 @@
-//! The contract that every storage engine fulfils.
+//! The interface that every storage engine implements.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,27 +10,27 @@ use crate::error::Error;
 use crate::order::after;
 use crate::problem::Problem;
 
-/// Entries in key order.
+/// An iterator over entries in key order.
 pub type Scan = Box<dyn Iterator<Item = Result<(Bytes, Bytes), Error>> + Send>;
 
-/// One change to one entry.
+/// A change to one entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Op {
-    /// The entry holds this value from now on.
+    /// Sets the key to the value.
     Put(Bytes, Bytes),
-    /// There is no such entry from now on.
+    /// Deletes the key.
     Delete(Bytes),
 }
 
 impl Op {
-    /// The entry's key.
+    /// Returns the key.
     pub fn key(&self) -> &Bytes {
         match self {
             Op::Put(key, _) | Op::Delete(key) => key,
         }
     }
 
-    /// Bytes of key and value.
+    /// Returns the size of the key and value in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Op::Put(key, value) => key.len() + value.len(),
@@ -39,13 +39,13 @@ impl Op {
     }
 }
 
-/// Changes that are made together or not at all. Of several for one key the last counts.
+/// Operations that are applied atomically. If several affect the same key, the last one wins.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// In order. Most have one.
+    /// The operations, in order. Most batches have exactly one.
     pub ops: SmallVec<[Op; 1]>,
-    /// Whether it brings no value, only what is noted of deletions and the like: it is taken also where there is no room for
-    /// values, as without it nothing could be deleted there.
+    /// Marks a batch that writes only tombstones and similar metadata. It is accepted even when the
+    /// store is full; otherwise nothing could be deleted from a full store.
     pub without_values: bool,
 }
 
@@ -60,96 +60,107 @@ impl Batch {
         self.ops.push(Op::Delete(key));
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the batch has no operations.
     pub fn is_empty(&self) -> bool {
         self.ops.is_empty()
     }
 
-    /// Whether it adds something, or only deletes.
+    /// Returns whether the batch contains at least one put.
     pub fn has_puts(&self) -> bool {
         self.ops.iter().any(|op| matches!(op, Op::Put(..)))
     }
 
-    /// Whether it is refused where there is no room for values.
+    /// Returns whether a full store rejects this batch.
     pub fn needs_room(&self) -> bool {
         !self.without_values && self.has_puts()
     }
 
-    /// Bytes of all keys and values.
+    /// Returns the total size of all keys and values in bytes.
     pub fn bytes(&self) -> usize {
         self.ops.iter().map(Op::bytes).sum()
     }
 }
 
-/// What an engine says of itself.
+/// Statistics of an engine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Bytes that it takes, on disk or in memory; approximate.
+    /// Approximate size in bytes, on disk or in memory.
     pub bytes: u64,
-    /// How many entries; approximate, and `None` where counting would mean reading all.
+    /// Approximate number of entries. `None` if counting would require a full scan.
     pub entries: Option<u64>,
-    /// How many damaged values were met (and taken for missing) since it was opened.
+    /// Number of corrupt values encountered, and treated as missing, since the store was opened.
     pub damaged: u64,
 }
 
-/// An engine. Calls block; keys are opaque bytes in lexicographic order; ranges are half-open.
+/// A storage engine. Calls block, keys are opaque bytes in lexicographic order, and ranges are
+/// half-open.
 ///
-/// One thread writes at a time (the writer of a disk, the caller of memory may be many); any number read.
+/// Any number of threads may read. A disk engine has a single writer thread, except for
+/// [`Backend::apply_at_once`]; the memory engine accepts concurrent writers.
 pub trait Backend: Send + Sync + 'static {
-    /// The value of `key`.
+    /// Returns the value of `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
-    /// Shows the value of `key` where it lies, without a copy if the engine can: `None`, there is none. What is shown is not
-    /// kept, and `see` asks the engine nothing.
+    /// Calls `see` with the value of `key`, or with `None` if there is none. Avoids a copy if the
+    /// engine can. `see` must not call back into the engine.
     fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         see(self.get(key)?.as_deref());
         Ok(())
     }
 
-    /// These keys are asked for in a moment: an engine may bring nearer to the processor what it holds of them in memory, that
-    /// of one key while that of another is on its way. It changes nothing.
+    /// Hints that `keys` are about to be accessed. The engine may prefetch their in-memory entries
+    /// into the CPU cache, overlapping the cache misses. Has no other effect.
     fn expect(&self, keys: &[&[u8]]) {
         let _ = keys;
     }
 
-    /// Makes all changes of `batch`, or none. They are visible on return, and to every scan together; a `get` that runs
-    /// meanwhile may see one of them before the other. They may still be in the process: see [`Backend::push`].
+    /// Applies `batch` atomically. The changes are visible on return. A scan sees all of them or
+    /// none, but concurrent `get` calls may see one before another. The changes may still be
+    /// buffered in the process: see [`Backend::push`].
     fn apply(&self, batch: &Batch) -> Result<(), Error>;
 
-    /// Makes one batch at once, on any thread and beside the one that writes, if that waits for no disk. It is seen then, and may still
-    /// be in the process: see [`Backend::push`]. `make` is called with nothing else applied meanwhile. `None`: it was not called, and
-    /// nothing has happened.
+    /// Applies a batch inline on the calling thread, concurrently with the writer thread, if that
+    /// needs no disk I/O. `make` builds the batch while other writes are excluded. The changes are
+    /// visible on return but may still be buffered: see [`Backend::push`].
+    ///
+    /// Returns `None`, without calling `make`, if the batch cannot be applied inline.
     fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
         let _ = make;
         None
     }
 
-    /// Whether [`Backend::apply_at_once`] does anything.
+    /// Returns whether the engine supports [`Backend::apply_at_once`].
     fn takes_at_once(&self) -> bool {
         false
     }
 
-    /// [`Backend::push`] beside the thread that writes. `None`: others do so just now.
+    /// Like [`Backend::push`], but may run concurrently with the writer thread. Returns `None` if
+    /// another thread is pushing or the engine does not support it.
     fn push_at_once(&self) -> Option<Result<(), Error>> {
         None
     }
 
-    /// Another number for each engine that took the place of one that failed: what was applied to one before is not pushed by this one.
+    /// Returns the engine's generation, which changes whenever a failed engine is reopened. A push
+    /// does not cover writes that were applied in an earlier generation.
     fn life(&self) -> u64 {
         0
     }
 
-    /// Whatever was applied has left the process on return: it survives its kill.
+    /// Flushes all applied writes to the operating system, so that they survive a process crash.
     fn push(&self) -> Result<(), Error>;
 
-    /// Whatever was applied is on the disk on return: it survives a power cut.
+    /// Syncs all applied writes to disk, so that they survive a power failure.
     fn sync(&self) -> Result<(), Error>;
 
-    /// The entries of `start..end` in key order, as they are at the call, whatever is written meanwhile.
+    /// Returns a snapshot of the entries in `start..end`, in key order. Later writes are not
+    /// visible to it.
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan;
 
-    /// The first entries of `start..end` in key order, at most `entries`, and no more once they amount to `bytes`
-    /// (but one if there is any). Fewer than that only where nothing follows. Each as it is at some moment of the call.
+    /// Returns the first entries of `start..end` in key order. The page ends after `entries`
+    /// entries or once their size reaches `bytes`, which does not prevent the first entry from
+    /// being returned. It is shorter only at the end of the range.
+    ///
+    /// A page is not a snapshot: each entry is read at some point during the call.
     fn page(
         &self,
         start: &[u8],
@@ -160,48 +171,53 @@ pub trait Backend: Send + Sync + 'static {
         take_page(self.scan(start, end), entries, bytes)
     }
 
-    /// Whether `start..end` holds no entry.
+    /// Returns whether `start..end` contains no entries.
     fn is_empty(&self, start: &[u8], end: &[u8]) -> Result<bool, Error> {
         Ok(self.page(start, end, 1, usize::MAX)?.is_empty())
     }
 
-    /// Deletes all entries of `start..end` and says how many there were. Not one change: a crash leaves a part.
+    /// Deletes all entries in `start..end` and returns their number. Not atomic: a crash may leave
+    /// some of them.
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
         drop_by_pages(self, start, end)
     }
 
-    /// What it says of itself.
+    /// Returns the engine's statistics.
     fn stats(&self) -> Stats;
 
-    /// Keys of damaged values that were met since this was asked last, each once; not all when they are many.
+    /// Returns the keys of corrupt values found since the last call. Each key is reported once. If
+    /// there are very many, some are omitted.
     fn take_damaged(&self) -> Vec<Bytes> {
         Vec::new()
     }
 
-    /// Has the space given back of what was deleted or replaced, where that is more than `live` bytes of entries take, beside
-    /// writes and reads. `prepare` is called first, if so: what is above it hands down what it has.
+    /// Compacts the engine if deleted and overwritten data takes more space than the `live` bytes
+    /// of current entries. Runs concurrently with reads and writes. Before compacting, calls
+    /// `prepare` so that the layers above can flush their buffered writes.
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
         let _ = (live, prepare);
         Ok(())
     }
 
-    /// What is wrong with it now. Answers at once, whatever the disk does.
+    /// Returns the engine's current problems. Never waits for the disk.
     fn problems(&self) -> Vec<Problem> {
         Vec::new()
     }
 
-    /// What a value is refused with now, for want of room; `None`: it is taken. Costs next to nothing.
+    /// Returns the error that a put would get because the store is full, or `None` if there is
+    /// space. Cheap to call.
     fn refusal(&self) -> Option<Error> {
         None
     }
 
-    /// Whether this process gets no further with the disk: it has not answered for a minute, and holds what only the
-    /// process's end frees.
+    /// Returns whether the disk has been unresponsive for a minute. It then holds resources that
+    /// only a process exit can release.
     fn is_lost(&self) -> bool {
         false
     }
 
-    /// Whether it forgets everything when its process ends. Then writing is quick, and push and sync do nothing.
+    /// Returns whether all data is lost when the process exits. A volatile engine writes without
+    /// I/O, and its push and sync are no-ops.
     fn is_volatile(&self) -> bool {
         false
     }
@@ -210,7 +226,7 @@ pub trait Backend: Send + Sync + 'static {
 const DROP_PAGE_ENTRIES: usize = 1024;
 const DROP_PAGE_BYTES: usize = 4 << 20;
 
-/// Deletes the entries of a range as any engine can.
+/// Deletes a range page by page and returns the number of entries deleted. Works for any engine.
 pub fn drop_by_pages<B: Backend + ?Sized>(
     backend: &B,
     start: &[u8],
@@ -232,7 +248,7 @@ pub fn drop_by_pages<B: Backend + ?Sized>(
     }
 }
 
-/// The first entries of a scan, bounded as [`Backend::page`] says.
+/// Collects the first entries of a scan, with the limits described at [`Backend::page`].
 pub fn take_page(
     scan: impl Iterator<Item = Result<(Bytes, Bytes), Error>>,
     entries: usize,
@@ -251,7 +267,8 @@ pub fn take_page(
     Ok(page)
 }
 
-/// The key up to which a page from before `end` has all entries.
+/// Returns the exclusive upper bound of the keys that `page` covers, given the `end` and the limits
+/// that it was read with.
 pub fn covered(page: &[(Bytes, Bytes)], end: &[u8], entries: usize, bytes: usize) -> Bytes {
     let taken: usize = page
         .iter()
@@ -263,7 +280,8 @@ pub fn covered(page: &[(Bytes, Bytes)], end: &[u8], entries: usize, bytes: usize
     }
 }
 
-/// The entries of `from..end`, of which `part` gives some from a key on, perhaps none, and the key up to which these are all.
+/// Iterates over `from..end` in chunks. Given a start key, `part` returns the next chunk, which may
+/// be empty, and the exclusive upper bound of the keys that it covers.
 pub fn by_parts(
     mut from: Bytes,
     end: Bytes,
@@ -288,10 +306,10 @@ pub fn by_parts(
     })
 }
 
-/// The engines there are.
+/// The available storage engines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum BackendKind {
-    /// Gone when the process ends.
+    /// In memory; all data is lost when the process exits.
     Memory,
     /// sled 0.34.
     Sled,
@@ -300,10 +318,10 @@ pub enum BackendKind {
 }
 
 impl BackendKind {
-    /// All of them.
+    /// All engines.
     pub const ALL: [BackendKind; 3] = [BackendKind::Memory, BackendKind::Sled, BackendKind::Fjall];
 
-    /// Its name in the configuration.
+    /// Returns the name used in the configuration.
     pub fn as_str(self) -> &'static str {
         match self {
             BackendKind::Memory => "memory",
@@ -319,7 +337,7 @@ impl fmt::Display for BackendKind {
     }
 }
 
-/// There is no backend of that name.
+/// The error for an unknown backend name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("storage.backend must be `memory`, `sled` or `fjall`, not `{0}`")]
 pub struct NotABackend(pub String);

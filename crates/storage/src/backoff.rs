@@ -1,36 +1,36 @@
-//! Tries something ever more rarely while it is in vain.
+//! Exponential backoff, counted in skipped attempts instead of time.
 
-/// In vain so often at most is followed by twice as many pauses: 2 to the power of this.
-const MOST_DOUBLINGS: u32 = 8;
+/// Maximum exponent of the backoff.
+const MAX_DOUBLINGS: u32 = 8;
 
-/// Whether to wait for others before work that is worth doing together.
+/// Decides whether to wait for more work to batch, and waits less often while that does not pay.
 #[derive(Debug, Default)]
 pub struct Backoff {
-    /// How often in a row it was in vain.
-    in_vain: u32,
-    /// It is not tried so many times.
-    resting: u32,
+    /// Number of consecutive failed attempts, up to [`MAX_DOUBLINGS`].
+    failures: u32,
+    /// Number of attempts still to skip.
+    skips_left: u32,
 }
 
 impl Backoff {
-    /// Whether it is not tried now.
+    /// Returns whether the next attempt should be skipped.
     pub fn rests(&self) -> bool {
-        self.resting > 0
+        self.skips_left > 0
     }
 
-    /// It was not tried once more.
+    /// Records a skipped attempt.
     pub fn skip(&mut self) {
-        self.resting = self.resting.saturating_sub(1);
+        self.skips_left = self.skips_left.saturating_sub(1);
     }
 
-    /// It was tried.
-    pub fn tried(&mut self, was_in_vain: bool) {
-        self.in_vain = match was_in_vain {
-            true => (self.in_vain + 1).min(MOST_DOUBLINGS),
+    /// Records an attempt and whether it failed.
+    pub fn tried(&mut self, failed: bool) {
+        self.failures = match failed {
+            true => (self.failures + 1).min(MAX_DOUBLINGS),
             false => 0,
         };
-        // Once may be chance.
-        self.resting = (1_u32 << self.in_vain).saturating_sub(2);
+        // A single failure may be chance, so it causes no skips.
+        self.skips_left = (1_u32 << self.failures).saturating_sub(2);
     }
 }
 
@@ -38,12 +38,11 @@ impl Backoff {
 mod tests {
     use super::*;
 
-    /// Lost without it: what never helps costs its time again and again, or what helps again is not tried any more.
     #[test]
-    fn what_is_in_vain_is_tried_more_rarely() {
+    fn skips_grow_with_failures_and_reset_on_success() {
         let mut backoff = Backoff::default();
-        let mut pauses = |was_in_vain| {
-            backoff.tried(was_in_vain);
+        let mut pauses = |failed| {
+            backoff.tried(failed);
             let mut pauses = 0;
             while backoff.rests() {
                 backoff.skip();

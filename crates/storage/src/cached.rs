@@ -1,9 +1,9 @@
-//! A cache of recently read and written entries in front of an engine on disk.
+//! A cache of recently read and written entries in front of a disk engine.
 //!
-//! Every write first looks at what is held, and engines on disk take several microseconds for that even when their blocks
-//! are in memory. An entry is checked when the engine returns it and not again when it is read from here. A cache belongs
-//! to one opened engine and goes with it, since an engine that is opened anew may have lost what the one before it had
-//! taken.
+//! Every write first reads the current value, which takes a disk engine several microseconds even
+//! if its blocks are in memory. An entry's checksum is verified when the engine returns it, not on
+//! cache hits. The cache is dropped with its engine, because a reopened engine may have lost writes
+//! that its predecessor accepted.
 
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use quick_cache::sync::{Cache, GuardResult};
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
 
-/// What the entries that are kept may take, their bookkeeping included.
+/// Capacity of the cache in bytes, including overhead.
 const CACHE_BYTES: u64 = 64 << 20;
 
-/// What one entry is taken to cost besides its bytes.
+/// Estimated overhead per entry, in bytes.
 const ENTRY_COST: usize = 128;
 
-/// An entry above this would push out too many others.
-const MOST_ENTRY_BYTES: usize = 64 << 10;
+/// Larger entries are not cached, because they would evict too many others.
+const MAX_ENTRY_BYTES: usize = 64 << 10;
 
-/// About how many entries are kept; only sizes what is allocated at first.
+/// Estimated number of cached entries. Only sizes the initial allocation.
 const EXPECTED_ENTRIES: usize = 1 << 16;
 
 #[derive(Clone)]
@@ -35,14 +35,14 @@ impl Weighter<Bytes, Bytes> for Cost {
     }
 }
 
-/// An engine whose entries of late are in memory.
+/// An engine with a cache of recently used entries.
 pub struct Cached<B> {
     pub(crate) engine: B,
     entries: Cache<Bytes, Bytes, Cost>,
 }
 
 impl<B: Backend> Cached<B> {
-    /// `engine`, with nothing in memory yet.
+    /// Wraps `engine` with an empty cache.
     pub fn new(engine: B) -> Cached<B> {
         Cached {
             engine,
@@ -50,28 +50,29 @@ impl<B: Backend> Cached<B> {
         }
     }
 
-    /// Reads from the engine and keeps what it read, unless a write came meanwhile: that takes the placeholder away.
+    /// Reads from the engine and caches the value. A concurrent write invalidates the placeholder,
+    /// so a stale value is never cached.
     fn fetch(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let owned = Bytes::copy_from_slice(key);
-        let at_once = Some(Duration::ZERO);
-        let placeholder = match self.entries.get_value_or_guard(&owned, at_once) {
+        let no_wait = Some(Duration::ZERO);
+        let placeholder = match self.entries.get_value_or_guard(&owned, no_wait) {
             GuardResult::Value(value) => return Ok(Some(value)),
             GuardResult::Guard(placeholder) => Some(placeholder),
             GuardResult::Timeout => None,
         };
         let value = self.engine.get(key)?;
         if let (Some(placeholder), Some(value)) = (placeholder, &value)
-            && is_kept(key, value)
+            && is_cacheable(key, value)
         {
-            // A copy: the engine's is a slice of a whole block.
+            // Copy the value: the engine's may be a slice that keeps a whole block alive.
             let _ = placeholder.insert(Bytes::copy_from_slice(value));
         }
         Ok(value)
     }
 }
 
-fn is_kept(key: &[u8], value: &[u8]) -> bool {
-    key.len() + value.len() <= MOST_ENTRY_BYTES
+fn is_cacheable(key: &[u8], value: &[u8]) -> bool {
+    key.len() + value.len() <= MAX_ENTRY_BYTES
 }
 
 impl<B: Backend> Backend for Cached<B> {
@@ -86,12 +87,12 @@ impl<B: Backend> Backend for Cached<B> {
         let applied = self.engine.apply(batch);
         for op in &batch.ops {
             match op {
-                Op::Put(key, value) if applied.is_ok() && is_kept(key, value) => {
-                    // A copy: what came may be a slice of all that it was received with.
+                Op::Put(key, value) if applied.is_ok() && is_cacheable(key, value) => {
+                    // Copy the value: it may be a slice that keeps a whole receive buffer alive.
                     let value = Bytes::copy_from_slice(value);
                     self.entries.insert(key.clone(), value);
                 }
-                // Of a batch that failed nobody knows what is there.
+                // After a failed batch the stored value is unknown, so evict it.
                 Op::Put(key, _) | Op::Delete(key) => drop(self.entries.remove(key)),
             }
         }
@@ -125,7 +126,8 @@ impl<B: Backend> Backend for Cached<B> {
     }
 
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
-        // By pages, so that nothing of it is kept; then what no page shows, because it is damaged.
+        // Delete page by page to evict the cached entries. Then let the engine drop the corrupt
+        // entries, which pages skip.
         let dropped = drop_by_pages(self, start, end)?;
         Ok(dropped + self.engine.drop_range(start, end)?)
     }
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
     use crate::memory::Memory;
 
-    /// An engine that counts its reads, and fails writes when told to.
+    /// An engine that counts its reads and can be made to fail writes.
     #[derive(Default)]
     struct Counting {
         engine: Memory,
@@ -171,7 +173,7 @@ mod tests {
         fn apply(&self, batch: &Batch) -> Result<(), Error> {
             self.engine.apply(batch)?;
             match self.fails.load(Ordering::Relaxed) {
-                true => Err(Error::Broken("told to".to_owned())),
+                true => Err(Error::Broken("injected failure".to_owned())),
                 false => Ok(()),
             }
         }
@@ -207,8 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_is_what_was_written_last() {
-        // Lost without it: a read after a write or a delete finds what was there before.
+    fn read_returns_latest_write() {
         let cached = Cached::new(Counting::default());
         let reads = || cached.engine.reads.load(Ordering::Relaxed);
         assert_eq!(get(&cached), None);
@@ -225,14 +226,13 @@ mod tests {
             (get(&cached), get(&cached)),
             (Some("3".into()), Some("3".into()))
         );
-        assert_eq!(reads(), 3, "what was read is kept");
+        assert_eq!(reads(), 3, "the value read is cached");
         assert_eq!(cached.drop_range(b"a", b"z"), Ok(1));
         assert_eq!(get(&cached), None);
     }
 
     #[test]
-    fn of_a_write_that_failed_the_engine_is_asked() {
-        // Lost without it: a write that is not there, or one that is, is read as if it were the other way.
+    fn failed_write_evicts_cached_entry() {
         let cached = Cached::new(Counting::default());
         put(&cached, "1").unwrap();
         cached.engine.fails.store(true, Ordering::Relaxed);
@@ -241,13 +241,12 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_a_write_overtakes_keeps_nothing() {
-        // Lost without it: a slow read of the old value is found by every read after the write.
+    fn read_overtaken_by_write_does_not_cache_stale_value() {
         let cached = Cached::new(Counting::default());
         let key = Bytes::from_static(b"k");
         for deletes in [false, true] {
             let GuardResult::Guard(slow) = cached.entries.get_value_or_guard(&key, None) else {
-                panic!("nothing is kept yet");
+                panic!("the cache should be empty");
             };
             let mut batch = Batch::default();
             match deletes {

@@ -1,12 +1,14 @@
-//! Checksums of stored values, so that damage is found and repaired.
+//! Checksums of stored values, so that corruption is detected and repaired.
 //!
-//! Each value is stored behind a format byte and a CRC32C over its key and itself, and is checked when it is read. A value
-//! that fails counts as missing, so that it is filled again from the other replicas. It is counted and logged now and then,
-//! and its key is reported once. The memory backend has no checksums.
+//! Each value is prefixed with a format byte and a CRC32C of its key and itself, which is verified
+//! on read. A corrupt value is treated as missing, so that it is repaired from the other replicas.
+//! Corruption is counted, logged at a limited rate, and reported once per key. The memory backend
+//! has no checksums.
 //!
-//! Keys that are longer than engines take are shortened here: fjall's end at 65,535 bytes, and the longest client key makes
-//! a store key of 65,550. Such a key is stored as its beginning and a hash of the rest, and the rest is stored with the
-//! value. Keys that agree in their first 65,518 bytes are ordered by that hash.
+//! This layer also shortens keys that are too long for the engine: fjall allows 65,535 bytes, but
+//! the longest client key yields a store key of 65,550. Such a key is stored as its first 65,518
+//! bytes plus a hash of the rest, and the rest is stored with the value. Keys that share those
+//! first bytes are ordered by the hash.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,127 +24,128 @@ use crate::backend::{
 };
 use crate::error::Error;
 
-/// The longest key that every engine takes, with one byte to spare for the bound just behind it.
+/// Maximum length of an engine key. Leaves one byte for the range bound just after it.
 const ENGINE_KEY_BYTES: usize = u16::MAX as usize - 1;
 
-/// How much of a longer key is its place.
+/// Number of leading bytes of a long key that are kept in its engine key.
 const HEAD_BYTES: usize = ENGINE_KEY_BYTES - 16;
 
 const FORMAT: u8 = 1;
 
-/// As [`FORMAT`], with the rest of a long key before the value.
+/// Like [`FORMAT`], but the rest of a long key precedes the value.
 const FORMAT_LONG: u8 = 2;
 
 const ENVELOPE_BYTES: usize = 1 + 4;
 
-/// How many damaged keys are remembered: of more than that each is counted, and nobody told.
-const MOST_KNOWN: usize = 4_096;
+/// Maximum number of corrupt keys to remember. Further ones are counted but not reported.
+const MAX_KNOWN_KEYS: usize = 4_096;
 
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
-/// An engine whose values are checked.
+/// An engine that checksums its values.
 pub struct Checked<B> {
     engine: B,
     damage: Arc<Damage>,
 }
 
-/// What was met of it. It outlives an engine that is opened afresh.
+/// A record of the corrupt values encountered. It is kept when the engine is reopened.
 #[derive(Default)]
 pub struct Damage {
     count: AtomicU64,
     warned: Mutex<Option<Instant>>,
-    met: Mutex<Met>,
+    keys: Mutex<CorruptKeys>,
 }
 
-/// Damaged keys that were met.
+/// The keys of corrupt values.
 #[derive(Default)]
-struct Met {
+struct CorruptKeys {
     known: BTreeSet<Bytes>,
-    /// Those that nobody was told of.
-    fresh: Vec<Bytes>,
+    /// Keys that have not been reported yet.
+    unreported: Vec<Bytes>,
 }
 
 impl Damage {
-    fn note(&self, key: &[u8]) {
+    fn record(&self, key: &[u8]) {
         let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
-        let met = &mut *self.met.lock();
-        if met.known.len() < MOST_KNOWN && !met.known.contains(key) {
+        let keys = &mut *self.keys.lock();
+        if keys.known.len() < MAX_KNOWN_KEYS && !keys.known.contains(key) {
             let key = Bytes::copy_from_slice(key);
-            met.known.insert(key.clone());
-            met.fresh.push(key);
+            keys.known.insert(key.clone());
+            keys.unreported.push(key);
         }
         let mut warned = self.warned.lock();
         if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             *warned = Some(Instant::now());
             let key = key[..key.len().min(64)].escape_ascii();
-            tracing::warn!(%key, count, "a stored value is damaged and counts as missing");
+            tracing::warn!(%key, count, "stored value is corrupt; treating it as missing");
         }
     }
 
-    fn unseal(&self, place: &Bytes, sealed: &Bytes) -> Option<(Bytes, Bytes)> {
-        let entry = unseal(place, sealed);
+    fn decode(&self, engine_key: &Bytes, encoded: &Bytes) -> Option<(Bytes, Bytes)> {
+        let entry = decode(engine_key, encoded);
         if entry.is_none() {
-            self.note(place);
+            self.record(engine_key);
         }
         entry
     }
 }
 
-/// The key under which the engine holds `key`, and the rest that does not fit.
-fn place(key: &[u8]) -> Option<(Bytes, &[u8])> {
+/// Returns the engine key for a long `key` and the suffix that does not fit into it. `None` if
+/// `key` is short enough to be stored unchanged.
+fn shorten(key: &[u8]) -> Option<(Bytes, &[u8])> {
     if key.len() < ENGINE_KEY_BYTES {
         return None;
     }
     let (head, rest) = key.split_at(HEAD_BYTES);
-    let mut place = BytesMut::with_capacity(ENGINE_KEY_BYTES);
-    place.put_slice(head);
-    place.put_u128(xxh3_128(rest));
-    Some((place.freeze(), rest))
+    let mut engine_key = BytesMut::with_capacity(ENGINE_KEY_BYTES);
+    engine_key.put_slice(head);
+    engine_key.put_u128(xxh3_128(rest));
+    Some((engine_key.freeze(), rest))
 }
 
-fn seal(key: &Bytes, value: &[u8]) -> (Bytes, Bytes) {
+fn encode(key: &Bytes, value: &[u8]) -> (Bytes, Bytes) {
     let crc = crc32c::crc32c_append(crc32c::crc32c(key), value);
     let envelope = |format: u8, more: usize| {
-        let mut sealed = BytesMut::with_capacity(ENVELOPE_BYTES + more + value.len());
-        sealed.put_u8(format);
-        sealed.put_u32_le(crc);
-        sealed
+        let mut encoded = BytesMut::with_capacity(ENVELOPE_BYTES + more + value.len());
+        encoded.put_u8(format);
+        encoded.put_u32_le(crc);
+        encoded
     };
-    match place(key) {
+    match shorten(key) {
         None => {
-            let mut sealed = envelope(FORMAT, 0);
-            sealed.put_slice(value);
-            (key.clone(), sealed.freeze())
+            let mut encoded = envelope(FORMAT, 0);
+            encoded.put_slice(value);
+            (key.clone(), encoded.freeze())
         }
-        Some((place, rest)) => {
-            let mut sealed = envelope(FORMAT_LONG, 4 + rest.len());
-            sealed.put_u32_le(u32::try_from(rest.len()).expect("a key is shorter than 4 GiB"));
-            sealed.put_slice(rest);
-            sealed.put_slice(value);
-            (place, sealed.freeze())
+        Some((engine_key, rest)) => {
+            let mut encoded = envelope(FORMAT_LONG, 4 + rest.len());
+            encoded.put_u32_le(u32::try_from(rest.len()).expect("a key is shorter than 4 GiB"));
+            encoded.put_slice(rest);
+            encoded.put_slice(value);
+            (engine_key, encoded.freeze())
         }
     }
 }
 
-/// The entry that was sealed under `place`; `None` when it is damaged.
-fn unseal(place: &Bytes, sealed: &Bytes) -> Option<(Bytes, Bytes)> {
-    let (format, rest) = sealed.split_first()?;
+/// Decodes and verifies the entry stored under `engine_key`. Returns `None` if it is corrupt.
+fn decode(engine_key: &Bytes, encoded: &Bytes) -> Option<(Bytes, Bytes)> {
+    let (format, rest) = encoded.split_first()?;
     let (crc, _) = rest.split_first_chunk::<4>()?;
-    let mut value = sealed.slice(ENVELOPE_BYTES..);
+    let mut value = encoded.slice(ENVELOPE_BYTES..);
     let key = match *format {
-        FORMAT if place.len() < ENGINE_KEY_BYTES => place.clone(),
-        FORMAT_LONG if place.len() == ENGINE_KEY_BYTES => {
+        FORMAT if engine_key.len() < ENGINE_KEY_BYTES => engine_key.clone(),
+        FORMAT_LONG if engine_key.len() == ENGINE_KEY_BYTES => {
             let length = u32::from_le_bytes(*value.first_chunk::<4>()?) as usize;
             let _ = value.split_to(4);
             if length > value.len() {
                 return None;
             }
             let rest = value.split_to(length);
-            // The sum does not see where the key ends and the value begins; the hash does.
-            if place[HEAD_BYTES..] != xxh3_128(&rest).to_be_bytes() {
+            // The CRC does not cover the boundary between key and value; the hash does.
+            if engine_key[HEAD_BYTES..] != xxh3_128(&rest).to_be_bytes() {
                 return None;
             }
-            [&place[..HEAD_BYTES], &rest[..]].concat().into()
+            [&engine_key[..HEAD_BYTES], &rest[..]].concat().into()
         }
         _ => return None,
     };
@@ -150,7 +153,8 @@ fn unseal(place: &Bytes, sealed: &Bytes) -> Option<(Bytes, Bytes)> {
     (expected == u32::from_le_bytes(*crc)).then_some((key, value))
 }
 
-/// The engine's range that holds all entries of `start..end`, and perhaps a few more when a bound is long.
+/// Returns the engine range that contains all entries of `start..end`. If a bound is a long key, it
+/// may contain a few more.
 fn bounds(start: &[u8], end: &[u8]) -> (Bytes, Bytes) {
     let head = |key: &[u8]| Bytes::copy_from_slice(&key[..key.len().min(HEAD_BYTES)]);
     let end = if end.len() > HEAD_BYTES {
@@ -162,12 +166,12 @@ fn bounds(start: &[u8], end: &[u8]) -> (Bytes, Bytes) {
 }
 
 impl<B: Backend> Checked<B> {
-    /// `engine`, checked.
+    /// Wraps `engine` with checksums.
     pub fn new(engine: B) -> Checked<B> {
         Checked::noting(engine, Arc::default())
     }
 
-    /// The same; what is met is noted in `damage`.
+    /// Like [`Checked::new`], but records corruption in `damage`.
     pub fn noting(engine: B, damage: Arc<Damage>) -> Checked<B> {
         Checked { engine, damage }
     }
@@ -175,41 +179,45 @@ impl<B: Backend> Checked<B> {
 
 impl<B: Backend> Backend for Checked<B> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let place = match place(key) {
-            Some((place, _)) => place,
+        let engine_key = match shorten(key) {
+            Some((engine_key, _)) => engine_key,
             None => Bytes::new(),
         };
-        let at = if place.is_empty() { key } else { &place[..] };
-        let sealed = match self.engine.get(at) {
-            Ok(Some(sealed)) => sealed,
+        let at = if engine_key.is_empty() {
+            key
+        } else {
+            &engine_key[..]
+        };
+        let encoded = match self.engine.get(at) {
+            Ok(Some(encoded)) => encoded,
             Ok(None) => return Ok(None),
             Err(Error::Corrupt(_)) => {
-                self.damage.note(key);
+                self.damage.record(key);
                 return Ok(None);
             }
             Err(error) => return Err(error),
         };
-        if place.is_empty() {
-            return Ok(unseal_value(key, &sealed).or_else(|| {
-                self.damage.note(key);
+        if engine_key.is_empty() {
+            return Ok(decode_value(key, &encoded).or_else(|| {
+                self.damage.record(key);
                 None
             }));
         }
-        let entry = self.damage.unseal(&place, &sealed);
-        Ok(entry.and_then(|(held, value)| (held[..] == *key).then_some(value)))
+        let entry = self.damage.decode(&engine_key, &encoded);
+        Ok(entry.and_then(|(stored_key, value)| (stored_key[..] == *key).then_some(value)))
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        let seal_op = |op: &Op| match op {
+        let encode_op = |op: &Op| match op {
             Op::Put(key, value) => {
-                let (place, sealed) = seal(key, value);
-                Op::Put(place, sealed)
+                let (engine_key, encoded) = encode(key, value);
+                Op::Put(engine_key, encoded)
             }
             Op::Delete(key) => {
-                Op::Delete(place(key).map_or_else(|| key.clone(), |(place, _)| place))
+                Op::Delete(shorten(key).map_or_else(|| key.clone(), |(engine_key, _)| engine_key))
             }
         };
-        let ops = batch.ops.iter().map(seal_op).collect();
+        let ops = batch.ops.iter().map(encode_op).collect();
         self.engine.apply(&Batch { ops, ..*batch })
     }
 
@@ -230,8 +238,8 @@ impl<B: Backend> Backend for Checked<B> {
         let (start, end) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let entries = self.engine.scan(&from, &to);
         Box::new(entries.filter_map(move |entry| match entry {
-            Ok((place, sealed)) => {
-                let (key, value) = damage.unseal(&place, &sealed)?;
+            Ok((engine_key, encoded)) => {
+                let (key, value) = damage.decode(&engine_key, &encoded)?;
                 (start <= key && key < end).then_some(Ok((key, value)))
             }
             Err(error) => Some(Err(error)),
@@ -249,22 +257,23 @@ impl<B: Backend> Backend for Checked<B> {
             return Ok(Vec::new());
         }
         let (from, to) = bounds(start, end);
-        // Damaged values are passed over: so a page of the engine may come to less than it has, though more follow.
+        // Corrupt values are skipped, so one engine page may not fill the result even though more
+        // entries follow.
         let parts = by_parts(from, to.clone(), |from| {
-            let sealed = self.engine.page(from, &to, entries, bytes)?;
-            let upto = covered(&sealed, &to, entries, bytes);
-            let opened = sealed
+            let encoded = self.engine.page(from, &to, entries, bytes)?;
+            let upto = covered(&encoded, &to, entries, bytes);
+            let decoded = encoded
                 .iter()
-                .filter_map(|(place, sealed)| self.damage.unseal(place, sealed));
-            let opened = opened.filter(|(key, _)| *start <= key[..] && key[..] < *end);
-            Ok((opened.collect(), upto))
+                .filter_map(|(engine_key, encoded)| self.damage.decode(engine_key, encoded));
+            let decoded = decoded.filter(|(key, _)| *start <= key[..] && key[..] < *end);
+            Ok((decoded.collect(), upto))
         });
         take_page(parts, entries, bytes)
     }
 
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
         if start.len().max(end.len()) <= HEAD_BYTES {
-            // Damaged ones too.
+            // This also drops corrupt entries.
             return self.engine.drop_range(start, end);
         }
         drop_by_pages(self, start, end)
@@ -275,7 +284,7 @@ impl<B: Backend> Backend for Checked<B> {
     }
 
     fn take_damaged(&self) -> Vec<Bytes> {
-        std::mem::take(&mut self.damage.met.lock().fresh)
+        std::mem::take(&mut self.damage.keys.lock().unreported)
     }
 
     fn stats(&self) -> Stats {
@@ -290,13 +299,13 @@ impl<B: Backend> Backend for Checked<B> {
     }
 }
 
-/// The value sealed under `key`, a short one.
-fn unseal_value(key: &[u8], sealed: &Bytes) -> Option<Bytes> {
-    let (format, rest) = sealed.split_first()?;
+/// Decodes and verifies the value of a short `key`. Returns `None` if it is corrupt.
+fn decode_value(key: &[u8], encoded: &Bytes) -> Option<Bytes> {
+    let (format, rest) = encoded.split_first()?;
     let (crc, value) = rest.split_first_chunk::<4>()?;
     let expected = crc32c::crc32c_append(crc32c::crc32c(key), value);
-    let whole = *format == FORMAT && expected == u32::from_le_bytes(*crc);
-    whole.then(|| sealed.slice(ENVELOPE_BYTES..))
+    let intact = *format == FORMAT && expected == u32::from_le_bytes(*crc);
+    intact.then(|| encoded.slice(ENVELOPE_BYTES..))
 }
 
 #[cfg(test)]
@@ -304,13 +313,12 @@ mod tests {
     use super::*;
     use crate::cached::Cached;
 
-    /// Lost without it: nobody hears which copy lost an entry, or hears it again each time that the entry is read.
     #[test]
-    fn a_damaged_key_is_told_once() {
+    fn corrupt_key_is_reported_once() {
         let checked = Checked::new(crate::memory::Memory::new());
         let key = Bytes::from_static(b"key");
         let mut batch = Batch::default();
-        batch.put(key.clone(), Bytes::from_static(b"never sealed"));
+        batch.put(key.clone(), Bytes::from_static(b"no checksum"));
         checked.engine.apply(&batch).unwrap();
         for _ in 0..2 {
             assert_eq!(checked.get(&key).unwrap(), None);
@@ -322,9 +330,8 @@ mod tests {
         assert_eq!(checked.stats().damaged, 5);
     }
 
-    /// Lost without it: all fields of a hash behind a damaged one seem to be gone.
     #[test]
-    fn a_page_goes_on_behind_what_is_damaged() {
+    fn page_continues_after_corrupt_entry() {
         let checked = Checked::new(crate::memory::Memory::new());
         let keys = [b"a", b"b", b"c", b"d"].map(|key| Bytes::from_static(key));
         let mut batch = Batch::default();
@@ -333,51 +340,49 @@ mod tests {
         }
         checked.apply(&batch).unwrap();
         let mut damage = Batch::default();
-        damage.put(keys[1].clone(), Bytes::from_static(b"never sealed"));
+        damage.put(keys[1].clone(), Bytes::from_static(b"no checksum"));
         checked.engine.apply(&damage).unwrap();
         let page = checked.page(b"a", b"z", 3, usize::MAX).unwrap();
         let found: Vec<Bytes> = page.into_iter().map(|(key, _)| key).collect();
         assert_eq!(found, ["a", "c", "d"]);
     }
 
-    /// Lost without it: a copy that is dropped leaves what was damaged of it, for whoever holds those slots next.
     #[test]
-    fn what_is_damaged_is_dropped_with_its_range() {
+    fn drop_range_removes_corrupt_entries() {
         let cached = Cached::new(Checked::new(crate::memory::Memory::new()));
-        let (damaged, whole) = (Bytes::from_static(b"damaged"), Bytes::from_static(b"whole"));
+        let (damaged, intact) = (Bytes::from_static(b"damaged"), Bytes::from_static(b"whole"));
         let mut batch = Batch::default();
-        batch.put(whole.clone(), Bytes::from_static(b"v"));
+        batch.put(intact.clone(), Bytes::from_static(b"v"));
         cached.apply(&batch).unwrap();
         let mut batch = Batch::default();
-        batch.put(damaged.clone(), Bytes::from_static(b"never sealed"));
+        batch.put(damaged.clone(), Bytes::from_static(b"no checksum"));
         let raw = &cached.engine.engine;
         raw.apply(&batch).unwrap();
         assert_eq!(cached.drop_range(b"a", b"z"), Ok(2));
         assert_eq!(raw.get(&damaged), Ok(None));
-        assert_eq!(cached.get(&whole), Ok(None));
+        assert_eq!(cached.get(&intact), Ok(None));
     }
 
-    /// Lost without it: a flipped bit, a value under another's key or a torn one is handed to a client as true.
     #[test]
-    fn any_flipped_bit_is_seen() {
+    fn bit_flip_truncation_and_wrong_key_are_detected() {
         for length in [3, ENGINE_KEY_BYTES - 1, ENGINE_KEY_BYTES, 70_000] {
             let key = Bytes::from(vec![b'k'; length]);
-            let (place, sealed) = seal(&key, b"value");
-            assert!(place.len() <= ENGINE_KEY_BYTES);
+            let (engine_key, encoded) = encode(&key, b"value");
+            assert!(engine_key.len() <= ENGINE_KEY_BYTES);
             let value = Bytes::from_static(b"value");
-            assert_eq!(unseal(&place, &sealed), Some((key, value)));
-            for at in (0..sealed.len().min(16)).chain([sealed.len() - 1]) {
-                let mut flipped = sealed.to_vec();
+            assert_eq!(decode(&engine_key, &encoded), Some((key, value)));
+            for at in (0..encoded.len().min(16)).chain([encoded.len() - 1]) {
+                let mut flipped = encoded.to_vec();
                 flipped[at] ^= 1;
-                let opened = unseal(&place, &Bytes::from(flipped));
-                assert!(opened.is_none(), "{length} {at}");
+                let decoded = decode(&engine_key, &Bytes::from(flipped));
+                assert!(decoded.is_none(), "{length} {at}");
             }
-            for cut in 0..sealed.len().min(16) {
-                assert_eq!(unseal(&place, &sealed.slice(..cut)), None);
+            for cut in 0..encoded.len().min(16) {
+                assert_eq!(decode(&engine_key, &encoded.slice(..cut)), None);
             }
-            let mut other = place.to_vec();
+            let mut other = engine_key.to_vec();
             other[0] ^= 1;
-            assert_eq!(unseal(&Bytes::from(other), &sealed), None);
+            assert_eq!(decode(&Bytes::from(other), &encoded), None);
         }
     }
 }

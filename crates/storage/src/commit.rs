@@ -1,8 +1,14 @@
-//! Group commit: one thread writes for everybody.
+//! Group commit: a single writer thread applies the jobs of all callers.
 //!
-//! It takes all queued jobs, applies them in order, hands them to the operating system once, syncs once if any of them
-//! needs it, and then completes all. So a system call and an fsync are shared by everything that came in during the one
-//! before. Where syncing takes most of the time, it waits a moment for callers that were just answered (`commit_wait`).
+//! ```text
+//! submit -> queue -> take group -> apply in order -> push or sync -> complete jobs
+//! ```
+//!
+//! The writer takes the queued jobs as one group and applies them in order. It then pushes them to
+//! the operating system once, syncs once if any job requires it, and completes all of them. All
+//! jobs that arrive during one commit therefore share the next system call and fsync. If the sync
+//! dominates the commit time, the writer briefly waits for the callers that it has just answered to
+//! submit again (see `commit_wait`).
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,26 +22,26 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::backend::{Backend, Batch, Scan, Stats};
 use crate::commit_wait::{CommitWait, Wait};
+use crate::disk_latency::DiskLatency;
 use crate::error::Error;
 use crate::faults::Faults;
-use crate::pace::Pace;
 use crate::problem::Problem;
 use crate::store::{Awaited, Done, Durability, Ended, Job, Listener, Snapshot, Store};
 
-/// At most this many jobs wait; one more is answered with [`Error::Busy`].
+/// Maximum number of queued jobs. Further jobs fail with [`Error::Busy`].
 pub const QUEUE_JOBS: usize = 65_536;
 
-/// At most this many bytes wait, but always one job.
+/// Maximum total size of queued jobs in bytes. An empty queue accepts a job of any size.
 pub const QUEUE_BYTES: usize = 256 << 20;
 
-/// One group takes at most this many jobs.
+/// Maximum number of jobs in a group.
 pub const GROUP_JOBS: usize = 1024;
 
-/// One group takes no more once it amounts to this many bytes.
+/// A group accepts no more jobs once it has reached this size in bytes.
 pub const GROUP_BYTES: usize = 16 << 20;
 
-/// Batches are merged into one of the engine's up to this size.
-const MERGE_BYTES: usize = 4 << 20;
+/// Maximum size in bytes up to which batches are merged into one engine batch.
+const MAX_MERGE_BYTES: usize = 4 << 20;
 
 enum Work {
     Write(Job),
@@ -44,7 +50,7 @@ enum Work {
     Drop(Bytes, Bytes, Done),
     Snapshot(Bytes, Bytes, Snapshot),
     Sync(Done),
-    /// Of what was applied at once.
+    /// Persists writes that were applied inline in the given engine generation.
     Land(u64, Done),
 }
 
@@ -62,33 +68,34 @@ impl Work {
         self.batch().map_or(0, Batch::bytes)
     }
 
-    /// Whether it brings values.
+    /// Returns whether a full store rejects this work.
     fn needs_room(&self) -> bool {
         self.batch().is_some_and(Batch::needs_room)
     }
 
-    /// Whom to tell that it failed. A snapshot's asker hears of failures only.
-    fn failed(self, error: Error) -> Told {
+    /// Returns a completion that reports `error`.
+    fn failed(self, error: Error) -> Completion {
         match self {
-            Work::Write(job) => Told::Done(job.done, Err(error)),
-            Work::Awaited(_, awaited) => Told::Awaited(awaited, Err(error)),
+            Work::Write(job) => Completion::Done(job.done, Err(error)),
+            Work::Awaited(_, awaited) => Completion::Awaited(awaited, Err(error)),
             Work::Repeatable(_, done)
             | Work::Drop(_, _, done)
             | Work::Land(_, done)
-            | Work::Sync(done) => Told::Done(done, Err(error)),
+            | Work::Sync(done) => Completion::Done(done, Err(error)),
             Work::Snapshot(_, _, done) => {
-                let done = Box::new(|result: Result<(), Error>| done(result.map(|()| nothing())));
-                Told::Done(done, Err(error))
+                let done =
+                    Box::new(|result: Result<(), Error>| done(result.map(|()| empty_scan())));
+                Completion::Done(done, Err(error))
             }
         }
     }
 
-    fn refuse(self, error: Error) {
-        self.failed(error).tell(&Ok(()));
+    fn reject(self, error: Error) {
+        self.failed(error).deliver(&Ok(()));
     }
 }
 
-fn nothing() -> Scan {
+fn empty_scan() -> Scan {
     Box::new(std::iter::empty())
 }
 
@@ -97,24 +104,24 @@ struct Queue {
     work: VecDeque<(usize, Work)>,
     bytes: usize,
     is_closed: bool,
-    /// The writer waits for so many; 0: it does not wait.
-    awaited: usize,
+    /// Queue length at which to wake the writer; 0 if it is not waiting.
+    wake_at: usize,
 }
 
 impl Queue {
-    /// Whether so many jobs are there, or as many bytes as one group takes.
+    /// Returns whether the queue holds at least `jobs` jobs or enough bytes to fill a group.
     fn has(&self, jobs: usize) -> bool {
         self.work.len() >= jobs || self.bytes >= GROUP_BYTES
     }
 }
 
 #[derive(Default)]
-struct Line {
+struct JobQueue {
     queue: Mutex<Queue>,
     arrived: Condvar,
 }
 
-impl Line {
+impl JobQueue {
     fn push(&self, work: Work) {
         let bytes = work.bytes();
         let refusal = {
@@ -128,29 +135,30 @@ impl Line {
             } else {
                 queue.bytes += bytes;
                 queue.work.push_back((bytes, work));
-                if queue.awaited > 0 && queue.has(queue.awaited) {
-                    queue.awaited = 0;
+                if queue.wake_at > 0 && queue.has(queue.wake_at) {
+                    queue.wake_at = 0;
                     self.arrived.notify_one();
                 }
                 return;
             }
         };
-        work.refuse(refusal);
+        work.reject(refusal);
     }
 
-    /// How many wait.
+    /// Returns the number of queued jobs.
     fn len(&self) -> usize {
         self.queue.lock().work.len()
     }
 
-    /// Waits for work until `deadline`, then for as much of it as `wait` says. `None`: closed, and nothing is left.
+    /// Waits for work until `deadline`, then for more jobs as `wait` specifies, and returns the
+    /// next group. The group is empty on timeout. `None` if the queue is closed and drained.
     fn take(&self, deadline: Option<Instant>, wait: Option<Wait>) -> Option<Vec<Work>> {
         let mut queue = self.queue.lock();
         while queue.work.is_empty() {
             if queue.is_closed {
                 return None;
             }
-            queue.awaited = 1;
+            queue.wake_at = 1;
             match deadline {
                 None => self.arrived.wait(&mut queue),
                 Some(deadline) => {
@@ -162,13 +170,13 @@ impl Line {
         }
         if let Some(Wait { jobs, until }) = wait {
             while !queue.has(jobs) && !queue.is_closed {
-                queue.awaited = jobs;
+                queue.wake_at = jobs;
                 if self.arrived.wait_until(&mut queue, until).timed_out() {
                     break;
                 }
             }
         }
-        queue.awaited = 0;
+        queue.wake_at = 0;
         let mut group = Vec::with_capacity(queue.work.len().min(GROUP_JOBS));
         let mut taken = 0;
         while group.len() < GROUP_JOBS && taken < GROUP_BYTES {
@@ -188,87 +196,89 @@ impl Line {
     }
 }
 
-/// The store of a disk: reads go to the engine, jobs to its one thread.
+/// The store for a disk engine. Reads go directly to the engine, and jobs to the writer thread.
 pub struct Writer {
-    line: Arc<Line>,
+    job_queue: Arc<JobQueue>,
     backend: Arc<dyn Backend>,
     faults: Faults,
-    pace: Arc<Pace>,
+    latency: Arc<DiskLatency>,
     thread: Mutex<Option<JoinHandle<Result<(), Error>>>>,
     thread_id: ThreadId,
-    /// Whoever has space given back.
-    tidying: Mutex<Option<JoinHandle<()>>>,
+    /// The most recent compaction thread.
+    compaction: Mutex<Option<JoinHandle<()>>>,
     durability: Durability,
     takes_at_once: bool,
-    beside: Arc<Beside>,
+    inline: Arc<InlineState>,
 }
 
-/// What the thread and those that write beside it tell each other.
+/// State shared between the writer thread and threads that write inline.
 #[derive(Default)]
-struct Beside {
-    /// The thread knows that there is something to sync.
-    is_noted: AtomicBool,
-    /// To hand writes to the operating system took long: the thread does it until it is quick again.
+struct InlineState {
+    /// Whether the writer has been notified of inline writes that need a sync.
+    is_notified: AtomicBool,
+    /// Whether the last push was slow. If so, the writer does all pushes until one is fast again.
     is_slow: AtomicBool,
 }
 
-/// Longer than that no caller is to wait for it.
-const LONG_PUSH: Duration = Duration::from_millis(1);
+/// A push that takes longer is too slow to run on a caller's thread.
+const MAX_INLINE_PUSH: Duration = Duration::from_millis(1);
 
 impl Writer {
-    /// Starts the thread over `backend`.
+    /// Starts the writer thread for `backend`. Fails if the thread cannot be spawned.
     pub fn start(
         backend: Arc<dyn Backend>,
         durability: Durability,
         sync_interval: Duration,
         faults: Faults,
     ) -> Result<Writer, Error> {
-        let line = Arc::new(Line::default());
-        let pace = Arc::new(Pace::default());
-        let beside = Arc::new(Beside::default());
+        let job_queue = Arc::new(JobQueue::default());
+        let latency = Arc::new(DiskLatency::default());
+        let inline = Arc::new(InlineState::default());
         let takes_at_once = backend.takes_at_once();
         let mut committer = Committer {
-            line: Arc::clone(&line),
+            job_queue: Arc::clone(&job_queue),
             backend: Arc::clone(&backend),
             faults: faults.clone(),
-            pace: Arc::clone(&pace),
+            latency: Arc::clone(&latency),
             durability,
             sync_interval,
-            // What an earlier process wrote may still be on its way to the disk.
+            // Writes of a previous process may not have reached the disk yet.
             unsynced_since: Some(Instant::now()),
             owes_sync: false,
             was_full: false,
             synced_in: None,
-            company: CommitWait::default(),
-            beside: Arc::clone(&beside),
+            commit_wait: CommitWait::default(),
+            inline: Arc::clone(&inline),
         };
         let thread = std::thread::Builder::new()
             .name("rkv-storage".to_owned())
             .spawn(move || committer.run())
-            .map_err(|error| Error::Broken(format!("cannot start the writer: {error}")))?;
+            .map_err(|error| {
+                Error::Broken(format!("failed to start the writer thread: {error}"))
+            })?;
         Ok(Writer {
-            line,
+            job_queue,
             backend,
             faults,
-            pace,
+            latency,
             thread_id: thread.thread().id(),
             thread: Mutex::new(Some(thread)),
-            tidying: Mutex::new(None),
+            compaction: Mutex::new(None),
             durability,
             takes_at_once,
-            beside,
+            inline,
         })
     }
 
-    /// Waits for a job's end. The completion of a job would wait for the writer that runs it, for ever: it is told to try
-    /// again elsewhere.
+    /// Submits a job and blocks until it completes. Fails with [`Error::Busy`] on the writer
+    /// thread, where a completion callback would deadlock waiting for itself.
     fn wait(&self, submit: impl FnOnce(Done)) -> Result<(), Error> {
         if std::thread::current().id() == self.thread_id {
             return Err(Error::Busy);
         }
         let (sender, receiver) = mpsc::channel();
         submit(Box::new(move |result| {
-            // Nobody listens any more only if the caller is gone.
+            // Fails only if the caller is gone.
             let _ = sender.send(result);
         }));
         receiver.recv().unwrap_or(Err(Error::Closed))
@@ -295,27 +305,27 @@ impl Store for Writer {
     }
 
     fn submit(&self, job: Job) {
-        self.line.push(Work::Write(job));
+        self.job_queue.push(Work::Write(job));
     }
 
     fn submit_awaited(&self, batch: Batch, awaited: Awaited) {
-        self.line.push(Work::Awaited(batch, awaited));
+        self.job_queue.push(Work::Awaited(batch, awaited));
     }
 
     fn submit_repeatable(&self, batch: Batch, done: Done) {
-        self.line.push(Work::Repeatable(batch, done));
+        self.job_queue.push(Work::Repeatable(batch, done));
     }
 
     fn snapshot(&self, start: Bytes, end: Bytes, done: Snapshot) {
-        self.line.push(Work::Snapshot(start, end, done));
+        self.job_queue.push(Work::Snapshot(start, end, done));
     }
 
     fn drop_range(&self, start: Bytes, end: Bytes, done: Done) {
-        self.line.push(Work::Drop(start, end, done));
+        self.job_queue.push(Work::Drop(start, end, done));
     }
 
     fn sync(&self, done: Done) {
-        self.line.push(Work::Sync(done));
+        self.job_queue.push(Work::Sync(done));
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
@@ -341,22 +351,22 @@ impl Store for Writer {
     }
 
     fn land_at_once(&self, life: u64) -> Option<Result<(), Error>> {
-        if self.durability == Durability::Always || self.beside.is_slow.load(Ordering::Relaxed) {
+        if self.durability == Durability::Always || self.inline.is_slow.load(Ordering::Relaxed) {
             return None;
         }
         let began = Instant::now();
         let pushed = self.backend.push_at_once()?;
-        if began.elapsed() > LONG_PUSH {
-            self.beside.is_slow.store(true, Ordering::Relaxed);
+        if began.elapsed() > MAX_INLINE_PUSH {
+            self.inline.is_slow.store(true, Ordering::Relaxed);
         }
-        if !self.beside.is_noted.swap(true, Ordering::AcqRel) {
-            self.line.push(Work::Land(life, Box::new(|_| {})));
+        if !self.inline.is_notified.swap(true, Ordering::AcqRel) {
+            self.job_queue.push(Work::Land(life, Box::new(|_| {})));
         }
-        Some(pushed.and_then(|()| has_lived(&*self.backend, life)))
+        Some(pushed.and_then(|()| check_generation(&*self.backend, life)))
     }
 
     fn land(&self, life: u64, done: Done) {
-        self.line.push(Work::Land(life, done));
+        self.job_queue.push(Work::Land(life, done));
     }
 
     fn drop_now(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
@@ -373,27 +383,27 @@ impl Store for Writer {
     }
 
     fn tidy(&self, live: u64) {
-        let mut tidying = self.tidying.lock();
-        if tidying.as_ref().is_some_and(|it| !it.is_finished()) {
+        let mut compaction = self.compaction.lock();
+        if compaction.as_ref().is_some_and(|it| !it.is_finished()) {
             return;
         }
         let backend = Arc::downgrade(&self.backend);
         let tidy = move || {
-            let tidied = backend
+            let compacted = backend
                 .upgrade()
                 .map(|backend| backend.tidy(live, &|| Ok(())));
-            if let Some(Err(error)) = tidied {
-                tracing::debug!(%error, "no space was given back");
+            if let Some(Err(error)) = compacted {
+                tracing::debug!(%error, "compaction failed");
             }
         };
         let thread = std::thread::Builder::new().name("rkv-tidy".to_owned());
-        *tidying = thread.spawn(tidy).ok();
+        *compaction = thread.spawn(tidy).ok();
     }
 
     fn problems(&self) -> Vec<Problem> {
-        let pretended = self.faults.problem();
-        let mut problems: Vec<Problem> = pretended.into_iter().collect();
-        let slow = self.pace.problem(Instant::now());
+        let injected = self.faults.problem();
+        let mut problems: Vec<Problem> = injected.into_iter().collect();
+        let slow = self.latency.problem(Instant::now());
         for problem in self.backend.problems().into_iter().chain(slow) {
             if !problems.iter().any(|known| known.kind == problem.kind) {
                 problems.push(problem);
@@ -415,14 +425,14 @@ impl Store for Writer {
     }
 
     fn has_ended(&self) -> bool {
-        self.line.queue.lock().is_closed
+        self.job_queue.queue.lock().is_closed
     }
 
     fn close(&self) -> Result<(), Error> {
-        // It has the engine in hand.
-        let tidying = self.tidying.lock().take();
-        let _ = tidying.map(JoinHandle::join);
-        self.line.close();
+        // The compaction thread holds a reference to the engine.
+        let compaction = self.compaction.lock().take();
+        let _ = compaction.map(JoinHandle::join);
+        self.job_queue.close();
         if std::thread::current().id() == self.thread_id {
             return Ok(());
         }
@@ -434,12 +444,12 @@ impl Store for Writer {
     }
 }
 
-/// Whether the engine has not been replaced since: then what was applied to it went with it.
-fn has_lived(backend: &dyn Backend, life: u64) -> Result<(), Error> {
+/// Fails if the engine was reopened since generation `life`, which loses unpushed writes.
+fn check_generation(backend: &dyn Backend, life: u64) -> Result<(), Error> {
     match backend.life() == life {
         true => Ok(()),
         false => Err(Error::Broken(
-            "the engine failed before these writes had left it".to_owned(),
+            "the engine failed before these writes were flushed".to_owned(),
         )),
     }
 }
@@ -447,72 +457,74 @@ fn has_lived(backend: &dyn Backend, life: u64) -> Result<(), Error> {
 impl Drop for Writer {
     fn drop(&mut self) {
         if let Err(error) = self.close() {
-            tracing::error!(%error, "the store did not close well");
+            tracing::error!(%error, "failed to close the store");
         }
     }
 }
 
-/// The thread's side.
+/// The state of the writer thread.
 struct Committer {
-    line: Arc<Line>,
+    job_queue: Arc<JobQueue>,
     backend: Arc<dyn Backend>,
     faults: Faults,
-    pace: Arc<Pace>,
+    latency: Arc<DiskLatency>,
     durability: Durability,
     sync_interval: Duration,
-    /// When the oldest write was applied that is not known to be synced.
+    /// When the oldest unsynced write was applied.
     unsynced_since: Option<Instant>,
-    /// A sync in the background failed: the next group syncs, and is told.
+    /// Set after a background sync failed. The next group then syncs and receives the result.
     owes_sync: bool,
-    /// There was no room for the last values.
+    /// Whether the last batch of values was rejected because the disk was full.
     was_full: bool,
-    /// How long the sync of the group under way took.
+    /// Duration of the current group's sync.
     synced_in: Option<Duration>,
-    company: CommitWait,
-    beside: Arc<Beside>,
+    commit_wait: CommitWait,
+    inline: Arc<InlineState>,
 }
 
-/// A job carried out, about to be told.
-enum Told {
+/// An executed job whose result has not been delivered yet.
+enum Completion {
     Done(Done, Result<(), Error>),
     Awaited(Awaited, Result<(), Error>),
-    /// Shares no batch's fate, only the group's.
+    /// Receives only the result of the group's push or sync, not that of any batch.
     Synced(Done),
-    /// The same, if the engine is that of this life still.
+    /// Like `Synced`, but also fails if the engine's generation has changed.
     Landed(u64, Done),
     Snapshot(Snapshot, Scan),
 }
 
-impl Told {
-    /// Tells of this one alone; `landed` is how the group did.
-    fn tell(self, landed: &Result<(), Error>) {
+impl Completion {
+    /// Delivers this job's result. `landed` is the result of the group's push or sync.
+    fn deliver(self, landed: &Result<(), Error>) {
         match self {
-            Told::Done(done, result) => done(result.and_then(|()| landed.clone())),
-            Told::Awaited(awaited, result) => awaited.tell(result.and_then(|()| landed.clone())),
-            Told::Synced(done) | Told::Landed(_, done) => done(landed.clone()),
-            Told::Snapshot(done, scan) => done(Ok(scan)),
+            Completion::Done(done, result) => done(result.and_then(|()| landed.clone())),
+            Completion::Awaited(awaited, result) => {
+                awaited.tell(result.and_then(|()| landed.clone()))
+            }
+            Completion::Synced(done) | Completion::Landed(_, done) => done(landed.clone()),
+            Completion::Snapshot(done, scan) => done(Ok(scan)),
         }
     }
 }
 
-/// Ends that one listener is about to be told.
+/// Collects consecutive results for one listener, to deliver them in a single call.
 #[derive(Default)]
-struct Together {
+struct ListenerBatch {
     by: Option<Weak<dyn Listener>>,
     ended: Vec<Ended>,
 }
 
-impl Together {
+impl ListenerBatch {
     fn add(&mut self, awaited: Awaited, result: Result<(), Error>) {
         let Awaited { by, of, number } = awaited;
         if !self.by.as_ref().is_some_and(|to| Weak::ptr_eq(to, &by)) {
-            self.tell();
+            self.deliver();
             self.by = Some(by);
         }
         self.ended.push(Ended { of, number, result });
     }
 
-    fn tell(&mut self) {
+    fn deliver(&mut self) {
         let listener = self.by.take().and_then(|by| by.upgrade());
         let ended = std::mem::take(&mut self.ended);
         if let Some(listener) = listener {
@@ -521,21 +533,21 @@ impl Together {
     }
 }
 
-/// A group being carried out.
+/// A group that is being committed.
 #[derive(Default)]
 struct Group {
-    told: Vec<Told>,
+    completions: Vec<Completion>,
     merged: Batch,
     merged_bytes: usize,
     merged_has_puts: bool,
     merged_needs_room: bool,
-    /// Where in `told` the jobs of `merged` begin.
+    /// Index in `completions` of the first job in `merged`.
     merged_from: usize,
     applied: bool,
-    /// Somebody asked for a sync.
+    /// Whether a job requested a sync.
     wants_sync: bool,
-    /// Something in it is synced where each write is.
-    has_lasting: bool,
+    /// Whether the group contains a write that [`Durability::Always`] must sync.
+    needs_durability: bool,
 }
 
 impl Committer {
@@ -545,40 +557,40 @@ impl Committer {
                 (Durability::Batch, Some(since)) => Some(since + self.sync_interval),
                 _ => None,
             };
-            // At other levels a group syncs only when somebody asks for it.
+            // At the other levels a group syncs only on request, so waiting gains nothing.
             let wait = match self.durability {
-                Durability::Always => self.company.wait(Instant::now()),
+                Durability::Always => self.commit_wait.wait(Instant::now()),
                 Durability::Batch | Durability::Os => None,
             };
-            let Some(group) = self.line.take(deadline, wait) else {
+            let Some(group) = self.job_queue.take(deadline, wait) else {
                 break;
             };
-            self.pace.begins(Instant::now());
+            self.latency.group_started(Instant::now());
             if !group.is_empty() {
-                self.company.came(wait, group.len());
+                self.commit_wait.group_started(wait, group.len());
                 self.commit(group);
             }
-            // Anew: the group may have synced, or it may be the first since the last sync.
+            // Check again: the group may have synced, or may be the first since the last sync.
             let is_due = self.durability == Durability::Batch
                 && self
                     .unsynced_since
                     .is_some_and(|since| since.elapsed() >= self.sync_interval);
             if is_due && let Err(error) = self.sync() {
                 if !self.owes_sync {
-                    tracing::error!(%error, "writes could not be synced; it is tried again until it works");
+                    tracing::error!(%error, "failed to sync writes; retrying");
                 }
                 self.owes_sync = true;
-                // Tried again after another interval, or with the next group.
+                // Retry after another interval, or with the next group.
                 self.unsynced_since = Some(Instant::now());
             }
-            self.pace.ends(Instant::now());
+            self.latency.group_finished(Instant::now());
         }
         self.sync()
     }
 
     fn commit(&mut self, work: Vec<Work>) {
         let mut group = Group {
-            told: Vec::with_capacity(work.len()),
+            completions: Vec::with_capacity(work.len()),
             ..Group::default()
         };
         let (began, jobs) = (Instant::now(), work.len());
@@ -590,90 +602,91 @@ impl Committer {
                 _ => Ok(()),
             };
             match fault {
-                Ok(()) => self.carry_out(&mut group, work),
-                Err(error) => group.told.push(work.failed(error)),
+                Ok(()) => self.execute(&mut group, work),
+                Err(error) => group.completions.push(work.failed(error)),
             }
         }
         self.flush(&mut group);
         self.synced_in = None;
-        let landed = self.land(&group);
-        let in_flight = (jobs + self.line.len()).min(GROUP_JOBS);
-        let mut together = Together::default();
-        for told in group.told {
-            match told {
-                Told::Awaited(awaited, result) => {
-                    together.add(awaited, result.and_then(|()| landed.clone()));
+        let landed = self.persist(&group);
+        let in_flight = (jobs + self.job_queue.len()).min(GROUP_JOBS);
+        let mut listener_batch = ListenerBatch::default();
+        for completion in group.completions {
+            match completion {
+                Completion::Awaited(awaited, result) => {
+                    listener_batch.add(awaited, result.and_then(|()| landed.clone()));
                 }
-                Told::Landed(life, done) => {
-                    together.tell();
+                Completion::Landed(life, done) => {
+                    listener_batch.deliver();
                     done(
                         landed
                             .clone()
-                            .and_then(|()| has_lived(&*self.backend, life)),
+                            .and_then(|()| check_generation(&*self.backend, life)),
                     );
                 }
-                told => {
-                    // Whoever is told: in the order in which they were submitted.
-                    together.tell();
-                    told.tell(&landed);
+                completion => {
+                    // Preserve submission order across all kinds of completion.
+                    listener_batch.deliver();
+                    completion.deliver(&landed);
                 }
             }
         }
-        together.tell();
+        listener_batch.deliver();
         let synced_in = self.synced_in.unwrap_or_default();
         let rest = began.elapsed().saturating_sub(synced_in);
-        self.company.told(in_flight, synced_in, rest);
+        self.commit_wait.committed(in_flight, synced_in, rest);
     }
 
-    fn carry_out(&mut self, group: &mut Group, work: Work) {
+    fn execute(&mut self, group: &mut Group, work: Work) {
         match work {
             Work::Snapshot(start, end, done) => {
                 self.flush(group);
                 let scan = self.backend.scan(&start, &end);
-                group.told.push(Told::Snapshot(done, scan));
-                group.merged_from = group.told.len();
+                group.completions.push(Completion::Snapshot(done, scan));
+                group.merged_from = group.completions.len();
             }
             Work::Write(Job { batch, sync, done }) => {
                 self.write(group, batch);
                 group.wants_sync |= sync;
-                group.has_lasting = true;
-                group.told.push(Told::Done(done, Ok(())));
+                group.needs_durability = true;
+                group.completions.push(Completion::Done(done, Ok(())));
             }
             Work::Repeatable(batch, done) => {
                 self.write(group, batch);
-                group.told.push(Told::Done(done, Ok(())));
+                group.completions.push(Completion::Done(done, Ok(())));
             }
             Work::Awaited(batch, awaited) => {
                 self.write(group, batch);
-                group.has_lasting = true;
-                group.told.push(Told::Awaited(awaited, Ok(())));
+                group.needs_durability = true;
+                group.completions.push(Completion::Awaited(awaited, Ok(())));
             }
             Work::Drop(start, end, done) => {
                 self.flush(group);
                 let result = self.backend.drop_range(&start, &end).map(|_| ());
-                (group.applied, group.has_lasting) = (true, true);
-                group.told.push(Told::Done(done, result));
-                group.merged_from = group.told.len();
+                (group.applied, group.needs_durability) = (true, true);
+                group.completions.push(Completion::Done(done, result));
+                group.merged_from = group.completions.len();
             }
             Work::Sync(done) => {
                 group.wants_sync = true;
-                group.told.push(Told::Synced(done));
+                group.completions.push(Completion::Synced(done));
             }
             Work::Land(life, done) => {
-                (group.applied, group.has_lasting) = (true, true);
-                group.told.push(Told::Landed(life, done));
+                (group.applied, group.needs_durability) = (true, true);
+                group.completions.push(Completion::Landed(life, done));
             }
         }
     }
 
-    /// Takes a batch in; whom to tell of it is noted behind that.
+    /// Merges `batch` into the group. The caller must push the job's completion afterwards.
     fn write(&mut self, group: &mut Group, batch: Batch) {
         let bytes = batch.bytes();
-        let is_large = group.merged_bytes > 0 && group.merged_bytes + bytes > MERGE_BYTES;
-        // A full disk refuses puts and takes deletes: these must not share the fate of those.
+        let is_large = group.merged_bytes > 0 && group.merged_bytes + bytes > MAX_MERGE_BYTES;
+        // A full disk rejects puts but accepts deletes, so the two must not be merged.
         let has_puts = batch.has_puts();
         let needs_room = batch.needs_room();
-        // What is noted of deletions shares the fate of puts only where there is room: mixing costs less than it does.
+        // Tombstone writes are separated from values only while the disk is full, because merging
+        // them is cheaper otherwise.
         let is_mixed = !group.merged.is_empty()
             && (group.merged_has_puts != has_puts
                 || (self.was_full && group.merged_needs_room != needs_room));
@@ -692,10 +705,10 @@ impl Committer {
         }
     }
 
-    /// Applies what was merged; its jobs share its fate.
+    /// Applies the merged batch. If that fails, all jobs in it fail.
     fn flush(&mut self, group: &mut Group) {
         let merged = std::mem::take(&mut group.merged);
-        let from = std::mem::replace(&mut group.merged_from, group.told.len());
+        let from = std::mem::replace(&mut group.merged_from, group.completions.len());
         group.merged_bytes = 0;
         if merged.is_empty() {
             return;
@@ -706,27 +719,27 @@ impl Committer {
             self.was_full = applied == Err(Error::Full);
         }
         if let Err(error) = applied {
-            for told in &mut group.told[from..] {
-                if let Told::Done(_, result) | Told::Awaited(_, result) = told {
+            for completion in &mut group.completions[from..] {
+                if let Completion::Done(_, result) | Completion::Awaited(_, result) = completion {
                     *result = Err(error.clone());
                 }
             }
         }
     }
 
-    /// What was applied leaves the process and, if it must, reaches the disk.
-    fn land(&mut self, group: &Group) -> Result<(), Error> {
+    /// Pushes the applied writes to the operating system, and syncs them if required.
+    fn persist(&mut self, group: &Group) -> Result<(), Error> {
         if group.applied {
             self.unsynced_since.get_or_insert_with(Instant::now);
         }
-        let is_due = self.durability == Durability::Always && group.has_lasting;
+        let is_due = self.durability == Durability::Always && group.needs_durability;
         if group.wants_sync || self.owes_sync || is_due {
             self.sync()
         } else if group.applied {
             let began = Instant::now();
             let pushed = self.backend.push();
-            let is_slow = began.elapsed() > LONG_PUSH;
-            self.beside.is_slow.store(is_slow, Ordering::Relaxed);
+            let is_slow = began.elapsed() > MAX_INLINE_PUSH;
+            self.inline.is_slow.store(is_slow, Ordering::Relaxed);
             pushed
         } else {
             Ok(())
@@ -736,8 +749,8 @@ impl Committer {
     fn sync(&mut self) -> Result<(), Error> {
         if self.unsynced_since.is_some() {
             let began = Instant::now();
-            // What is written from here on is told of anew.
-            self.beside.is_noted.swap(false, Ordering::AcqRel);
+            // Inline writes from now on must notify the writer again.
+            self.inline.is_notified.swap(false, Ordering::AcqRel);
             self.backend.sync()?;
             self.synced_in = Some(began.elapsed());
             self.unsynced_since = None;
@@ -748,16 +761,16 @@ impl Committer {
 }
 
 impl Drop for Committer {
-    /// Whether it ended or panicked: nothing that is queued waits for ever.
+    /// Fails all queued jobs, so that none waits forever after the writer exits or panics.
     fn drop(&mut self) {
         let left = {
-            let mut queue = self.line.queue.lock();
+            let mut queue = self.job_queue.queue.lock();
             queue.is_closed = true;
             queue.bytes = 0;
             std::mem::take(&mut queue.work)
         };
         for (_, work) in left {
-            work.refuse(Error::Closed);
+            work.reject(Error::Closed);
         }
     }
 }

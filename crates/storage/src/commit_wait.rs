@@ -1,57 +1,57 @@
-//! How long group commit waits for further writes before it syncs.
+//! Decides how long group commit waits for more writes before it syncs.
 //!
-//! A caller that was just answered often sends its next write. Of fifty callers that each wait for their own write, a
-//! writer that never waits syncs for some twenty at a time, and the others wait for nearly two syncs. So where a sync takes
-//! longer than the rest of a group's work, the next group begins when it has as many jobs as were in flight when the last
-//! one landed, or after one sync's time. A single caller never waits. When waiting was in vain it is tried ever more
-//! rarely.
+//! A caller often sends its next write as soon as the previous one completes. With fifty such
+//! callers, a writer that never waits syncs for about twenty at a time, and the others wait for
+//! nearly two syncs. So if a sync takes longer than the rest of a group's work, the next group
+//! starts when it has as many jobs as were in flight at the last commit, or after the duration of
+//! one sync. A single caller never waits. If the wait times out, it backs off exponentially.
 
 use std::time::{Duration, Instant};
 
 use crate::Backoff;
 
-/// Nobody waits for company for longer, however slow the disk.
-const MOST_WAIT: Duration = Duration::from_millis(2);
+/// Maximum wait for more jobs, however slow the disk is.
+const MAX_WAIT: Duration = Duration::from_millis(2);
 
-/// Until so many jobs are there, or until then.
+/// A wait that ends when `jobs` jobs are queued, or at `until`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Wait {
     pub(crate) jobs: usize,
     pub(crate) until: Instant,
 }
 
-/// What was learned of the last groups.
+/// Measurements of recent groups.
 #[derive(Debug, Default)]
 pub(crate) struct CommitWait {
-    /// How many jobs were under way when the last group landed.
+    /// Number of jobs in flight when the last group was committed.
     in_flight: usize,
-    /// How long they are worth waiting for.
-    patience: Duration,
+    /// How long to wait for that many jobs.
+    timeout: Duration,
     backoff: Backoff,
 }
 
 impl CommitWait {
-    /// A group has landed and was told: its sync took so long, all else about it `rest`.
-    pub(crate) fn told(&mut self, in_flight: usize, synced_in: Duration, rest: Duration) {
+    /// Records a committed group. Its sync took `synced_in` and its other work took `rest`.
+    pub(crate) fn committed(&mut self, in_flight: usize, synced_in: Duration, rest: Duration) {
         self.in_flight = in_flight;
-        self.patience = if synced_in > rest {
-            synced_in.min(MOST_WAIT)
+        self.timeout = if synced_in > rest {
+            synced_in.min(MAX_WAIT)
         } else {
             Duration::ZERO
         };
     }
 
-    /// How the next group is to wait; `None`: it begins with the first that comes.
+    /// Returns the wait for the next group, or `None` if it should start with the first job.
     pub(crate) fn wait(&self, now: Instant) -> Option<Wait> {
-        let is_worth_it = self.in_flight > 1 && !self.patience.is_zero() && !self.backoff.rests();
+        let is_worth_it = self.in_flight > 1 && !self.timeout.is_zero() && !self.backoff.rests();
         is_worth_it.then(|| Wait {
             jobs: self.in_flight,
-            until: now + self.patience,
+            until: now + self.timeout,
         })
     }
 
-    /// A group of so many begins that has waited so.
-    pub(crate) fn came(&mut self, waited: Option<Wait>, jobs: usize) {
+    /// Records that a group started with `jobs` jobs after the wait `waited`.
+    pub(crate) fn group_started(&mut self, waited: Option<Wait>, jobs: usize) {
         match waited {
             None => self.backoff.skip(),
             Some(waited) => self.backoff.tried(jobs < waited.jobs),
@@ -65,52 +65,49 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// Lost without it: a caller who is alone waits for nobody each time, or whoever is gone is waited for as often as before.
     #[test]
-    fn who_comes_back_is_waited_for() {
+    fn waits_only_for_concurrent_callers_when_sync_dominates() {
         let now = Instant::now();
-        let mut company = CommitWait::default();
-        assert_eq!(company.wait(now), None, "nobody is known");
-        company.told(1, MS, MS / 4);
-        assert_eq!(company.wait(now), None, "one is alone");
-        company.told(50, MS / 4, MS);
-        assert_eq!(
-            company.wait(now),
-            None,
-            "the sync is not what takes the time"
-        );
-        company.told(50, MS, MS / 4);
-        let wait = company.wait(now);
+        let mut commit_wait = CommitWait::default();
+        assert_eq!(commit_wait.wait(now), None, "no measurements yet");
+        commit_wait.committed(1, MS, MS / 4);
+        assert_eq!(commit_wait.wait(now), None, "a single caller");
+        commit_wait.committed(50, MS / 4, MS);
+        assert_eq!(commit_wait.wait(now), None, "the sync does not dominate");
+        commit_wait.committed(50, MS, MS / 4);
+        let wait = commit_wait.wait(now);
         let expected = Wait {
             jobs: 50,
             until: now + MS,
         };
         assert_eq!(wait, Some(expected));
-        company.came(wait, 50);
-        company.told(50, 1_000 * MS, MS);
-        assert_eq!(company.wait(now).unwrap().until, now + MOST_WAIT);
+        commit_wait.group_started(wait, 50);
+        commit_wait.committed(50, 1_000 * MS, MS);
+        assert_eq!(commit_wait.wait(now).unwrap().until, now + MAX_WAIT);
     }
 
-    /// Lost without it: requests that come as they like wait for each other at every sync.
     #[test]
-    fn in_vain_is_not_tried_often() {
+    fn backs_off_when_waits_time_out() {
         let now = Instant::now();
-        let mut company = CommitWait::default();
+        let mut commit_wait = CommitWait::default();
         let mut waits = 0;
         for _ in 0..10_000 {
-            let wait = company.wait(now);
+            let wait = commit_wait.wait(now);
             waits += u32::from(wait.is_some());
-            company.came(wait, 3);
-            company.told(5, MS, MS / 4);
+            commit_wait.group_started(wait, 3);
+            commit_wait.committed(5, MS, MS / 4);
         }
         assert!((30..100).contains(&waits), "{waits}");
         let wait = loop {
-            match company.wait(now) {
-                None => company.came(None, 3),
+            match commit_wait.wait(now) {
+                None => commit_wait.group_started(None, 3),
                 wait => break wait,
             }
         };
-        company.came(wait, 5);
-        assert!(company.wait(now).is_some(), "they are back");
+        commit_wait.group_started(wait, 5);
+        assert!(
+            commit_wait.wait(now).is_some(),
+            "waiting resumes after a success"
+        );
     }
 }

@@ -1,6 +1,7 @@
-//! Carries out jobs at once on the caller's thread, where there is no disk to wait for.
+//! A store that executes jobs inline on the caller's thread, for engines without disk I/O.
 //!
-//! One caller's jobs are applied in its order; those of several callers in the order of their calls, entry by entry.
+//! The jobs of one caller are applied in submission order. The jobs of concurrent callers are
+//! ordered per entry.
 
 use std::sync::Arc;
 
@@ -12,14 +13,15 @@ use crate::faults::Faults;
 use crate::problem::Problem;
 use crate::store::{Done, Job, Snapshot, Store};
 
-/// The store without a thread.
+/// A store without a writer thread.
 pub struct Direct {
     backend: Arc<dyn Backend>,
     faults: Faults,
 }
 
 impl Direct {
-    /// Over `backend`, which is volatile: on a disk each job would wait for it alone.
+    /// Creates a store over `backend`, which should be volatile: this store neither groups jobs nor
+    /// pushes or syncs them.
     pub fn new(backend: Arc<dyn Backend>, faults: Faults) -> Direct {
         Direct { backend, faults }
     }

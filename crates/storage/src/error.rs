@@ -4,67 +4,68 @@ use std::path::PathBuf;
 
 use crate::backend::BackendKind;
 
-/// Why not, by what helps. Cheap to clone: one failure answers all jobs of its group.
+/// A storage error. Cheap to clone, because one failure is delivered to all jobs of a group.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// Again, not applied: more is queued than the disk keeps up with.
+    /// The write queue is full. The write was not applied and can be retried.
     #[error("storage is busy: too many writes are queued")]
     Busy,
-    /// Again, not applied: the disk has no room. Reads and deletes go on, and it ends by itself when there is space.
-    #[error("the disk is full: this node only reads and deletes until there is space")]
+    /// The disk is full. The write was not applied and can be retried. Reads and deletes still
+    /// work, and writes resume automatically when there is space.
+    #[error("the disk is full: this node accepts only reads and deletes until space is freed")]
     Full,
-    /// Again, not applied: the backend `memory` holds as much as it may. Reads and deletes go on, and it ends by itself when there
-    /// is room.
+    /// The `memory` backend has reached its limit. The write was not applied and can be retried.
+    /// Reads and deletes still work, and writes resume automatically when there is space.
     #[error(
-        "memory is full: this node holds limits.memory_bytes = {most}, and only reads and deletes until there is room"
+        "memory is full: this node has reached limits.memory_bytes = {most} and accepts only reads and deletes until space is freed"
     )]
     MemoryFull {
-        /// The limit.
+        /// The limit in bytes.
         most: u64,
     },
-    /// Not applied: the store was closed.
+    /// The store is closed. The write was not applied.
     #[error("the store is closed")]
     Closed,
-    /// This disk; what was written may have been applied and may show after a restart.
+    /// The disk or engine failed. The write may have been applied and may appear after a restart.
     #[error("storage failed: {0}")]
     Broken(String),
-    /// This disk: what the engine holds is damaged.
-    #[error("what storage holds is damaged: {0}")]
+    /// The engine's data is corrupt.
+    #[error("stored data is corrupt: {0}")]
     Corrupt(String),
-    /// Yours: the folder holds another backend's data.
+    /// Configuration error: the directory contains data of another backend.
     #[error(
-        "storage.backend is `{wanted}`, but {} holds data of `{holds}`: set storage.backend back, or give node.data_dir another folder",
+        "storage.backend is `{wanted}`, but {} contains `{holds}` data: change storage.backend back, or set node.data_dir to another directory",
         dir.display()
     )]
     OtherBackend {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
-        /// What it holds.
+        /// The backend that wrote the directory.
         holds: BackendKind,
-        /// What was asked for.
+        /// The configured backend.
         wanted: BackendKind,
     },
-    /// Yours: the folder cannot be used.
+    /// Configuration error: the directory cannot be used.
     #[error("cannot use {}: {why}", dir.display())]
     Folder {
-        /// The folder.
+        /// The directory.
         dir: PathBuf,
-        /// What is wrong with it.
+        /// The reason.
         why: String,
     },
 }
 
 impl Error {
-    /// Whether what was to be written may be there all the same, now or after a restart.
+    /// Returns whether the failed write may still be visible, now or after a restart.
     pub fn is_maybe_applied(&self) -> bool {
         matches!(self, Error::Broken(_) | Error::Corrupt(_))
     }
 
-    /// From a failed system call on an engine's files.
+    /// Classifies an I/O error on an engine's files.
     pub(crate) fn from_io(error: &std::io::Error) -> Error {
         use std::io::ErrorKind;
         match error.kind() {
-            // A file of the engine's that is not there, too short, or there already.
+            // An engine file is missing, truncated or invalid, or exists unexpectedly.
             ErrorKind::NotFound
             | ErrorKind::UnexpectedEof
             | ErrorKind::InvalidData

@@ -1,4 +1,4 @@
-//! Makes a disk fail on purpose.
+//! Disk fault injection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -6,21 +6,22 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use crate::error::Error;
 use crate::problem::{Problem, ProblemKind};
 
-/// What a disk is to pretend.
+/// A disk fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DiskFault {
-    /// Each write fails.
+    /// Every write fails.
     Error,
-    /// It has no room for values.
+    /// The disk is full: writes of values fail.
     Full,
 }
 
-/// The switch of a store's faults; clones share it. Reads always work. Looked at once a group of writes.
+/// Controls the faults injected into a store. Clones share their state. Reads are never affected.
+/// The writer checks for a fault once per group.
 #[derive(Debug, Clone, Default)]
 pub struct Faults(Arc<AtomicU8>);
 
 impl Faults {
-    /// From now on writes fail like this, or work again.
+    /// Injects `fault`, or clears the current fault if it is `None`.
     pub fn set(&self, fault: Option<DiskFault>) {
         let number = match fault {
             None => 0,
@@ -30,7 +31,7 @@ impl Faults {
         self.0.store(number, Ordering::Relaxed);
     }
 
-    /// What is set.
+    /// Returns the current fault.
     pub fn get(&self) -> Option<DiskFault> {
         match self.0.load(Ordering::Relaxed) {
             0 => None,
@@ -39,25 +40,28 @@ impl Faults {
         }
     }
 
-    /// What is wrong with a disk that pretends so.
+    /// Returns the problem to report for the current fault.
     pub(crate) fn problem(&self) -> Option<Problem> {
         let (kind, what) = match self.get()? {
-            DiskFault::Error => (ProblemKind::DiskFailing, "the storage fails on purpose"),
-            DiskFault::Full => (ProblemKind::DiskFull, "the disk is full on purpose"),
+            DiskFault::Error => (
+                ProblemKind::DiskFailing,
+                "storage is failing (injected fault)",
+            ),
+            DiskFault::Full => (ProblemKind::DiskFull, "the disk is full (injected fault)"),
         };
         let what = what.to_owned();
         Some(Problem { kind, what })
     }
 
-    /// What a value is refused with for want of room.
+    /// Returns [`Error::Full`] if a full disk is being simulated.
     pub(crate) fn refusal(&self) -> Option<Error> {
         (self.get() == Some(DiskFault::Full)).then_some(Error::Full)
     }
 
-    /// What a job is answered with; `needs_room`: it brings values.
+    /// Fails if the current fault affects a job. `needs_room` is true if the job writes values.
     pub(crate) fn check(&self, needs_room: bool) -> Result<(), Error> {
         match self.get() {
-            Some(DiskFault::Error) => Err(Error::Broken("a fault was set".to_owned())),
+            Some(DiskFault::Error) => Err(Error::Broken("injected fault".to_owned())),
             Some(DiskFault::Full) if needs_room => Err(Error::Full),
             None | Some(DiskFault::Full) => Ok(()),
         }

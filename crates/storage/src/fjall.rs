@@ -1,17 +1,20 @@
-//! The backend on fjall.
+//! The fjall backend.
 //!
-//! One keyspace for everything: with many, an idle one would keep old journals alive. The journal is written by us:
-//! a commit fills its buffer, [`Backend::push`] hands it to the operating system, [`Backend::sync`] syncs it.
+//! All entries share one fjall keyspace, because with several an idle one would keep old journals
+//! alive. The journal is persisted manually: a commit fills its buffer, [`Backend::push`] flushes
+//! it to the operating system, and [`Backend::sync`] syncs it.
 //!
-//! Keys and values are copied on their way in and out. fjall's own kind of bytes has a key's first four beside its pointer:
-//! space, service and slot, which is all that most comparisons in its memory look at. As [`Bytes`] each key would be
-//! fetched from where it lies.
+//! Keys and values are copied on the way in and out. fjall's own byte type stores the first four
+//! bytes of a key inline. These are space, service and slot, which decide most memtable
+//! comparisons. With [`Bytes`], every comparison would dereference a pointer.
 //!
-//! Beside this file: `journal` what a power cut leaves of a journal · `format` whether this version of fjall can judge a folder.
+//! fjall's workers flush memtables to disk. fjall keeps accepting writes while no worker is free to
+//! seal the active memtable, and when it does stall a write it stalls forever, even if the workers
+//! have failed. This module therefore applies backpressure before fjall would, and fails the write
+//! if the workers have failed or make no progress.
 //!
-//! Its workers write its memory to tables. It accepts writes for as long as none of them is free to seal that memory, and where it
-//! does wait it waits for ever, even if they have failed. So a write waits here before it comes to that, and ends when they have
-//! failed or stand still.
+//! - `journal`: truncates journals that a power failure has torn.
+//! - `format`: checks that this version of fjall can read a directory.
 
 mod format;
 mod journal;
@@ -32,126 +35,132 @@ use parking_lot::Mutex;
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
 use crate::error::Error;
 use crate::healing;
-use crate::logged::{Missing, refuse};
+use crate::logged::{Missing, fail_on_missing};
 
-pub(crate) use journal::forget_torn;
+pub(crate) use journal::remove_torn;
 
 const CACHE_BYTES: u64 = 64 << 20;
 
-/// A journal is preallocated at 64 MiB; two full ones are replayed in well under a second.
+/// Maximum total journal size. Each journal is preallocated at 64 MiB, and two full ones are
+/// replayed in well under a second.
 const JOURNAL_BYTES: u64 = 128 << 20;
 
-/// fjall writes a table when it has so much in memory.
+/// Memtable size in bytes at which fjall flushes it to a table.
 pub const MEMTABLE_BYTES: u64 = 32 << 20;
 
-/// Threads that flush and compact. The first does not compact: it puts calls to do so back in line, over and over while all others
-/// are busy. After a flush there is work for one of them, so with two of them it does not come to that.
+/// Number of flush and compaction threads. The first never compacts: it requeues compaction
+/// requests in a busy loop while all others are occupied. A flush creates work for one compactor,
+/// so having two avoids that loop.
 const WORKERS: usize = 3;
 
-/// So many sealed memories may wait for a worker: fjall waits at 4, and one write may add two.
-const MOST_SEALED: usize = 1;
+/// Maximum number of sealed memtables awaiting a flush. fjall stalls at 4, and one write may add
+/// two.
+const MAX_SEALED: usize = 1;
 
-/// The memory that is written to may grow so large while no worker is free to seal it.
-const MOST_ACTIVE_BYTES: u64 = 2 * MEMTABLE_BYTES;
+/// Maximum size of the active memtable while no worker is free to seal it.
+const MAX_ACTIVE_BYTES: u64 = 2 * MEMTABLE_BYTES;
 
-/// So many tables may wait to be merged: fjall waits at 30.
-const MOST_UNMERGED: usize = 24;
+/// Maximum number of level-0 runs awaiting compaction. fjall stalls at 30.
+const MAX_L0_RUNS: usize = 24;
 
-/// It is looked at that after so many bytes.
-const LOOK_EVERY_BYTES: u64 = 1 << 20;
+/// Number of bytes written between checks of the backlog.
+const CHECK_EVERY_BYTES: u64 = 1 << 20;
 
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Workers that have finished nothing for so long are given up.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Workers that make no progress for this long are considered stuck.
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// So much of what was deleted or replaced is not worth a thought.
-const MOST_GARBAGE: u64 = 64 << 20;
+/// Garbage up to this many bytes never triggers a major compaction.
+const MIN_GARBAGE_BYTES: u64 = 64 << 20;
 
-/// Entries that amount to more are not rewritten at once: writes would wait for that. There it is left to fjall's own merging, which
-/// comes to it with further writes.
-const MOST_REWRITTEN: u64 = 2 << 30;
+/// Maximum live data size in bytes for a major compaction, which would stall writes on a larger
+/// store. There, fjall's own compaction reclaims space as further writes arrive.
+const MAX_COMPACTION_BYTES: u64 = 2 << 30;
 
-/// How long all is left alone after it was rewritten.
-const TIDY_REST: Duration = Duration::from_secs(600);
+/// Minimum time between major compactions.
+const COMPACTION_COOLDOWN: Duration = Duration::from_secs(600);
 
-/// Behind all entries; never there.
+/// A key that sorts after all entries and is never stored.
 const PROBE: &[u8] = b"\xffprobe";
 
-/// The engine, without checksums of ours.
+/// The fjall engine, without rkv's checksums.
 pub struct Fjall {
     entries: Keyspace,
     database: Database,
-    /// Bytes written since its memory was looked at.
-    unseen_bytes: AtomicU64,
-    /// A worker has not come back from the disk.
+    /// Bytes written since the backlog was last checked.
+    unchecked_bytes: AtomicU64,
+    /// Whether a worker is stuck in disk I/O.
     is_stuck: AtomicBool,
-    /// A worker has failed, and whoever wrote was told.
+    /// Whether a worker has failed and the error was returned to a writer.
     has_failed: AtomicBool,
-    tidied: Mutex<Option<Instant>>,
+    compacted_at: Mutex<Option<Instant>>,
 }
 
-/// What its workers have to do.
+/// The work pending for fjall's workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Backlog {
     sealed: usize,
-    unmerged: usize,
+    l0_runs: usize,
     is_large: bool,
 }
 
 impl Fjall {
-    /// Opens or makes the database in `dir`. Fails where synced writes are missing.
+    /// Opens or creates the database in `dir`. Fails if synced writes are missing.
     pub fn open(dir: &Path) -> Result<Fjall, Error> {
-        Fjall::with_what_is_left(MEMTABLE_BYTES, dir, &refuse)
+        Fjall::with_what_is_left(MEMTABLE_BYTES, dir, &fail_on_missing)
     }
 
-    /// The same, with all that can be read when `missing` agrees. A database that is made here writes tables of `memtable_bytes`.
+    /// Like [`Fjall::open`], but reports missing writes to `missing` and, if that returns `Ok`,
+    /// recovers all readable data. A newly created database uses memtables of `memtable_bytes`.
     pub fn with_what_is_left(
         memtable_bytes: u64,
         dir: &Path,
         missing: Missing<'_>,
     ) -> Result<Fjall, Error> {
         format::check(dir)?;
-        forget_unfinished(dir).map_err(|error| Error::from_io(&error))?;
+        remove_unfinished(dir).map_err(|error| Error::from_io(&error))?;
         if dir.exists() {
-            journal::mend(dir, missing)?;
+            journal::truncate_torn(dir, missing)?;
         }
-        let judge =
-            |error: fjall::Error| format::judge(dir, &error).unwrap_or_else(|| convert(&error));
+        let classify = |error: fjall::Error| {
+            format::version_error(dir, &error).unwrap_or_else(|| convert(&error))
+        };
         let database = Database::builder(dir)
             .cache_size(CACHE_BYTES)
             .max_journaling_size(JOURNAL_BYTES)
             .worker_threads(WORKERS)
             .manual_journal_persist(true)
             .open()
-            .map_err(judge)?;
+            .map_err(classify)?;
         let options = || {
             KeyspaceCreateOptions::default()
                 .manual_journal_persist(true)
                 .max_memtable_size(memtable_bytes)
         };
-        let entries = database.keyspace("entries", options).map_err(judge)?;
-        // What it found in its last journal. It would seal that at the next write, which waits for it here.
+        let entries = database.keyspace("entries", options).map_err(classify)?;
+        // Recovery may leave an oversized memtable. fjall would seal it on the next write, but our
+        // backpressure would block that write first.
         if entries.tree.active_memtable().size() > MEMTABLE_BYTES {
-            entries.rotate_memtable().map_err(judge)?;
+            entries.rotate_memtable().map_err(classify)?;
         }
-        // fjall syncs a keyspace's folder, and not the one that this lies in.
-        for folder in [dir.join("keyspaces"), dir.to_owned()] {
-            let synced = File::open(folder).and_then(|folder| folder.sync_all());
+        // fjall syncs a keyspace's directory but not its parents.
+        for directory in [dir.join("keyspaces"), dir.to_owned()] {
+            let synced = File::open(directory).and_then(|directory| directory.sync_all());
             synced.map_err(|error| Error::from_io(&error))?;
         }
         Ok(Fjall {
             entries,
             database,
-            // What it found in its journals may wait already.
-            unseen_bytes: AtomicU64::new(LOOK_EVERY_BYTES),
+            // Recovery may have left a backlog, so check on the first write.
+            unchecked_bytes: AtomicU64::new(CHECK_EVERY_BYTES),
             is_stuck: AtomicBool::new(false),
             has_failed: AtomicBool::new(false),
-            tidied: Mutex::new(None),
+            compacted_at: Mutex::new(None),
         })
     }
 
-    /// Writes a table, which all that is to stay needs: fails while the disk refuses that.
+    /// Verifies that the disk is writable by flushing a memtable to a table.
     pub fn probe(&self) -> Result<(), Error> {
         let mut batch = Batch::default();
         batch.delete(Bytes::from_static(PROBE));
@@ -160,34 +169,43 @@ impl Fjall {
         self.wait_until(|backlog| backlog.sealed == 0)
     }
 
-    /// Whether more of the tables is garbage than not, and there is room to write the rest once more.
-    fn is_untidy(&self, live: u64) -> bool {
-        let rested = self.tidied.lock().is_none_or(|at| at.elapsed() > TIDY_REST);
+    /// Returns whether a major compaction is due: most of the table data is garbage, and there is
+    /// enough free space to rewrite the rest.
+    fn needs_compaction(&self, live: u64) -> bool {
+        let cooled_down = self
+            .compacted_at
+            .lock()
+            .is_none_or(|at| at.elapsed() > COMPACTION_COOLDOWN);
         let garbage = self.entries.disk_space().saturating_sub(live);
         let has_room = || {
             let space = healing::space(self.entries.path());
             space.is_some_and(|(free, total)| free > live + healing::reserve(total) / 2)
         };
-        rested && live <= MOST_REWRITTEN && garbage > live + MOST_GARBAGE && has_room()
+        cooled_down
+            && live <= MAX_COMPACTION_BYTES
+            && garbage > live + MIN_GARBAGE_BYTES
+            && has_room()
     }
 
     fn backlog(&self) -> Backlog {
         Backlog {
             sealed: self.entries.sealed_memtable_count(),
-            unmerged: self.entries.tree.l0_run_count(),
-            is_large: self.entries.tree.active_memtable().size() > MOST_ACTIVE_BYTES,
+            l0_runs: self.entries.tree.l0_run_count(),
+            is_large: self.entries.tree.active_memtable().size() > MAX_ACTIVE_BYTES,
         }
     }
 
-    /// Waits while the workers are behind.
-    fn wait_for_room(&self, bytes: usize) -> Result<(), Error> {
-        let unseen = self.unseen_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        if unseen < LOOK_EVERY_BYTES {
+    /// Applies backpressure: blocks while the workers' backlog is too large.
+    fn throttle(&self, bytes: usize) -> Result<(), Error> {
+        let unchecked = self
+            .unchecked_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
+        if unchecked < CHECK_EVERY_BYTES {
             return Ok(());
         }
-        self.unseen_bytes.store(0, Ordering::Relaxed);
+        self.unchecked_bytes.store(0, Ordering::Relaxed);
         self.wait_until(|backlog| {
-            backlog.sealed <= MOST_SEALED && backlog.unmerged <= MOST_UNMERGED && !backlog.is_large
+            backlog.sealed <= MAX_SEALED && backlog.l0_runs <= MAX_L0_RUNS && !backlog.is_large
         })
     }
 
@@ -195,15 +213,15 @@ impl Fjall {
         let mut seen = self.backlog();
         let mut since = Instant::now();
         while !is_enough(seen) {
-            // It says when a worker has failed.
+            // A push fails if a worker has failed.
             self.push()
                 .inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))?;
-            if since.elapsed() > PATIENCE {
+            if since.elapsed() > STALL_TIMEOUT {
                 self.is_stuck.store(true, Ordering::Relaxed);
-                let what = "the disk has taken none of its tables for a minute";
+                let what = "no table could be written to disk for a minute";
                 return Err(Error::Broken(format!("fjall: {what}")));
             }
-            std::thread::sleep(LOOK_AGAIN);
+            std::thread::sleep(POLL_INTERVAL);
             let now = self.backlog();
             if now != seen {
                 (seen, since) = (now, Instant::now());
@@ -213,9 +231,10 @@ impl Fjall {
     }
 }
 
-/// A crash may come while fjall makes a folder, and then it does not open that again. It writes `version` last, and keyspaces only after
-/// that: without both the folder has never held anything.
-fn forget_unfinished(dir: &Path) -> io::Result<()> {
+/// Cleans up after a crash during database creation, which fjall cannot recover from. fjall writes
+/// `version` last and creates keyspaces after that, so a directory that has neither has never held
+/// data.
+fn remove_unfinished(dir: &Path) -> io::Result<()> {
     let is_made = std::fs::metadata(dir.join("version")).is_ok_and(|version| version.len() > 0);
     let mut keyspaces = std::fs::read_dir(dir.join("keyspaces"))
         .into_iter()
@@ -237,7 +256,7 @@ fn convert(error: &fjall::Error) -> Error {
     match error {
         E::Io(io) | E::Storage(fjall::LsmError::Io(io)) => Error::from_io(io),
         E::Poisoned => Error::Broken("fjall could not write to the disk".to_owned()),
-        E::Locked => Error::Broken("fjall: another process has this folder open".to_owned()),
+        E::Locked => Error::Broken("fjall: the directory is locked by another process".to_owned()),
         E::Storage(_)
         | E::JournalRecovery(_)
         | E::InvalidTrailer
@@ -256,9 +275,9 @@ impl Backend for Fjall {
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        self.wait_for_room(batch.bytes())?;
-        // All changes of a batch bear one sequence number, so fjall could not tell which of two for one key is later. In
-        // the order of keys, since neighbours find their place in its memory quicker one behind the other.
+        self.throttle(batch.bytes())?;
+        // All operations of a batch share one sequence number, so fjall cannot order two on the
+        // same key: keep only the last. Sorting also speeds up the memtable inserts.
         let mut latest: Vec<&Op> = batch.ops.iter().rev().collect();
         latest.sort_by_key(|op| op.key());
         latest.dedup_by_key(|op| op.key());
@@ -290,7 +309,7 @@ impl Backend for Fjall {
         if start >= end {
             return Box::new(std::iter::empty());
         }
-        // A range of the keyspace itself would also show what is written later.
+        // Iterating over the keyspace directly would also show later writes.
         let snapshot = self.database.snapshot();
         let range = snapshot.range(&self.entries, start..end);
         Box::new(range.map(|entry| {
@@ -300,20 +319,16 @@ impl Backend for Fjall {
     }
 
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
-        if !self.is_untidy(live) {
+        if !self.needs_compaction(live) {
             return Ok(());
         }
-        *self.tidied.lock() = Some(Instant::now());
+        *self.compacted_at.lock() = Some(Instant::now());
         prepare()?;
         self.probe()?;
         let before = self.entries.disk_space();
         self.entries.major_compact().map_err(|e| convert(&e))?;
         let after = self.entries.disk_space();
-        tracing::info!(
-            before,
-            after,
-            "the tables were rewritten without what was deleted"
-        );
+        tracing::info!(before, after, "major compaction finished");
         Ok(())
     }
 
@@ -329,15 +344,16 @@ impl Backend for Fjall {
 impl Drop for Fjall {
     fn drop(&mut self) {
         if self.is_stuck.load(Ordering::Relaxed) {
-            // Its end would wait for the worker that the disk holds. The folder stays locked until this process ends.
+            // Dropping the database would wait for the stuck worker. The directory stays locked
+            // until the process exits.
             std::mem::forget(self.database.clone());
             return;
         }
-        // What was applied and not pushed: a clean end loses nothing.
+        // A clean shutdown must not lose writes that were applied but not pushed.
         if let Err(error) = self.sync()
             && !self.has_failed.load(Ordering::Relaxed)
         {
-            tracing::error!(%error, "the last writes may not be on disk");
+            tracing::error!(%error, "failed to sync on close; the last writes may not be on disk");
         }
     }
 }
@@ -346,11 +362,12 @@ impl Drop for Fjall {
 mod tests {
     use super::*;
 
-    /// Lost without it: a node that is killed while its disk is slow does not start again, nor at any later try.
+    /// Verifies that a node that was killed while its disk was slow can start again.
     #[test]
-    fn a_folder_with_much_in_its_journal_takes_writes() {
-        let folder = tempfile::tempdir().unwrap();
-        let open = || Fjall::with_what_is_left(1 << 30, folder.path(), &refuse).unwrap();
+    fn accepts_writes_after_recovering_large_journal() {
+        let directory = tempfile::tempdir().unwrap();
+        let open =
+            || Fjall::with_what_is_left(1 << 30, directory.path(), &fail_on_missing).unwrap();
         let write = |fjall: &Fjall, range: std::ops::Range<u64>| {
             let mut batch = Batch::default();
             for key in range {
@@ -360,11 +377,11 @@ mod tests {
             fjall.apply(&batch)
         };
         let fjall = open();
-        write(&fjall, 0..MOST_ACTIVE_BYTES / (1 << 20) + 2).unwrap();
+        write(&fjall, 0..MAX_ACTIVE_BYTES / (1 << 20) + 2).unwrap();
         drop(fjall);
         let fjall = open();
         write(&fjall, 0..1).unwrap();
-        let held = fjall.scan(b"", b"\xff");
-        assert_eq!(held.count() as u64, MOST_ACTIVE_BYTES / (1 << 20) + 2);
+        let stored = fjall.scan(b"", b"\xff");
+        assert_eq!(stored.count() as u64, MAX_ACTIVE_BYTES / (1 << 20) + 2);
     }
 }

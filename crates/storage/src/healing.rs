@@ -1,9 +1,10 @@
-//! Keeps a store usable when the disk is full or the engine gives up.
+//! Keeps a store usable when the disk fills up or the engine fails.
 //!
-//! Engines take a failed write for the end: fjall refuses all writes afterwards, sled all reads as well. So puts stop before
-//! the disk is full (the reserve lets deletes go on, and the engine tidy up), and start again when there is space. An
-//! engine that failed all the same is closed and opened again by a thread of its own. Nobody waits for that: reads and writes are
-//! refused at once meanwhile, so that other replicas are asked.
+//! Engines treat a failed write as fatal: fjall then rejects all writes, and sled all reads as
+//! well. Puts are therefore rejected before the disk is full and resume when there is space. The
+//! reserve leaves room for deletes and compaction. If the engine fails anyway, a background thread
+//! closes and reopens it. Meanwhile reads and writes fail immediately, so that coordinators use
+//! other replicas.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -19,110 +20,117 @@ use crate::backend::{Backend, Batch, Scan, Stats};
 use crate::error::Error;
 use crate::problem::Problem;
 
-/// Puts stop when the disk has less than this left, or than its 16th if that is less. What two full logs hold goes into the
-/// engine all the same, through its journal and into its tables.
+/// Puts are rejected when less than this is free, or less than 1/16 of the disk if that is smaller.
+/// The reserve must fit two full WAL segments, which still go through the engine's journal into its
+/// tables.
 pub const RESERVE_BYTES: u64 = 256 << 20;
 
-/// How often free space is asked for while there are writes, at least after [`LOOK_EVERY_BYTES`] more.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Interval between free space checks during writes. A check also runs after every
+/// [`CHECK_EVERY_BYTES`] written.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-const LOOK_EVERY_BYTES: u64 = 4 << 20;
+const CHECK_EVERY_BYTES: u64 = 4 << 20;
 
-/// How often free space is asked for anyway.
-const LOOK_IDLE: Duration = Duration::from_secs(1);
+/// Interval between free space checks while idle.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a folder is left alone before its engine is opened once more; twice as long after each time in vain.
-const REST: Duration = Duration::from_secs(1);
+/// Minimum delay between attempts to reopen the engine. Doubles after each failed attempt.
+const MIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-const LONGEST_REST: Duration = Duration::from_secs(8);
+const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 
-/// An engine that takes longer to close and to open again has a disk that does not answer. Only a new process gets rid of it.
+/// Timeout for closing and reopening the engine. After it the disk counts as unresponsive, and only
+/// a process restart can recover.
 pub const MOST_REOPENING: Duration = Duration::from_secs(60);
 
-/// Free and total bytes of the disk; `None`: unknown, as if there were plenty.
+/// Returns the free and total bytes of the disk. `None` means unknown and is treated as enough
+/// space.
 pub type Space = Box<dyn Fn() -> Option<(u64, u64)> + Send + Sync>;
 
-/// Of the disk that `dir` lies on.
+/// Returns the free and total bytes of the file system that contains `dir`.
 pub(crate) fn space(dir: &Path) -> Option<(u64, u64)> {
     let disk = nix::sys::statvfs::statvfs(dir).ok()?;
     let block = disk.fragment_size();
     Some((disk.blocks_available() * block, disk.blocks() * block))
 }
 
-/// How much of a disk of `total` bytes puts leave alone.
+/// Returns the number of bytes that puts must leave free on a disk of `total` bytes.
 pub(crate) fn reserve(total: u64) -> u64 {
     RESERVE_BYTES.min(total / 16)
 }
 
-/// How much must be free before puts go on that were stopped: else each file that the engine lets go of would let in a few.
-fn enough(total: u64) -> u64 {
+/// Returns the free bytes required for puts to resume. Without this hysteresis, every file that the
+/// engine deletes would let a few puts through.
+fn resume_threshold(total: u64) -> u64 {
     reserve(total) + reserve(total) / 4
 }
 
-/// Opens the engine; told whether one that failed goes before it.
+/// Opens the engine. The argument is true if it replaces an engine that failed.
 pub type Opener = Box<dyn Fn(bool) -> Result<Box<dyn Backend>, Error> + Send + Sync>;
 
-/// An engine that is closed and opened again when it fails.
+/// An engine that is reopened when it fails.
 pub struct Healing {
     shared: Arc<Shared>,
-    healer: Option<JoinHandle<()>>,
+    thread: Option<JoinHandle<()>>,
 }
 
-/// What the thread that heals shares.
+/// State shared with the reopen thread.
 struct Shared {
-    /// None while it is opened again. Written only while it is broken, and then nobody waits to read it.
+    /// `None` during a reopen. Write-locked only while the engine is broken, and readers never
+    /// block on it.
     engine: RwLock<Option<Box<dyn Backend>>>,
     opener: Opener,
     space: Space,
     is_broken: AtomicBool,
-    /// Counts the engines; changes only under the write lock.
+    /// Incremented on each reopen, under the write lock of `engine`.
     generation: AtomicU64,
-    /// The engine that took the first write since the last push; 0: none. Another engine's push says nothing of it.
+    /// Generation that received the first write since the last push; 0 if none. A push in another
+    /// generation does not cover that write.
     unpushed: AtomicU64,
     failure: Mutex<Failure>,
-    /// Told when it fails, and when all ends.
+    /// Notified when the engine fails and on shutdown.
     failed: Condvar,
-    /// Held while the disk is asked.
-    room: Mutex<Room>,
-    /// Free and total bytes, when too few were free.
+    /// Locked during a free space check.
+    space_check: Mutex<SpaceCheck>,
+    /// Free and total bytes, if the last check found the disk full.
     full: Mutex<Option<(u64, u64)>>,
-    /// Whether it is so, for those who ask often.
+    /// Whether `full` is set, for lock-free reads on hot paths.
     is_full: AtomicBool,
-    /// Bytes that were written at once since the disk was asked.
-    at_once: AtomicU64,
+    /// Bytes written inline since the last free space check.
+    inline_bytes: AtomicU64,
 }
 
 #[derive(Default)]
 struct Failure {
-    /// Why the engine failed, or could not be opened again.
+    /// Why the engine failed or could not be reopened.
     what: String,
-    /// Since when it is being closed and opened.
+    /// When the current reopen started.
     reopening_since: Option<Instant>,
     is_closing: bool,
 }
 
 #[derive(Default)]
-struct Room {
-    looked: Option<Instant>,
+struct SpaceCheck {
+    checked_at: Option<Instant>,
     written: u64,
 }
 
-/// The engine in use.
-struct Held<'a> {
+/// A read guard on the current engine.
+struct EngineGuard<'a> {
     engine: MappedRwLockReadGuard<'a, Box<dyn Backend>>,
     generation: u64,
 }
 
 impl Shared {
-    fn engine(&self) -> Result<Held<'_>, Error> {
-        // Only who replaces a broken engine keeps others out.
-        let held = match self.is_broken.load(Ordering::Relaxed) {
+    fn engine(&self) -> Result<EngineGuard<'_>, Error> {
+        // Only the replacement of a broken engine takes the write lock.
+        let guard = match self.is_broken.load(Ordering::Relaxed) {
             true => None,
             false => self.engine.try_read(),
         };
-        let engine = held.and_then(|held| RwLockReadGuard::try_map(held, Option::as_ref).ok());
+        let engine = guard.and_then(|guard| RwLockReadGuard::try_map(guard, Option::as_ref).ok());
         match engine {
-            Some(engine) => Ok(Held {
+            Some(engine) => Ok(EngineGuard {
                 engine,
                 generation: self.generation.load(Ordering::Relaxed),
             }),
@@ -130,40 +138,41 @@ impl Shared {
         }
     }
 
-    fn engine_to_write(&self) -> Result<Held<'_>, Error> {
-        let held = self.engine()?;
+    fn engine_to_write(&self) -> Result<EngineGuard<'_>, Error> {
+        let guard = self.engine()?;
         let _ = self.unpushed.compare_exchange(
             0,
-            held.generation,
+            guard.generation,
             Ordering::Relaxed,
             Ordering::Relaxed,
         );
-        Ok(held)
+        Ok(guard)
     }
 
-    fn engine_to_push(&self) -> Result<Held<'_>, Error> {
-        // Whoever asks is told, so it is asked about those writes once.
+    fn engine_to_push(&self) -> Result<EngineGuard<'_>, Error> {
+        // The caller receives the outcome of these writes, so clear the record.
         let wrote = self.unpushed.swap(0, Ordering::Relaxed);
-        let held = self.engine()?;
-        if wrote != 0 && wrote != held.generation {
-            // The engine in use has nothing to do with it.
+        let guard = self.engine()?;
+        if wrote != 0 && wrote != guard.generation {
+            // The current engine is healthy, so do not mark it as failed.
             return Err(Error::Broken(
-                "the engine failed before these writes had left it".to_owned(),
+                "the engine failed before these writes were flushed".to_owned(),
             ));
         }
-        Ok(held)
+        Ok(guard)
     }
 
-    /// Engines panic where they find what they did not expect: that is a failure like others.
+    /// Runs `call` and marks the engine as failed on [`Error::Broken`]. Engines panic on unexpected
+    /// data, so a panic counts as that error.
     fn watch<T>(
         &self,
-        held: Held<'_>,
+        guard: EngineGuard<'_>,
         call: impl FnOnce(&dyn Backend) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let result = catch_unwind(AssertUnwindSafe(|| call(&**held.engine)))
+        let result = catch_unwind(AssertUnwindSafe(|| call(&**guard.engine)))
             .unwrap_or_else(|_| Err(Error::Broken("the engine panicked".to_owned())));
         if let Err(Error::Broken(what)) = &result {
-            // With the engine in hand: so it is not the next one that is taken for broken.
+            // The guard is still held, so this cannot mark a replacement engine as failed.
             self.fail(what);
         }
         result
@@ -177,16 +186,18 @@ impl Shared {
         }
     }
 
-    /// Refuses puts while the disk is as good as full.
-    fn make_room(&self, batch: &Batch) -> Result<(), Error> {
+    /// Rejects a batch of values while the disk is nearly full.
+    fn admit(&self, batch: &Batch) -> Result<(), Error> {
         if !batch.needs_room() {
             return Ok(());
         }
-        let mut room = self.room.lock();
-        room.written += batch.bytes() as u64 + self.at_once.swap(0, Ordering::Relaxed);
-        let is_fresh = room.looked.is_some_and(|at| at.elapsed() < LOOK_EVERY);
-        if !is_fresh || room.written >= LOOK_EVERY_BYTES {
-            self.look(&mut room);
+        let mut space_check = self.space_check.lock();
+        space_check.written += batch.bytes() as u64 + self.inline_bytes.swap(0, Ordering::Relaxed);
+        let is_fresh = space_check
+            .checked_at
+            .is_some_and(|at| at.elapsed() < CHECK_INTERVAL);
+        if !is_fresh || space_check.written >= CHECK_EVERY_BYTES {
+            self.check_space(&mut space_check);
         }
         match self.is_full() {
             true => Err(Error::Full),
@@ -194,12 +205,12 @@ impl Shared {
         }
     }
 
-    fn look(&self, room: &mut Room) {
-        room.looked = Some(Instant::now());
-        room.written = 0;
-        self.at_once.store(0, Ordering::Relaxed);
+    fn check_space(&self, space_check: &mut SpaceCheck) {
+        space_check.checked_at = Some(Instant::now());
+        space_check.written = 0;
+        self.inline_bytes.store(0, Ordering::Relaxed);
         let needed = match self.is_full() {
-            true => enough,
+            true => resume_threshold,
             false => reserve,
         };
         let seen = (self.space)();
@@ -212,24 +223,31 @@ impl Shared {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    /// Looks after the disk and the engine until all ends.
-    fn heal(&self) {
-        let mut rest = REST;
+    /// Monitors free space and reopens the engine after failures, until shutdown.
+    fn monitor(&self) {
+        let mut delay = MIN_RETRY_DELAY;
         let mut last = None;
         loop {
             let mut failure = self.failure.lock();
             while !failure.is_closing && !self.is_broken.load(Ordering::Relaxed) {
-                if self.failed.wait_for(&mut failure, LOOK_IDLE).timed_out() {
+                if self
+                    .failed
+                    .wait_for(&mut failure, IDLE_CHECK_INTERVAL)
+                    .timed_out()
+                {
                     drop(failure);
-                    let mut room = self.room.lock();
-                    if room.looked.is_none_or(|at| at.elapsed() >= LOOK_IDLE) {
-                        self.look(&mut room);
+                    let mut space_check = self.space_check.lock();
+                    if space_check
+                        .checked_at
+                        .is_none_or(|at| at.elapsed() >= IDLE_CHECK_INTERVAL)
+                    {
+                        self.check_space(&mut space_check);
                     }
-                    drop(room);
+                    drop(space_check);
                     failure = self.failure.lock();
                 }
             }
-            let again = last.map_or_else(Instant::now, |last: Instant| last + rest);
+            let again = last.map_or_else(Instant::now, |last: Instant| last + delay);
             while !failure.is_closing && Instant::now() < again {
                 self.failed.wait_until(&mut failure, again);
             }
@@ -238,21 +256,21 @@ impl Shared {
             }
             failure.reopening_since = Some(Instant::now());
             drop(failure);
-            rest = match self.reopen() {
-                true => REST,
-                false => (rest * 2).min(LONGEST_REST),
+            delay = match self.reopen() {
+                true => MIN_RETRY_DELAY,
+                false => (delay * 2).min(MAX_RETRY_DELAY),
             };
             last = Some(Instant::now());
         }
     }
 
-    /// Closes the engine, if there still is one, and opens it again; whether that worked.
+    /// Closes the engine, if it is open, and reopens it. Returns whether that succeeded.
     fn reopen(&self) -> bool {
-        // The old one goes first: it holds the folder's lock. It may panic once more.
+        // Drop the old engine first, because it holds the directory lock. It may panic again.
         let old = self.engine.write().take();
         let _ = catch_unwind(AssertUnwindSafe(move || drop(old)));
         let opened = (self.opener)(true);
-        // Before the failure, as whoever uses an engine takes them.
+        // Lock `engine` before `failure`, in the same order as the engine's users.
         let mut engine = self.engine.write();
         let mut failure = self.failure.lock();
         failure.reopening_since = None;
@@ -261,7 +279,10 @@ impl Shared {
                 *engine = Some(fresh);
                 self.generation.fetch_add(1, Ordering::Relaxed);
                 self.is_broken.store(false, Ordering::Relaxed);
-                tracing::info!("the storage was opened again, after: {}", failure.what);
+                tracing::info!(
+                    "the storage engine was opened again after a failure: {}",
+                    failure.what
+                );
                 true
             }
             Err(error) => {
@@ -271,14 +292,14 @@ impl Shared {
         }
     }
 
-    /// Whether the disk keeps the engine from closing or opening.
+    /// Returns whether the current reopen has timed out.
     fn is_lost(&self) -> bool {
         let since = self.failure.lock().reopening_since;
         since.is_some_and(|since| since.elapsed() > MOST_REOPENING)
     }
 }
 
-/// Without what every failure is called.
+/// Returns the error's message without the generic "storage failed" prefix.
 fn reason(error: Error) -> String {
     match error {
         Error::Broken(what) => what,
@@ -287,7 +308,7 @@ fn reason(error: Error) -> String {
 }
 
 impl Healing {
-    /// Opens the engine.
+    /// Opens the engine and starts the thread that reopens it after failures.
     pub fn open(opener: Opener, space: Space) -> Result<Healing, Error> {
         let engine = opener(false)?;
         let shared = Arc::new(Shared {
@@ -299,19 +320,19 @@ impl Healing {
             unpushed: AtomicU64::new(0),
             failure: Mutex::default(),
             failed: Condvar::new(),
-            room: Mutex::default(),
+            space_check: Mutex::default(),
             full: Mutex::default(),
             is_full: AtomicBool::new(false),
-            at_once: AtomicU64::new(0),
+            inline_bytes: AtomicU64::new(0),
         });
-        let of_healer = Arc::clone(&shared);
-        let healer = std::thread::Builder::new()
+        let thread_shared = Arc::clone(&shared);
+        let thread = std::thread::Builder::new()
             .name("rkv-healer".to_owned())
-            .spawn(move || of_healer.heal())
+            .spawn(move || thread_shared.monitor())
             .map_err(|error| Error::from_io(&error))?;
         Ok(Healing {
             shared,
-            healer: Some(healer),
+            thread: Some(thread),
         })
     }
 }
@@ -320,45 +341,46 @@ impl Drop for Healing {
     fn drop(&mut self) {
         self.shared.failure.lock().is_closing = true;
         self.shared.failed.notify_all();
-        // Else it would be waited for as long as the disk.
+        // Joining would block for as long as the disk is unresponsive.
         if !self.shared.is_lost() {
-            let _ = self.healer.take().map(JoinHandle::join);
+            let _ = self.thread.take().map(JoinHandle::join);
         }
     }
 }
 
 impl Backend for Healing {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let held = self.shared.engine()?;
-        self.shared.watch(held, |engine| engine.get(key))
+        let guard = self.shared.engine()?;
+        self.shared.watch(guard, |engine| engine.get(key))
     }
 
     fn expect(&self, keys: &[&[u8]]) {
-        if let Ok(held) = self.shared.engine() {
-            held.engine.expect(keys);
+        if let Ok(guard) = self.shared.engine() {
+            guard.engine.expect(keys);
         }
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        self.shared.make_room(batch)?;
-        let held = self.shared.engine_to_write()?;
-        self.shared.watch(held, |engine| engine.apply(batch))
+        self.shared.admit(batch)?;
+        let guard = self.shared.engine_to_write()?;
+        self.shared.watch(guard, |engine| engine.apply(batch))
     }
 
     fn takes_at_once(&self) -> bool {
-        let held = self.shared.engine();
-        held.is_ok_and(|held| held.engine.takes_at_once())
+        let guard = self.shared.engine();
+        guard.is_ok_and(|guard| guard.engine.takes_at_once())
     }
 
-    /// Whoever writes much now and then takes the usual way, which asks for free space.
+    /// Declines after a few megabytes, which sends a write through the writer thread and triggers a
+    /// free space check.
     fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
         let shared = &self.shared;
-        if shared.is_full() || shared.at_once.load(Ordering::Relaxed) >= LOOK_EVERY_BYTES {
+        if shared.is_full() || shared.inline_bytes.load(Ordering::Relaxed) >= CHECK_EVERY_BYTES {
             return None;
         }
-        let held = shared.engine().ok()?;
+        let guard = shared.engine().ok()?;
         let (mut applied, mut bytes) = (None, 0);
-        let watched = shared.watch(held, |engine| {
+        let watched = shared.watch(guard, |engine| {
             applied = engine.apply_at_once(&mut || {
                 let batch = make();
                 bytes = batch.bytes() as u64;
@@ -366,7 +388,7 @@ impl Backend for Healing {
             });
             applied.clone().unwrap_or(Ok(()))
         });
-        shared.at_once.fetch_add(bytes, Ordering::Relaxed);
+        shared.inline_bytes.fetch_add(bytes, Ordering::Relaxed);
         match (applied, watched) {
             (None, Ok(())) => None,
             (_, watched) => Some(watched),
@@ -374,12 +396,12 @@ impl Backend for Healing {
     }
 
     fn push_at_once(&self) -> Option<Result<(), Error>> {
-        let held = match self.shared.engine() {
-            Ok(held) => held,
+        let guard = match self.shared.engine() {
+            Ok(guard) => guard,
             Err(error) => return Some(Err(error)),
         };
         let mut pushed = None;
-        let watched = self.shared.watch(held, |engine| {
+        let watched = self.shared.watch(guard, |engine| {
             pushed = engine.push_at_once();
             pushed.clone().unwrap_or(Ok(()))
         });
@@ -394,18 +416,18 @@ impl Backend for Healing {
     }
 
     fn push(&self) -> Result<(), Error> {
-        let held = self.shared.engine_to_push()?;
-        self.shared.watch(held, |engine| engine.push())
+        let guard = self.shared.engine_to_push()?;
+        self.shared.watch(guard, |engine| engine.push())
     }
 
     fn sync(&self) -> Result<(), Error> {
-        let held = self.shared.engine_to_push()?;
-        self.shared.watch(held, |engine| engine.sync())
+        let guard = self.shared.engine_to_push()?;
+        self.shared.watch(guard, |engine| engine.sync())
     }
 
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
         match self.shared.engine() {
-            Ok(held) => held.engine.scan(start, end),
+            Ok(guard) => guard.engine.scan(start, end),
             Err(error) => Box::new(std::iter::once(Err(error))),
         }
     }
@@ -417,31 +439,33 @@ impl Backend for Healing {
         entries: usize,
         bytes: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let held = self.shared.engine()?;
+        let guard = self.shared.engine()?;
         self.shared
-            .watch(held, |engine| engine.page(start, end, entries, bytes))
+            .watch(guard, |engine| engine.page(start, end, entries, bytes))
     }
 
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
-        let held = self.shared.engine_to_write()?;
+        let guard = self.shared.engine_to_write()?;
         self.shared
-            .watch(held, |engine| engine.drop_range(start, end))
+            .watch(guard, |engine| engine.drop_range(start, end))
     }
 
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
-        let held = self.shared.engine()?;
-        self.shared.watch(held, |engine| engine.tidy(live, prepare))
+        let guard = self.shared.engine()?;
+        self.shared
+            .watch(guard, |engine| engine.tidy(live, prepare))
     }
 
     fn take_damaged(&self) -> Vec<Bytes> {
-        let held = self.shared.engine();
-        held.map(|held| held.engine.take_damaged())
+        let guard = self.shared.engine();
+        guard
+            .map(|guard| guard.engine.take_damaged())
             .unwrap_or_default()
     }
 
     fn stats(&self) -> Stats {
-        let held = self.shared.engine();
-        held.map(|held| held.engine.stats()).unwrap_or_default()
+        let guard = self.shared.engine();
+        guard.map(|guard| guard.engine.stats()).unwrap_or_default()
     }
 
     fn problems(&self) -> Vec<Problem> {
@@ -473,9 +497,8 @@ mod tests {
         batch
     }
 
-    /// Lost without it: a full disk ends the engine, or the node stays read-only when there is space again.
     #[test]
-    fn a_full_disk_refuses_puts_and_clears_by_itself() {
+    fn full_disk_rejects_puts_until_space_is_freed() {
         let free = Arc::new(AtomicU64::new(1 << 40));
         let seen = Arc::clone(&free);
         let healing = Healing::open(
@@ -500,7 +523,8 @@ mod tests {
         until(false);
     }
 
-    /// Fails at writes while it is told to, and panics at one key, as an engine does on a page that makes no sense.
+    /// An engine that fails writes on demand and panics on one key, as a real engine does on a
+    /// corrupt page.
     struct Failing(Memory, Arc<AtomicBool>);
 
     impl Backend for Failing {
@@ -528,9 +552,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: an engine's panic ends the thread that reads or writes, and with it the node.
     #[test]
-    fn an_engine_that_panics_is_opened_afresh() {
+    fn engine_is_reopened_after_panic() {
         let opener: Opener = Box::new(|_| Ok(Box::new(Failing(Memory::new(), Arc::default()))));
         let healing = Healing::open(opener, Box::new(|| None)).unwrap();
         healing.apply(&put("old")).unwrap();
@@ -538,7 +561,7 @@ mod tests {
         while healing.get(b"k").is_err() {
             std::thread::yield_now();
         }
-        // Nothing is left of the first engine: so it is another that takes this.
+        // The old entry is gone, which shows that this is a new engine.
         assert_eq!(healing.get(b"old").unwrap(), None);
         healing.apply(&put("k")).unwrap();
         assert_eq!(healing.get(b"k").unwrap(), Some(Bytes::from("v")));
@@ -548,10 +571,9 @@ mod tests {
         count.load(Ordering::Relaxed)
     }
 
-    /// Lost without it: one failed write, and the node stores nothing until somebody restarts it; or each write after a failure
-    /// closes the engine that replaced the broken one.
+    /// Also verifies that later writes do not close the replacement.
     #[test]
-    fn a_broken_engine_is_replaced_once() {
+    fn failed_engine_is_replaced_once() {
         let (failing, opened) = (
             Arc::new(AtomicBool::new(false)),
             Arc::new(AtomicU64::new(0)),
@@ -568,8 +590,8 @@ mod tests {
         healing.apply(&put("a")).unwrap();
         failing.store(true, Ordering::Relaxed);
         assert!(matches!(healing.apply(&put("b")), Err(Error::Broken(_))));
-        assert!(healing.push().is_err(), "nobody knows where that write is");
-        assert!(healing.get(b"a").is_err(), "another replica is to be asked");
+        assert!(healing.push().is_err(), "the write's outcome is unknown");
+        assert!(healing.get(b"a").is_err(), "reads fail during a reopen");
         assert_eq!(healing.problems().len(), 1);
         while count(&opened) < 2 {
             std::thread::yield_now();
@@ -589,7 +611,7 @@ mod tests {
         assert_eq!(count(&opened), opened_until_now);
     }
 
-    /// Takes as long to close as a disk takes that does not answer.
+    /// An engine that blocks on close, as on an unresponsive disk.
     struct Hanging(Failing, Arc<Mutex<()>>);
 
     impl Backend for Hanging {
@@ -619,25 +641,24 @@ mod tests {
         }
     }
 
-    /// Lost without it: reads wait for the end of an engine that the disk holds up, where other replicas could answer.
     #[test]
-    fn nobody_waits_for_the_end_of_a_broken_engine() {
+    fn requests_do_not_wait_for_failed_engine_to_close() {
         let disk = Arc::new(Mutex::new(()));
-        let of_engine = Arc::clone(&disk);
+        let engine_disk = Arc::clone(&disk);
         let opener: Opener = Box::new(move |_| {
             let failing = Failing(Memory::new(), Arc::default());
-            Ok(Box::new(Hanging(failing, Arc::clone(&of_engine))))
+            Ok(Box::new(Hanging(failing, Arc::clone(&engine_disk))))
         });
         let healing = Healing::open(opener, Box::new(|| None)).unwrap();
-        let held = disk.lock();
+        let guard = disk.lock();
         assert!(healing.get(b"bad").is_err());
         while healing.shared.failure.lock().reopening_since.is_none() {
             std::thread::yield_now();
         }
-        // Would wait for ever.
+        // These calls would deadlock if they waited for the engine.
         assert!(healing.get(b"k").is_err() && healing.apply(&put("k")).is_err());
         assert!(!healing.is_lost(), "a minute has not passed");
-        drop(held);
+        drop(guard);
         while healing.get(b"k").is_err() {
             std::thread::yield_now();
         }

@@ -1,14 +1,29 @@
-//! Storage engines behind one contract, and the writer that commits for all of them.
+//! Storage engines behind a common interface, with a write-ahead log (WAL) and group commit.
 //!
-//! **Invariant:** jobs are applied whole and in the order in which they were submitted, each completes exactly once, and on
-//! a disk backend a completed job has left the process.
+//! **Invariant:** jobs are applied atomically and in submission order, and each completes exactly
+//! once. On a disk backend, a completed job has been flushed to the operating system.
 //!
-//! In reading order: [`order`] the order of entries · [`error`] errors of a store · [`backend`] the contract · [`memory`],
-//! [`sled`], [`fjall`] one engine each · [`cached`] recently used entries · [`checked`] checksums · [`logged`] a log in
-//! front of an engine · [`healing`] full disks and failed engines · [`open`](mod@open) opens the engine of a folder ·
-//! [`store`] the store as others see it · [`direct`] without a thread · [`commit`] with group commit · `commit_wait` how long
-//! that waits, `backoff` how rarely when that is in vain · [`prefetch`] prefetches memory · [`problem`] what is wrong, in words · `pace` whether writes wait for the disk
-//! · [`faults`] failures on purpose. `README.md` in this crate says what each layer promises.
+//! Modules, in reading order:
+//!
+//! - [`order`]: key encoding and sort order.
+//! - [`error`]: error types.
+//! - [`backend`]: the engine interface.
+//! - [`memory`], [`sled`], [`fjall`]: the engines. `preimage` adds snapshots to sled.
+//! - [`cached`]: a cache of recently used entries.
+//! - [`checked`]: value checksums.
+//! - [`logged`]: the WAL and memtables in front of an engine.
+//! - [`healing`]: handling of full disks, and reopening of failed engines.
+//! - [`open`](mod@open): opens a data directory and assembles these layers.
+//! - [`store`]: the interface that the rest of a node uses.
+//! - [`direct`]: the store for volatile engines, without a writer thread.
+//! - [`commit`]: the store for disk engines, with group commit.
+//! - `commit_wait`, `backoff`: how long and how often group commit waits for more writes.
+//! - [`prefetch`]: CPU cache prefetching.
+//! - [`problem`]: problem reports for operators.
+//! - `disk_latency`: slow disk detection.
+//! - [`faults`]: fault injection.
+//!
+//! This crate's `README.md` describes the guarantees of each layer.
 
 pub mod backend;
 mod backoff;
@@ -17,6 +32,7 @@ pub mod checked;
 pub mod commit;
 mod commit_wait;
 pub mod direct;
+mod disk_latency;
 pub mod error;
 pub mod faults;
 pub mod fjall;
@@ -25,7 +41,6 @@ pub mod logged;
 pub mod memory;
 pub mod open;
 pub mod order;
-mod pace;
 pub mod prefetch;
 mod preimage;
 pub mod problem;

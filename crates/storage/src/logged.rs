@@ -1,20 +1,31 @@
-//! A log and a table in memory in front of an engine on disk.
+//! A write-ahead log (WAL) and memtables in front of a disk engine.
 //!
-//! In a log, which is what a push and a sync are about, and in a table in memory, where reads look first. When a log is full its
-//! table is sealed, another log begins with a table of its own, and a thread brings the sealed one into the engine: each key
-//! once, however often it was written, and neighbours together. Then that log's file waits to be the next one's. An engine's own journal and
-//! memory would cost each write several times as much, mostly for a place among some hundred thousand others.
+//! ```text
+//! apply --+--> WAL segment N (push, sync)       WAL segment N-1 --> retired, file reused
+//!         +--> active memtable ---- seal ---->  sealed memtable --> flushed to the engine
 //!
-//! **Invariant:** what was applied is in the engine, synced, or in a log that is not retired. Logs are retired in their order, and a
-//! log is synced before the next one begins. So after a crash the logs that are left, replayed in their order over the
-//! engine, come to a beginning of what was applied, with all of it that was synced. Where logs and engine show that they do not,
-//! whoever opens them is told first, and may have what is left ([`Missing`]).
+//! get: active memtable, then sealed memtable, then engine
+//! ```
 //!
-//! Whatever fails here fails for good, as a file whose sync has failed once may say later that all is well: nothing is
-//! taken until it is opened afresh, which brings into the engine what the logs hold.
+//! A write goes to the current WAL segment (a "log" in the code) and to the active memtable. When
+//! the segment is full, its memtable is sealed and a new segment starts with an empty one. A
+//! background thread flushes the sealed memtable to the engine, writing each key once, in slot
+//! order. The segment is then retired and its file is reused. Writing directly to the engine's
+//! journal and memtable would cost several times as much, mostly for the insert among hundreds of
+//! thousands of entries.
 //!
-//! Beside this file: `log` how batches stand in a file · `number` which logs the engine holds · `layers` what tables and engine
-//! amount to.
+//! **Invariant:** every applied write is either synced in the engine or contained in a segment that
+//! is not retired. Segments are retired in order, and each is synced before the next one starts.
+//! Replaying the remaining segments after a crash therefore yields a prefix of the applied writes
+//! that includes all synced ones. If recovery finds otherwise, it first notifies the caller, which
+//! may accept the remaining data (see [`Missing`]).
+//!
+//! Every failure is permanent, because a file whose sync has failed may report success on the next
+//! attempt. Writes are rejected until the WAL is reopened and replayed.
+//!
+//! - `log`: the segment file format.
+//! - `number`: tracks which segments the engine contains.
+//! - `layers`: merges memtables and engine for range reads.
 
 mod layers;
 mod log;
@@ -36,84 +47,88 @@ use crate::error::Error;
 use crate::healing;
 use crate::memory::Memory;
 
-use layers::{Laid, Over, lay_over, value};
+use layers::{MergedScan, Overlay, merge_page, value};
 use log::{Log, Name};
 
-/// A log is full with so many bytes; two of that are replayed in a second or so.
+/// Size of a full WAL segment in bytes. Two segments are replayed in about a second.
 pub const LOG_BYTES: u64 = 64 << 20;
 
-/// A file for the second log is prepared when the first has this part of its bytes: who writes little needs none.
+/// The second segment's file is preallocated once the first segment is 1/8 full, so that a store
+/// with few writes needs none.
 const PREPARE_FROM: u64 = 8;
 
-/// The engine gets a sealed table in batches of about so many bytes.
+/// Approximate size in bytes of the batches in which a memtable is flushed to the engine.
 const DRAIN_BYTES: usize = 1 << 20;
 
-/// Whoever writes at once waits no longer for others that do: else the usual way is quicker.
-const MOST_WAIT: Duration = Duration::from_micros(100);
+/// Maximum time that an inline write waits for a lock. Beyond it, the writer thread is faster.
+const MAX_LOCK_WAIT: Duration = Duration::from_micros(100);
 
-/// Told of synced writes that are missing, before anything goes that shows it. An error ends the opening.
+/// A callback that reports missing synced writes, before recovery destroys the evidence. Returning
+/// an error aborts the open.
 pub type Missing<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
 
-/// For an opening that is to fail where synced writes are missing.
-pub(crate) fn refuse(what: &str) -> Result<(), Error> {
+/// A [`Missing`] callback that aborts the open.
+pub(crate) fn fail_on_missing(what: &str) -> Result<(), Error> {
     Err(Error::Corrupt(what.to_owned()))
 }
 
-/// An engine behind a log.
+/// An engine behind a WAL.
 pub struct Logged<B: Backend> {
     shared: Arc<Shared<B>>,
-    /// Whether the file of the second log of this life was asked for.
-    has_asked: AtomicBool,
-    /// Who has it writes: nothing else is applied meanwhile.
+    /// Whether preallocation of the second segment's file has been requested since opening.
+    file_requested: AtomicBool,
+    /// The current segment. Holding this lock excludes all other writes.
     log: Mutex<Log>,
-    /// Held while records are written without the log in hand, and taken before the log.
+    /// Held while records are written to the file without holding `log`. Lock it before `log`.
     pushing: Mutex<()>,
-    /// Held over each sync, and taken before the others: of two at once one might hear of the other's failure in its stead.
+    /// Held during each sync, because of two concurrent syncs only one might see an I/O error. Lock
+    /// it before the other locks.
     syncing: Mutex<()>,
     drain: Option<JoinHandle<()>>,
 }
 
-/// What the thread that brings tables into the engine shares.
+/// State shared with the flush thread.
 struct Shared<B> {
     engine: B,
     dir: PathBuf,
     log_bytes: u64,
-    /// Nobody waits for the log or for a turn who has it.
+    /// Never wait for `log` or `flush` while holding this lock.
     tables: RwLock<Tables>,
-    turn: Mutex<Turn>,
-    turned: Condvar,
-    /// Held by whoever writes to the engine.
-    into_engine: Mutex<()>,
-    /// Why nothing is taken any more.
+    flush: Mutex<FlushState>,
+    flush_changed: Condvar,
+    /// Held while writing to the engine.
+    engine_write: Mutex<()>,
+    /// The error that made the WAL reject all further writes.
     failed: Mutex<Option<Error>>,
 }
 
-/// What was applied and may not be in the engine. Under each key a value or that there is none, as the log puts it.
+/// Writes that may not be in the engine yet. Each key maps to a value or a tombstone, in the WAL's
+/// encoding.
 struct Tables {
     active: Arc<Memory>,
-    /// Of the log before; on its way into the engine.
+    /// The previous segment's memtable, while it is flushed to the engine.
     sealed: Option<Arc<Memory>>,
 }
 
 #[derive(Default)]
-struct Turn {
-    /// The log whose table is sealed.
+struct FlushState {
+    /// The segment whose memtable is sealed.
     sealed: Option<Name>,
-    /// A file for the next log is to be prepared.
+    /// Whether a file should be preallocated for the next segment.
     wants_file: bool,
     is_closing: bool,
 }
 
 impl Tables {
-    /// What is held under `key`: `None`: the engine knows.
+    /// Returns the value of `key`, `Some(None)` for a tombstone, or `None` if no memtable has it.
     fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
-        let copy = |held: &[u8]| log::value_of(held).map(Bytes::copy_from_slice);
+        let copy = |stored: &[u8]| log::value_of(stored).map(Bytes::copy_from_slice);
         let sealed = || self.sealed.as_ref()?.seen(key, copy);
         self.active.seen(key, copy).or_else(sealed)
     }
 
-    /// What is below first.
-    fn upwards(&self) -> impl Iterator<Item = &Memory> {
+    /// Returns the memtables, oldest first.
+    fn oldest_first(&self) -> impl Iterator<Item = &Memory> {
         self.sealed
             .iter()
             .chain([&self.active])
@@ -126,7 +141,7 @@ impl<B: Backend> Shared<B> {
         self.failed.lock().clone().map_or(Ok(()), Err)
     }
 
-    /// From now on nothing is taken.
+    /// Rejects all further writes and returns the error that they will get.
     fn fail(&self, error: &Error) -> Error {
         let what = match error {
             Error::Broken(what) => what.clone(),
@@ -137,9 +152,10 @@ impl<B: Backend> Shared<B> {
             .lock()
             .get_or_insert(Error::Broken(what))
             .clone();
-        // Taken, so that whoever looked before and waits now hears of it.
-        let _turn = self.turn.lock();
-        self.turned.notify_all();
+        // Take the lock so that a thread between its check and its wait cannot miss the
+        // notification.
+        let _flush = self.flush.lock();
+        self.flush_changed.notify_all();
         failed
     }
 
@@ -147,24 +163,24 @@ impl<B: Backend> Shared<B> {
         self.fail(&Error::from_io(error))
     }
 
-    /// Brings a table into the engine, and retires its log.
-    fn bring(&self, table: &Memory, log: Name) -> Result<(), Error> {
+    /// Flushes a memtable to the engine, syncs the engine and retires the segment.
+    fn flush_table(&self, table: &Memory, log: Name) -> Result<(), Error> {
         let mut batch = Batch::default();
         let apply = |batch: &mut Batch| {
-            let _mine = self.into_engine.lock();
+            let _guard = self.engine_write.lock();
             let applied = self.engine.apply(batch);
             batch.ops.clear();
             applied
         };
         let (mut bytes, mut number) = (0, None);
         for entries in table.by_slot() {
-            for (key, held) in entries {
+            for (key, stored) in entries {
                 if key == number::KEY {
-                    number = value(&held).map(|value| (key, value));
+                    number = value(&stored).map(|value| (key, value));
                     continue;
                 }
-                bytes += key.len() + held.len();
-                match value(&held) {
+                bytes += key.len() + stored.len();
+                match value(&stored) {
                     Some(value) => batch.put(key, value),
                     None => batch.delete(key),
                 }
@@ -174,7 +190,7 @@ impl<B: Backend> Shared<B> {
                 bytes = 0;
             }
         }
-        // Last, so that an engine that has it has all the others.
+        // Write the segment number last, so that its presence implies all other entries.
         if let Some((key, value)) = number {
             batch.put(key, value);
         }
@@ -183,38 +199,38 @@ impl<B: Backend> Shared<B> {
         log::retire(&self.dir, log).map_err(|error| Error::from_io(&error))
     }
 
-    /// Has the next log begin in a file whose blocks are there; not where that would take what puts need soon.
+    /// Preallocates the next segment's file, unless that would leave too little space for puts.
     fn prepare(&self) {
         let has_room = |(free, total)| free >= self.log_bytes + 2 * healing::reserve(total);
         if !healing::space(&self.dir).is_some_and(has_room) {
             return;
         }
-        let goes_on = || {
-            let turn = self.turn.lock();
-            turn.sealed.is_none() && !turn.is_closing
+        let should_continue = || {
+            let flush = self.flush.lock();
+            flush.sealed.is_none() && !flush.is_closing
         };
-        if let Err(error) = log::prepare(&self.dir, self.log_bytes, goes_on) {
-            tracing::warn!(%error, "no file could be prepared for the next log: its syncs will take longer");
+        if let Err(error) = log::prepare(&self.dir, self.log_bytes, should_continue) {
+            tracing::warn!(%error, "failed to preallocate the next WAL segment; its syncs will be slower");
         }
     }
 
-    /// Brings each table that is sealed into the engine, until it closes or that fails.
+    /// Flushes sealed memtables to the engine until shutdown or the first failure.
     fn drain(&self) {
         loop {
             let sealed = {
-                let mut turn = self.turn.lock();
+                let mut flush = self.flush.lock();
                 loop {
-                    let sealed = turn.sealed;
+                    let sealed = flush.sealed;
                     if sealed.is_some() {
                         break sealed;
                     }
-                    if turn.is_closing {
+                    if flush.is_closing {
                         return;
                     }
-                    if std::mem::take(&mut turn.wants_file) {
+                    if std::mem::take(&mut flush.wants_file) {
                         break None;
                     }
-                    self.turned.wait(&mut turn);
+                    self.flush_changed.wait(&mut flush);
                 }
             };
             let Some(name) = sealed else {
@@ -222,44 +238,45 @@ impl<B: Backend> Shared<B> {
                 continue;
             };
             let table = self.tables.read().sealed.clone();
-            let bring = || table.map_or(Ok(()), |table| self.bring(&table, name));
-            let brought = catch_unwind(AssertUnwindSafe(bring))
+            let flush_table = || table.map_or(Ok(()), |table| self.flush_table(&table, name));
+            let flushed = catch_unwind(AssertUnwindSafe(flush_table))
                 .unwrap_or_else(|_| Err(Error::Broken("the engine panicked".to_owned())));
-            if let Err(error) = brought {
-                tracing::error!(%error, "writes could not be brought from the log into the engine");
+            if let Err(error) = flushed {
+                tracing::error!(%error, "failed to flush the memtable to the engine; rejecting writes");
                 self.fail(&error);
                 return;
             }
             let emptied = self.tables.write().sealed.take();
-            self.turn.lock().sealed = None;
-            self.turned.notify_all();
+            self.flush.lock().sealed = None;
+            self.flush_changed.notify_all();
             drop(emptied);
         }
     }
 
-    /// Waits until no table is sealed.
-    fn wait_for_turn(&self) -> Result<(), Error> {
-        let mut turn = self.turn.lock();
-        while turn.sealed.is_some() {
+    /// Waits until the sealed memtable, if any, has been flushed.
+    fn wait_for_flush(&self) -> Result<(), Error> {
+        let mut flush = self.flush.lock();
+        while flush.sealed.is_some() {
             self.check()?;
-            self.turned.wait(&mut turn);
+            self.flush_changed.wait(&mut flush);
         }
         self.check()
     }
 }
 
 impl<B: Backend> Logged<B> {
-    /// `engine` behind logs in `dir`. What they hold is in it when this returns. Fails where synced writes are missing.
+    /// Opens the WAL in `dir` and replays it into `engine`. Fails if synced writes are missing.
     pub fn open(engine: B, dir: &Path) -> Result<Logged<B>, Error> {
         Logged::with_logs_of(LOG_BYTES, engine, dir)
     }
 
-    /// The same with logs that are full sooner or later than with [`LOG_BYTES`].
+    /// Like [`Logged::open`], with segments of `log_bytes` instead of [`LOG_BYTES`].
     pub fn with_logs_of(log_bytes: u64, engine: B, dir: &Path) -> Result<Logged<B>, Error> {
-        Logged::with_what_is_left(log_bytes, engine, dir, &refuse)
+        Logged::with_what_is_left(log_bytes, engine, dir, &fail_on_missing)
     }
 
-    /// The same, with all that can be read of the logs and the engine when `missing` agrees.
+    /// Like [`Logged::with_logs_of`], but reports missing writes to `missing` and, if that returns
+    /// `Ok`, recovers all readable data.
     pub fn with_what_is_left(
         log_bytes: u64,
         engine: B,
@@ -267,44 +284,44 @@ impl<B: Backend> Logged<B> {
         missing: Missing<'_>,
     ) -> Result<Logged<B>, Error> {
         let from_io = |error: io::Error| Error::from_io(&error);
-        log::make_folder(dir).map_err(from_io)?;
-        log::forget_draft(dir);
-        let left = log::left(dir).map_err(from_io)?;
-        let proven = number::proven(dir, &left).map_err(from_io)?;
-        let mut held = number::held(&engine)?;
-        let is_behind = held < proven;
+        log::create_dir(dir).map_err(from_io)?;
+        log::remove_draft(dir);
+        let unretired = log::unretired(dir).map_err(from_io)?;
+        let proven = number::proven(dir, &unretired).map_err(from_io)?;
+        let mut stored = number::last_flushed(&engine)?;
+        let is_behind = stored < proven;
         if is_behind {
             missing(&format!(
-                "the engine held log {proven} and now holds no more than log {held}"
+                "the engine had synced WAL segment {proven} but now contains only segments up to {stored}"
             ))?;
-            held = proven;
+            stored = proven;
         }
-        let damaged = log::replay(dir, &left, |mut batch| {
-            held = held.max(number::take(&mut batch).unwrap_or(0));
+        let damaged = log::replay(dir, &unretired, |mut batch| {
+            stored = stored.max(number::take(&mut batch).unwrap_or(0));
             engine.apply(&batch)
         })?;
-        for (log, whole) in &damaged {
+        for (log, valid_bytes) in &damaged {
             missing(&format!(
-                "log {log} is damaged behind byte {whole}: what was synced there cannot be read"
+                "WAL segment {log} is corrupt after byte {valid_bytes}: synced writes cannot be read"
             ))?;
         }
-        if !left.is_empty() || is_behind {
-            if held > 0 {
-                number::tell(&engine, held)?;
+        if !unretired.is_empty() || is_behind {
+            if stored > 0 {
+                number::set_last_flushed(&engine, stored)?;
             }
             engine.sync()?;
         }
-        for name in &left {
+        for name in &unretired {
             let done = match damaged.contains_key(&name.number) {
-                true => log::keep(dir, *name),
+                true => log::quarantine(dir, *name),
                 false => log::retire(dir, *name),
             };
             done.map_err(from_io)?;
         }
-        // Also above those whose files are gone.
-        let number = log::unused(dir).map_err(from_io)?.max(held + 1);
+        // Also skip the numbers of segments whose files are gone.
+        let number = log::next_number(dir).map_err(from_io)?.max(stored + 1);
         let mut log = Log::begin(dir, number).map_err(from_io)?;
-        log.before = held;
+        log.before = stored;
         let tables = Tables {
             active: Arc::default(),
             sealed: None,
@@ -314,19 +331,19 @@ impl<B: Backend> Logged<B> {
             dir: dir.to_owned(),
             log_bytes,
             tables: RwLock::new(tables),
-            turn: Mutex::default(),
-            turned: Condvar::new(),
-            into_engine: Mutex::new(()),
+            flush: Mutex::default(),
+            flush_changed: Condvar::new(),
+            engine_write: Mutex::new(()),
             failed: Mutex::new(None),
         });
-        let of_drain = Arc::clone(&shared);
+        let thread_shared = Arc::clone(&shared);
         let drain = std::thread::Builder::new()
             .name("rkv-drain".to_owned())
-            .spawn(move || of_drain.drain())
+            .spawn(move || thread_shared.drain())
             .map_err(from_io)?;
         Ok(Logged {
             shared,
-            has_asked: AtomicBool::new(false),
+            file_requested: AtomicBool::new(false),
             log: Mutex::new(log),
             pushing: Mutex::new(()),
             syncing: Mutex::new(()),
@@ -338,27 +355,28 @@ impl<B: Backend> Logged<B> {
         log.bytes() > 0 && log.bytes() + batch.bytes() as u64 > self.shared.log_bytes
     }
 
-    /// Adds a batch to the log and the table.
+    /// Adds a batch to the segment and the active memtable.
     fn add(&self, log: &mut Log, batch: &Batch) {
         let table = Arc::clone(&self.shared.tables.read().active);
         if batch.ops.len() > 1 {
-            // A large group's places are all fetched before the first is needed.
+            // Prefetch the memtable positions of all keys before the first insert.
             let keys: Vec<&[u8]> = batch.ops.iter().map(|op| &op.key()[..]).collect();
             table.expect(&keys);
         }
-        let hold = |key: &[u8], held: &[u8]| table.put(key, held);
+        let hold = |key: &[u8], stored: &[u8]| table.put(key, stored);
         if log.bytes() == 0 {
             let first = number::begin(batch, log.name().number, log.before);
             log.add(&first, hold);
         } else {
             log.add(batch, hold);
         }
-        if !self.has_asked.load(Ordering::Relaxed) {
-            self.ask_for_file(log);
+        if !self.file_requested.load(Ordering::Relaxed) {
+            self.request_file(log);
         }
     }
 
-    /// Hands all records to the operating system; what is applied meanwhile does not wait for that. `pushing` is held.
+    /// Flushes all records to the operating system without blocking concurrent writes. The caller
+    /// must hold `pushing`.
     fn write_out(&self) -> Result<(), Error> {
         self.shared.check()?;
         let unwritten = self.log.lock().take_unwritten();
@@ -366,27 +384,29 @@ impl<B: Backend> Logged<B> {
             unwritten.fill_block();
             let written = unwritten.write();
             written.map_err(|error| self.shared.fail_io(&error))?;
-            self.log.lock().give_back(unwritten);
+            self.log.lock().recycle(unwritten);
         }
         Ok(())
     }
 
-    /// The second log finds no file that was one before: it is asked for when there is enough to write for one.
-    fn ask_for_file(&self, log: &Log) {
+    /// Requests a preallocated file once enough has been written, because the second segment has no
+    /// retired file to reuse.
+    fn request_file(&self, log: &Log) {
         let is_due = log.bytes() > self.shared.log_bytes / PREPARE_FROM;
-        if is_due && !self.has_asked.swap(true, Ordering::Relaxed) {
-            self.shared.turn.lock().wants_file = true;
-            self.shared.turned.notify_all();
+        if is_due && !self.file_requested.swap(true, Ordering::Relaxed) {
+            self.shared.flush.lock().wants_file = true;
+            self.shared.flush_changed.notify_all();
         }
     }
 
-    /// Begins another log. Waits while the table before this one is on its way.
+    /// Seals the active memtable and starts a new segment. First waits for the previous flush.
     fn seal(&self, log: &mut Log) -> Result<(), Error> {
-        self.shared.wait_for_turn()?;
+        self.shared.wait_for_flush()?;
         let name = log.name();
         let begin = |log: &mut Log| -> io::Result<Log> {
             log.push()?;
-            // Before anything is in the next one: else a crash might leave that and tear this.
+            // Sync before writing to the next segment. Otherwise a crash could keep later writes
+            // and lose earlier ones.
             log.file().sync_data()?;
             log.next(&self.shared.dir)
         };
@@ -394,31 +414,31 @@ impl<B: Backend> Logged<B> {
         let mut tables = self.shared.tables.write();
         tables.sealed = Some(std::mem::take(&mut tables.active));
         drop(tables);
-        self.shared.turn.lock().sealed = Some(name);
-        self.shared.turned.notify_all();
+        self.shared.flush.lock().sealed = Some(name);
+        self.shared.flush_changed.notify_all();
         Ok(())
     }
 
-    /// A clean end leaves everything in the engine, as if there were no log.
+    /// Flushes everything to the engine on a clean shutdown, leaving no WAL to replay.
     fn finish(&self) -> Result<(), Error> {
         self.sync()?;
-        self.shared.wait_for_turn()?;
+        self.shared.wait_for_flush()?;
         let log = self.log.lock();
         let table = Arc::clone(&self.shared.tables.read().active);
-        self.shared.bring(&table, log.name())
+        self.shared.flush_table(&table, log.name())
     }
 }
 
 impl<B: Backend> Backend for Logged<B> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        let held = self.shared.tables.read().get(key);
-        match held {
+        let stored = self.shared.tables.read().get(key);
+        match stored {
             Some(value) => Ok(value),
             None => self.shared.engine.get(key),
         }
     }
 
-    /// Of the table that holds what was written last.
+    /// Prefetches from the active memtable only.
     fn expect(&self, keys: &[&[u8]]) {
         self.shared.tables.read().active.expect(keys);
     }
@@ -428,9 +448,10 @@ impl<B: Backend> Backend for Logged<B> {
         let mut log = self.log.lock();
         if self.is_full(&log, batch) {
             drop(log);
-            // Without the log in hand: a disk may take long for the table before, and others only want to look.
-            self.shared.wait_for_turn()?;
-            let _one = (self.syncing.lock(), self.pushing.lock());
+            // Wait without holding `log`: the previous flush may be slow and must not block
+            // readers.
+            self.shared.wait_for_flush()?;
+            let _guard = (self.syncing.lock(), self.pushing.lock());
             log = self.log.lock();
             if self.is_full(&log, batch) {
                 self.seal(&mut log)?;
@@ -446,8 +467,8 @@ impl<B: Backend> Backend for Logged<B> {
 
     fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
         self.shared.check().ok()?;
-        let mut log = self.log.try_lock_for(MOST_WAIT)?;
-        // What begins and ends a log takes the usual way.
+        let mut log = self.log.try_lock_for(MAX_LOCK_WAIT)?;
+        // The first write of a segment and the rotation are left to the writer thread.
         if log.bytes() == 0 || log.bytes() >= self.shared.log_bytes {
             return None;
         }
@@ -456,28 +477,28 @@ impl<B: Backend> Backend for Logged<B> {
     }
 
     fn push_at_once(&self) -> Option<Result<(), Error>> {
-        let _one = self.pushing.try_lock_for(MOST_WAIT)?;
+        let _guard = self.pushing.try_lock_for(MAX_LOCK_WAIT)?;
         Some(self.write_out())
     }
 
     fn push(&self) -> Result<(), Error> {
-        let _one = self.pushing.lock();
+        let _guard = self.pushing.lock();
         self.write_out()
     }
 
-    /// What is applied meanwhile does not wait for the disk.
+    /// Does not block concurrent writes during the fsync.
     fn sync(&self) -> Result<(), Error> {
-        let _one = self.syncing.lock();
-        // All before it is in this file or, of a log before, synced.
+        let _guard = self.syncing.lock();
+        // Every earlier write is either in this file or in an already synced segment.
         let (file, pushed) = {
-            let _one = self.pushing.lock();
+            let _guard = self.pushing.lock();
             self.write_out()?;
             let log = self.log.lock();
             (log.file(), log.pushed())
         };
         let synced = file.sync_data();
         synced.map_err(|error| self.shared.fail_io(&error))?;
-        // No other log has begun meanwhile: that takes what is held here.
+        // The segment cannot have rotated, because rotation needs `syncing`.
         self.log.lock().synced(pushed);
         Ok(())
     }
@@ -486,14 +507,18 @@ impl<B: Backend> Backend for Logged<B> {
         if start >= end {
             return Box::new(std::iter::empty());
         }
-        // With the log in hand nothing is applied, and what is in the tables hides how much of it the engine has already.
+        // Holding `log` excludes writes. The memtables shadow any entries that a flush in progress
+        // has already written to the engine.
         let _log = self.log.lock();
         let tables = self.shared.tables.read();
-        let mut over = Over::new();
-        for table in tables.upwards() {
-            over.extend(table.collect(start, end));
+        let mut overlay = Overlay::new();
+        for table in tables.oldest_first() {
+            overlay.extend(table.collect(start, end));
         }
-        Box::new(Laid::new(over, self.shared.engine.scan(start, end)))
+        Box::new(MergedScan::new(
+            overlay,
+            self.shared.engine.scan(start, end),
+        ))
     }
 
     fn page(
@@ -503,13 +528,13 @@ impl<B: Backend> Backend for Logged<B> {
         entries: usize,
         bytes: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let mut most = entries;
+        let mut limit = entries;
         let (from, to) = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let parts = by_parts(from, to, |from| {
-            let (part, upto) = self.part(from, end, most, bytes)?;
+            let (part, upto) = self.part(from, end, limit, bytes)?;
             if part.is_empty() {
-                // What the tables hide may be all that the engine's page has.
-                most = most.saturating_mul(2);
+                // Tombstones may have shadowed the engine's entire page, so read more next time.
+                limit = limit.saturating_mul(2);
             }
             Ok((part, upto))
         });
@@ -518,27 +543,27 @@ impl<B: Backend> Backend for Logged<B> {
 
     fn drop_range(&self, start: &[u8], end: &[u8]) -> Result<u64, Error> {
         let dropped = drop_by_pages(self, start, end)?;
-        // What no page shows, because it is damaged.
-        let _mine = self.shared.into_engine.lock();
+        // Also drop the corrupt entries, which pages skip.
+        let _guard = self.shared.engine_write.lock();
         self.shared.engine.drop_range(start, end)?;
         Ok(dropped)
     }
 
     fn tidy(&self, live: u64, prepare: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
-        // What was deleted of late is known up here alone.
-        let hand_down = || {
+        // Recent deletes exist only in the memtables, so flush them before compacting.
+        let flush_all = || {
             prepare()?;
-            self.shared.wait_for_turn()?;
-            let _one = self.syncing.lock();
+            self.shared.wait_for_flush()?;
+            let _guard = self.syncing.lock();
             let pushing = self.pushing.lock();
             let mut log = self.log.lock();
             if log.bytes() > 0 {
                 self.seal(&mut log)?;
             }
             drop((log, pushing));
-            self.shared.wait_for_turn()
+            self.shared.wait_for_flush()
         };
-        self.shared.engine.tidy(live, &hand_down)
+        self.shared.engine.tidy(live, &flush_all)
     }
 
     fn take_damaged(&self) -> Vec<Bytes> {
@@ -549,7 +574,12 @@ impl<B: Backend> Backend for Logged<B> {
         let engine = self.shared.engine.stats();
         let in_log = self.log.lock().bytes();
         let tables = self.shared.tables.read();
-        let in_tables = || -> u64 { tables.upwards().filter_map(|t| t.stats().entries).sum() };
+        let in_tables = || -> u64 {
+            tables
+                .oldest_first()
+                .filter_map(|t| t.stats().entries)
+                .sum()
+        };
         Stats {
             bytes: engine.bytes + in_log,
             entries: engine.entries.map(|entries| entries + in_tables()),
@@ -559,7 +589,8 @@ impl<B: Backend> Backend for Logged<B> {
 }
 
 impl<B: Backend> Logged<B> {
-    /// What there is from `from` on up to a bound, and that bound: as far as each layer's page goes.
+    /// Merges one page of each layer, starting at `from`. Returns the entries and the exclusive
+    /// upper bound that all of the pages cover.
     fn part(
         &self,
         from: &Bytes,
@@ -567,31 +598,32 @@ impl<B: Backend> Logged<B> {
         entries: usize,
         bytes: usize,
     ) -> Result<(Vec<(Bytes, Bytes)>, Bytes), Error> {
-        // Held over all layers: what goes down from one to the next meanwhile is seen in one of them.
+        // Hold the lock across all layers, so that an entry that is being flushed is seen in at
+        // least one of them.
         let tables = self.shared.tables.read();
         let mut page = self.shared.engine.page(from, end, entries, bytes)?;
         let mut upto = covered(&page, end, entries, bytes);
-        let mut over = Over::new();
-        for table in tables.upwards() {
-            let held = table.page(from, &upto, entries, bytes)?;
-            upto = covered(&held, &upto, entries, bytes);
-            over.extend(held);
+        let mut overlay = Overlay::new();
+        for table in tables.oldest_first() {
+            let stored = table.page(from, &upto, entries, bytes)?;
+            upto = covered(&stored, &upto, entries, bytes);
+            overlay.extend(stored);
         }
         drop(tables);
         page.truncate(page.partition_point(|(key, _)| *key < upto));
-        over.split_off(&upto);
-        Ok((lay_over(page, over), upto))
+        overlay.split_off(&upto);
+        Ok((merge_page(page, overlay), upto))
     }
 }
 
 impl<B: Backend> Drop for Logged<B> {
     fn drop(&mut self) {
         if let Err(error) = self.finish() {
-            tracing::error!(%error, "the last writes stay in the log");
+            tracing::error!(%error, "failed to flush on close; the last writes remain in the WAL");
         }
-        self.shared.turn.lock().is_closing = true;
-        self.shared.turned.notify_all();
-        // It has told already why it ended, if it did.
+        self.shared.flush.lock().is_closing = true;
+        self.shared.flush_changed.notify_all();
+        // The thread has already logged any failure.
         let _ = self.drain.take().map(JoinHandle::join);
     }
 }

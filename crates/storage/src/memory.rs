@@ -1,16 +1,23 @@
-//! The backend in memory.
+//! The in-memory backend.
 //!
-//! Each slot has its own small store under its own lock: a get meets no writer of another slot, and a range of slots is a
-//! walk over neighbouring stores. A batch holds the locks of all its slots together, always in ascending order, and so does
-//! a scan while it copies its entries: that is its snapshot.
+//! ```text
+//! Memory -> Shard (one per slot) -> Run (common key prefix) -> Chunk (sorted) -> Entry
+//! ```
 //!
-//! What is put is copied into one piece, what is got is copied out of it: an entry costs little more than its bytes, and
-//! keeps no buffer alive that it was received in.
+//! Each slot has its own shard with its own lock. A get therefore never contends with writers of
+//! other slots, and a slot range is a walk over adjacent shards. A batch locks all of its shards
+//! together, in ascending order. A scan does the same while it copies its entries, which makes it a
+//! snapshot.
 //!
-//! Beside this file: `run` entries in order · `entry` one of them · `room` how much all may hold together.
+//! A put copies the entry into a single allocation, and a get copies the value out. An entry thus
+//! has little overhead and never keeps a receive buffer alive.
+//!
+//! - `run`: sorted entries with a common prefix.
+//! - `entry`: the layout of one entry.
+//! - `capacity`: the memory limit.
 
+mod capacity;
 mod entry;
-mod room;
 mod run;
 
 use std::ops::{Range, RangeInclusive};
@@ -25,62 +32,65 @@ use crate::order::Space;
 use crate::prefetch;
 use crate::problem::Problem;
 
-use entry::{Entry, Sought};
-use room::Room;
+use capacity::Capacity;
+use entry::{Entry, SplitKey};
 use run::{Near, Run};
 
 const SLOTS: usize = 16384;
 
-/// The shard of all keys that have no slot.
-const REST: usize = SLOTS;
+/// Index of the shard for keys that have no slot.
+const NO_SLOT_SHARD: usize = SLOTS;
 
-/// What an entry takes besides its key and value: its place in a run, and what the allocator adds.
+/// Overhead of an entry in bytes: its part of the run, plus allocator overhead.
 const ENTRY_COST: u64 = 48;
 
-/// So many keys are prefetched together: more would push each other out of the nearest cache.
-const AHEAD: usize = 16;
-/// So many runs of a shard are prefetched: most have one for each keyspace.
-const FEW_RUNS: usize = 3;
-/// In a shard with more entries writes are prefetched.
-const LARGE: u64 = 1024;
+/// Number of keys to prefetch together. More would evict each other from the L1 cache.
+const PREFETCH_KEYS: usize = 16;
+/// Number of runs to prefetch per shard. Most shards have one run per keyspace.
+const PREFETCH_RUNS: usize = 3;
+/// Writes are prefetched in shards with more entries than this.
+const LARGE_SHARD_ENTRIES: u64 = 1024;
 
-/// Entries in this process's memory.
+/// An engine that keeps its entries in memory.
 pub struct Memory {
     shards: Vec<RwLock<Shard>>,
-    /// None: as much as the machine has.
-    room: Option<Room>,
+    /// The memory limit, if any.
+    capacity: Option<Capacity>,
 }
 
 /// The entries of one slot.
 #[derive(Default)]
 struct Shard {
-    /// In order: one for each space, service and keyspace that has entries here, and for each large collection some.
+    /// The runs in key order: one per space, service and keyspace, and several per large
+    /// collection.
     runs: SmallVec<[Run; 1]>,
-    /// Of all keys and values.
+    /// Total size of all keys and values.
     bytes: u64,
     entries: u64,
-    /// What the room was told of.
-    told: u64,
-    /// The run that was written to last: what is written together lies in order.
+    /// The size last reported to [`Capacity`].
+    reported: u64,
+    /// Index of the run written last, a good guess because a batch is usually sorted.
     latest: usize,
 }
 
 impl Shard {
     fn apply<'a>(&mut self, mut ops: impl ExactSizeIterator<Item = &'a Op>) {
-        // Parts of a large collection lie far apart, and nobody has read those that are only written.
-        while ops.len() > 1 && self.entries > LARGE {
-            let some = ops.by_ref().take(AHEAD);
-            let some: SmallVec<[_; AHEAD]> = some.map(|op| (Sought::new(op.key()), op)).collect();
+        // Elements of a large collection are far apart in memory, and a blind write has not loaded
+        // them into the cache.
+        while ops.len() > 1 && self.entries > LARGE_SHARD_ENTRIES {
+            let some = ops.by_ref().take(PREFETCH_KEYS);
+            let some: SmallVec<[_; PREFETCH_KEYS]> =
+                some.map(|op| (SplitKey::new(op.key()), op)).collect();
             let runs = self.prefetch(some.iter().map(|(key, _)| key));
             for ((key, op), run) in some.iter().zip(runs) {
                 self.latest = run;
                 self.write(key, op);
             }
         }
-        ops.for_each(|op| self.write(&Sought::new(op.key()), op));
+        ops.for_each(|op| self.write(&SplitKey::new(op.key()), op));
     }
 
-    fn write(&mut self, key: &Sought<'_>, op: &Op) {
+    fn write(&mut self, key: &SplitKey<'_>, op: &Op) {
         match op {
             Op::Put(_, value) => self.put(key, value),
             Op::Delete(_) => self.delete(key),
@@ -88,64 +98,71 @@ impl Shard {
     }
 
     /// Prefetches the entries of these keys together, and returns their runs.
-    fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a Sought<'a>>) -> SmallVec<[usize; AHEAD]> {
-        let (mut runs, mut pieces) = (SmallVec::new(), SmallVec::<[_; AHEAD]>::new());
+    fn prefetch<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a SplitKey<'a>>,
+    ) -> SmallVec<[usize; PREFETCH_KEYS]> {
+        let (mut runs, mut chunks) = (SmallVec::new(), SmallVec::<[_; PREFETCH_KEYS]>::new());
         for key in keys {
             let found = self.find_from(runs.last().copied().unwrap_or(self.latest), key);
             runs.push(found.unwrap_or_default());
             if let Ok(at) = found {
                 let near = self.runs[at].near(key);
-                near.prefetch_piece();
-                pieces.push(near);
+                near.prefetch_chunk();
+                chunks.push(near);
             }
         }
-        pieces.iter().for_each(Near::prefetch_entry);
+        chunks.iter().for_each(Near::prefetch_entry);
         runs
     }
 
-    /// The run that the key is in, or belongs to; else where one belongs that it begins.
-    fn find(&self, key: &Sought<'_>) -> Result<usize, usize> {
+    /// Returns the index of the run that the key belongs to, or as `Err` the index at which to
+    /// insert a new run for it.
+    fn find(&self, key: &SplitKey<'_>) -> Result<usize, usize> {
         self.find_from(self.latest, key)
     }
 
-    /// The same with a guess, which is tried first.
-    fn find_from(&self, guess: usize, key: &Sought<'_>) -> Result<usize, usize> {
-        // So it almost always is; and whoever asks for it to be fetched looks at no entries here.
+    /// Like [`Shard::find`], but tries the index `guess` first.
+    fn find_from(&self, guess: usize, key: &SplitKey<'_>) -> Result<usize, usize> {
+        // The common case. It reads no entries, so it does not stall a prefetch.
         if let [only] = &self.runs[..]
-            && only.is_of(key)
+            && only.shares_prefix(key)
         {
             return Ok(0);
         }
         if self.is_in(guess, key) {
             return Ok(guess);
         }
-        let behind = self.runs.partition_point(|run| run.begins_by(key));
-        let near = [behind.wrapping_sub(1), behind].into_iter();
-        let mut near = near.filter(|at| self.runs.get(*at).is_some_and(|run| run.is_of(key)));
-        near.next().ok_or(behind)
+        let after = self
+            .runs
+            .partition_point(|run| run.starts_at_or_before(key));
+        let near = [after.wrapping_sub(1), after].into_iter();
+        let mut near =
+            near.filter(|at| self.runs.get(*at).is_some_and(|run| run.shares_prefix(key)));
+        near.next().ok_or(after)
     }
 
-    /// Whether the key is in this run, or belongs there, and not to a neighbour.
-    fn is_in(&self, at: usize, key: &Sought<'_>) -> bool {
-        let Some(run) = self.runs.get(at).filter(|run| run.is_of(key)) else {
+    /// Returns whether the key belongs to the run at index `at` and not to a neighbour.
+    fn is_in(&self, at: usize, key: &SplitKey<'_>) -> bool {
+        let Some(run) = self.runs.get(at).filter(|run| run.shares_prefix(key)) else {
             return false;
         };
-        // Only a run that was split has a neighbour that the key could belong to.
-        let neighbour = |at: usize| self.runs.get(at).filter(|run| run.is_of(key));
-        (neighbour(at.wrapping_sub(1)).is_none() || run.begins_by(key))
-            && neighbour(at + 1).is_none_or(|next| !next.begins_by(key))
+        // Only a run that was split has a neighbour with the same prefix.
+        let neighbour = |at: usize| self.runs.get(at).filter(|run| run.shares_prefix(key));
+        (neighbour(at.wrapping_sub(1)).is_none() || run.starts_at_or_before(key))
+            && neighbour(at + 1).is_none_or(|next| !next.starts_at_or_before(key))
     }
 
-    fn get(&self, key: &Sought<'_>) -> Option<&Entry> {
+    fn get(&self, key: &SplitKey<'_>) -> Option<&Entry> {
         self.runs[self.find(key).ok()?].get(key)
     }
 
     fn near(&self, key: &[u8]) -> Option<Near<'_>> {
-        let key = Sought::new(key);
+        let key = SplitKey::new(key);
         Some(self.runs[self.find(&key).ok()?].near(&key))
     }
 
-    fn put(&mut self, key: &Sought<'_>, value: &[u8]) {
+    fn put(&mut self, key: &SplitKey<'_>, value: &[u8]) {
         self.bytes += (key.whole.len() + value.len()) as u64;
         let replaced = match self.find(key) {
             Ok(at) => {
@@ -168,7 +185,7 @@ impl Shard {
         }
     }
 
-    fn delete(&mut self, key: &Sought<'_>) {
+    fn delete(&mut self, key: &SplitKey<'_>) {
         if let Ok(at) = self.find(key) {
             self.latest = at;
             if let Some(bytes) = self.runs[at].delete(key) {
@@ -190,7 +207,7 @@ impl Shard {
         self.runs.iter().flat_map(Run::entries).collect()
     }
 
-    /// Lets go of a range; how many entries that were.
+    /// Deletes a range and returns the number of entries deleted.
     fn drop_range(&mut self, start: &[u8], end: &[u8]) -> u64 {
         let (mut all, touched) = (0, self.touched(start, end));
         for run in &mut self.runs[touched] {
@@ -203,18 +220,19 @@ impl Shard {
         all
     }
 
-    /// The runs that may have entries of `start..end`.
+    /// Returns the indices of the runs that may overlap `start..end`.
     fn touched(&self, start: &[u8], end: &[u8]) -> Range<usize> {
         let begin_by = |bound: &[u8]| {
-            let bound = Sought::new(bound);
-            self.runs.partition_point(|run| run.begins_by(&bound))
+            let bound = SplitKey::new(bound);
+            self.runs
+                .partition_point(|run| run.starts_at_or_before(&bound))
         };
-        let (first, behind) = (begin_by(start), begin_by(end));
-        first.saturating_sub(1)..behind
+        let (first, after) = (begin_by(start), begin_by(end));
+        first.saturating_sub(1)..after
     }
 }
 
-/// Which shards a range touches, and whether walking them in order is walking keys in order.
+/// The shards that a range overlaps, and whether shard order equals key order for that range.
 struct Touched {
     shards: RangeInclusive<usize>,
     in_order: bool,
@@ -227,33 +245,39 @@ impl Default for Memory {
 }
 
 impl Memory {
-    /// An empty one.
+    /// Creates an empty engine without a memory limit.
     pub fn new() -> Memory {
-        let shards = (0..=REST).map(|_| RwLock::default()).collect();
-        Memory { shards, room: None }
+        let shards = (0..=NO_SLOT_SHARD).map(|_| RwLock::default()).collect();
+        Memory {
+            shards,
+            capacity: None,
+        }
     }
 
-    /// An empty one that takes no more values when it holds about so many bytes.
+    /// Creates an empty engine that rejects values once it holds about `bytes` bytes.
     pub fn with_room_for(bytes: u64) -> Memory {
         Memory {
-            room: Some(Room::of(bytes, SLOTS)),
+            capacity: Some(Capacity::new(bytes, SLOTS)),
             ..Memory::new()
         }
     }
 
-    /// Tells the room what a shard holds by now.
-    fn note(&self, shard: &mut Shard) {
-        if let Some(room) = &self.room {
-            room.note(shard.bytes + ENTRY_COST * shard.entries, &mut shard.told);
+    /// Reports the shard's current size to the memory limit.
+    fn report(&self, shard: &mut Shard) {
+        if let Some(capacity) = &self.capacity {
+            capacity.report(
+                shard.bytes + ENTRY_COST * shard.entries,
+                &mut shard.reported,
+            );
         }
     }
 
     fn shard_of(key: &[u8]) -> usize {
         match key {
             [space, _, high, low, ..] if *space != Space::Meta as u8 => {
-                usize::from(u16::from_be_bytes([*high, *low])).min(REST)
+                usize::from(u16::from_be_bytes([*high, *low])).min(NO_SLOT_SHARD)
             }
-            _ => REST,
+            _ => NO_SLOT_SHARD,
         }
     }
 
@@ -261,7 +285,7 @@ impl Memory {
         const META_END: [u8; 1] = [Space::Meta as u8 + 1];
         if end <= &META_END[..] {
             return Touched {
-                shards: REST..=REST,
+                shards: NO_SLOT_SHARD..=NO_SLOT_SHARD,
                 in_order: true,
             };
         }
@@ -269,9 +293,9 @@ impl Memory {
             [_, _, high, low, ..] => Some(usize::from(u16::from_be_bytes([*high, *low]))),
             _ => None,
         };
-        if let (Some(first), Some(behind)) = (slot(start), slot(end)) {
-            // An end that is a bare slot lies before all keys of that slot.
-            let last = behind.saturating_sub(usize::from(end.len() == 4));
+        if let (Some(first), Some(after)) = (slot(start), slot(end)) {
+            // An end bound that is just a slot prefix excludes all keys of that slot.
+            let last = after.saturating_sub(usize::from(end.len() == 4));
             let one_service = start[..2] == end[..2] && start[0] != Space::Meta as u8;
             if one_service && first <= last && last < SLOTS {
                 return Touched {
@@ -281,44 +305,44 @@ impl Memory {
             }
         }
         Touched {
-            shards: 0..=REST,
+            shards: 0..=NO_SLOT_SHARD,
             in_order: false,
         }
     }
 
-    /// Holds `value` under `key` from now on, whatever else is changed together with it.
+    /// Stores `value` under `key`, without atomicity with other writes.
     pub(crate) fn put(&self, key: &[u8], value: &[u8]) {
         let mut shard = self.shards[Memory::shard_of(key)].write();
-        shard.put(&Sought::new(key), value);
+        shard.put(&SplitKey::new(key), value);
     }
 
-    /// What `see` makes of the value of `key`; it is not copied for that.
+    /// Calls `see` on the value of `key` without copying it. Returns `None` if there is no value.
     pub(crate) fn seen<T>(&self, key: &[u8], see: impl FnOnce(&[u8]) -> T) -> Option<T> {
         let shard = self.shards[Memory::shard_of(key)].read();
-        let held = shard.get(&Sought::new(key));
-        held.map(|entry| see(entry.value()))
+        let stored = shard.get(&SplitKey::new(key));
+        stored.map(|entry| see(entry.value()))
     }
 
-    /// All entries, slot by slot.
+    /// Returns all entries, grouped by slot.
     pub(crate) fn by_slot(&self) -> impl Iterator<Item = Vec<(Bytes, Bytes)>> {
         self.shards.iter().map(|shard| shard.read().entries())
     }
 
-    /// The entries of `start..end` in key order, as they are at one moment.
+    /// Returns a snapshot of the entries in `start..end`, in key order.
     pub(crate) fn collect(&self, start: &[u8], end: &[u8]) -> Vec<(Bytes, Bytes)> {
         if start >= end {
             return Vec::new();
         }
         let touched = Memory::touched(start, end);
-        let held: Vec<_> = self.shards[touched.shards]
+        let guards: Vec<_> = self.shards[touched.shards]
             .iter()
             .map(RwLock::read)
             .collect();
         let mut entries: Vec<(Bytes, Bytes)> = Vec::new();
-        for shard in &held {
+        for shard in &guards {
             entries.extend(shard.range(start, end));
         }
-        drop(held);
+        drop(guards);
         if !touched.in_order {
             entries.sort_unstable();
         }
@@ -329,34 +353,40 @@ impl Memory {
 impl Backend for Memory {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let shard = self.shards[Memory::shard_of(key)].read();
-        let held = shard.get(&Sought::new(key));
-        Ok(held.map(|entry| Bytes::copy_from_slice(entry.value())))
+        let stored = shard.get(&SplitKey::new(key));
+        Ok(stored.map(|entry| Bytes::copy_from_slice(entry.value())))
     }
 
     fn look(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Error> {
         let shard = self.shards[Memory::shard_of(key)].read();
-        see(shard.get(&Sought::new(key)).map(Entry::value));
+        see(shard.get(&SplitKey::new(key)).map(Entry::value));
         Ok(())
     }
 
-    /// Shards first, then their runs, the pieces, the entries: each pass reads what the one before has prefetched.
+    /// Prefetches shards, then runs, chunks and entries. Each pass reads the data that the previous
+    /// pass prefetched.
     fn expect(&self, keys: &[&[u8]]) {
-        for keys in keys.chunks(AHEAD) {
+        for keys in keys.chunks(PREFETCH_KEYS) {
             for key in keys {
-                // A shard is longer than a cache line, and ends where the next begins.
+                // A shard spans more than one cache line, and ends where the next shard starts.
                 let shards = self.shards[Memory::shard_of(key)..].iter();
                 shards.take(2).for_each(prefetch::fetch);
             }
             let shards = keys.iter().map(|key| &self.shards[Memory::shard_of(key)]);
-            // No lock is waited for, so they may be taken in any order.
-            let held: SmallVec<[_; AHEAD]> = shards.map(RwLock::try_read).collect();
-            for shard in held.iter().flatten().filter(|it| it.runs.spilled()) {
-                shard.runs.iter().take(FEW_RUNS).for_each(Run::prefetch);
+            // `try_read` never blocks, so lock order does not matter.
+            let guards: SmallVec<[_; PREFETCH_KEYS]> = shards.map(RwLock::try_read).collect();
+            for shard in guards.iter().flatten().filter(|it| it.runs.spilled()) {
+                shard
+                    .runs
+                    .iter()
+                    .take(PREFETCH_RUNS)
+                    .for_each(Run::prefetch);
             }
-            let pieces = held.iter().zip(keys);
-            let pieces = pieces.filter_map(|(shard, key)| shard.as_ref()?.near(key));
-            let pieces: SmallVec<[_; AHEAD]> = pieces.inspect(Near::prefetch_piece).collect();
-            pieces.iter().for_each(Near::prefetch_entry);
+            let chunks = guards.iter().zip(keys);
+            let chunks = chunks.filter_map(|(shard, key)| shard.as_ref()?.near(key));
+            let chunks: SmallVec<[_; PREFETCH_KEYS]> =
+                chunks.inspect(Near::prefetch_chunk).collect();
+            chunks.iter().for_each(Near::prefetch_entry);
         }
     }
 
@@ -374,21 +404,21 @@ impl Backend for Memory {
         if ops.all(|op| Memory::shard_of(op.key()) == shard) {
             let mut shard = self.shards[shard].write();
             shard.apply(batch.ops.iter());
-            self.note(&mut shard);
+            self.report(&mut shard);
             return Ok(());
         }
         let ops = batch.ops.iter().enumerate();
-        // Shard and position as one number, which sorts without a branch.
+        // Pack shard and position into one integer, which sorts without branches.
         let numbered =
             |(at, op): (usize, &Op)| (Memory::shard_of(op.key()) as u64) << 32 | at as u64;
         let mut ops: Vec<u64> = ops.map(numbered).collect();
         ops.sort_unstable();
         let by_shard = || ops.chunk_by(|one, other| one >> 32 == other >> 32);
-        let mut held = Vec::with_capacity(ops.len());
-        held.extend(by_shard().map(|ops| self.shards[(ops[0] >> 32) as usize].write()));
-        for (shard, ops) in held.iter_mut().zip(by_shard()) {
+        let mut guards = Vec::with_capacity(ops.len());
+        guards.extend(by_shard().map(|ops| self.shards[(ops[0] >> 32) as usize].write()));
+        for (shard, ops) in guards.iter_mut().zip(by_shard()) {
             shard.apply(ops.iter().map(|op| &batch.ops[*op as u32 as usize]));
-            self.note(shard);
+            self.report(shard);
         }
         Ok(())
     }
@@ -443,7 +473,7 @@ impl Backend for Memory {
         let dropped = self.shards[touched.shards].iter().map(|shard| {
             let mut shard = shard.write();
             let dropped = shard.drop_range(start, end);
-            self.note(&mut shard);
+            self.report(&mut shard);
             dropped
         });
         Ok(dropped.sum())
@@ -462,11 +492,11 @@ impl Backend for Memory {
     }
 
     fn problems(&self) -> Vec<Problem> {
-        self.room.iter().filter_map(Room::problem).collect()
+        self.capacity.iter().filter_map(Capacity::problem).collect()
     }
 
     fn refusal(&self) -> Option<Error> {
-        self.room.as_ref()?.refusal()
+        self.capacity.as_ref()?.refusal()
     }
 
     fn is_volatile(&self) -> bool {
@@ -479,12 +509,11 @@ mod tests {
     use super::*;
     use crate::order::StoreKey;
 
-    /// Lost without it: parts of large collections that are found no more, or twice, once they lie in many runs.
     #[test]
-    fn a_slot_of_large_collections_is_what_an_ordered_map_is() {
+    fn slot_with_large_collections_matches_ordered_map() {
         let memory = Memory::new();
         let mut map = std::collections::BTreeMap::new();
-        // A head, and parts of two collections and of two kinds.
+        // Generates metadata keys and element keys for two collections and two element kinds.
         let key = |random: u64| {
             let [kind, id, ..] = random.to_le_bytes();
             let place = [1, 2, 0, 7, kind & 1 << 7, 0, 0, 9];
@@ -499,7 +528,7 @@ mod tests {
             for _ in 0..turn % 50 {
                 random = random.wrapping_mul(6_364_136_223_846_793_005) + 1;
                 let key = key(random >> 16);
-                // They become many, and then few.
+                // Grow the collections first, then shrink them.
                 if random >> 60 < if turn < 1_200 { 2 } else { 14 } {
                     batch.delete(key);
                 } else {
@@ -515,19 +544,18 @@ mod tests {
                 };
             }
             if turn % 100 == 0 {
-                let held = memory.collect(&[], &[255]);
-                assert!(held.iter().map(|(key, value)| (key, value)).eq(&map));
-                let is_held = |key: &Bytes| memory.get(key).unwrap().is_some();
-                assert!(map.keys().all(is_held));
+                let stored = memory.collect(&[], &[255]);
+                assert!(stored.iter().map(|(key, value)| (key, value)).eq(&map));
+                let is_stored = |key: &Bytes| memory.get(key).unwrap().is_some();
+                assert!(map.keys().all(is_stored));
             }
         }
     }
 
-    /// Lost without it: the system ends the node for its memory, or nothing can be deleted that would make room.
     #[test]
-    fn what_is_full_takes_deletes_and_then_values_again() {
-        const MOST: u64 = 1 << 20;
-        let memory = Memory::with_room_for(MOST);
+    fn full_store_accepts_deletes_and_then_values_again() {
+        const LIMIT: u64 = 1 << 20;
+        let memory = Memory::with_room_for(LIMIT);
         let key = |at: u16| StoreKey::entry(Space::Data, 1, at % 16384, 0, &at.to_be_bytes());
         let put = |at: u16, bytes: usize, without_values: bool| {
             let ops = [Op::Put(key(at), Bytes::from(vec![b'v'; bytes]))].into();
@@ -537,11 +565,11 @@ mod tests {
             };
             memory.apply(&batch)
         };
-        let full = Err(Error::MemoryFull { most: MOST });
+        let full = Err(Error::MemoryFull { most: LIMIT });
         let taken = (0..u16::MAX).take_while(|at| put(*at, 1_000, false).is_ok());
         let taken = taken.count() as u64;
         assert!(
-            (MOST * 9 / 10..MOST * 11 / 10).contains(&(taken * 1_060)),
+            (LIMIT * 9 / 10..LIMIT * 11 / 10).contains(&(taken * 1_060)),
             "{taken}"
         );
         assert_eq!(put(1, 1, false), full);
@@ -556,14 +584,13 @@ mod tests {
         assert_eq!((put(1, 1, false), memory.problems().len()), (Ok(()), 0));
         let (start, end) = StoreKey::range(Space::Data, 1, 0..=16383);
         assert_eq!(memory.drop_range(&start, &end), Ok(taken));
-        let room = memory.room.as_ref().unwrap();
-        assert!(room.problem().is_none());
+        let capacity = memory.capacity.as_ref().unwrap();
+        assert!(capacity.problem().is_none());
         assert_eq!(memory.stats().entries, Some(0));
     }
 
-    /// Lost without it: keys that are short, that begin alike or that end in zeros take each other's place or order.
     #[test]
-    fn keys_of_every_length_are_told_apart() {
+    fn short_similar_and_zero_padded_keys_stay_distinct_and_ordered() {
         let memory = Memory::new();
         let mut keys: Vec<Bytes> = vec![Bytes::new(), Bytes::from_static(b"\0")];
         for length in 1..40 {
@@ -604,7 +631,7 @@ mod tests {
             memory
                 .look(key, &mut |value| seen = value == Some(&key[..]))
                 .unwrap();
-            assert!(seen, "what is shown is what is got");
+            assert!(seen, "look and get agree");
             let ops = [Op::Delete(key.clone())].into();
             memory
                 .apply(&Batch {
@@ -617,9 +644,8 @@ mod tests {
         assert_eq!(memory.stats().bytes, 0);
     }
 
-    /// Lost without it: the quick way through a range of slots finds something else than a look at every shard.
     #[test]
-    fn a_range_of_slots_is_walked_in_order() {
+    fn slot_range_fast_path_matches_full_scan() {
         let memory = Memory::new();
         let mut all = Vec::new();
         for slot in (0..SLOTS as u16).step_by(7) {

@@ -1,14 +1,17 @@
-//! Opens the engine of a folder, or sets a damaged one aside.
+//! Opens the engine in a data directory, and quarantines it if it is corrupt.
 //!
-//! A file `STORAGE` names the format and the backend; the engine's files are in a folder of the backend's name beside
-//! it, and logs in front of it in one more.
+//! The file `STORAGE` records the format version and the backend. The engine's files are in a
+//! subdirectory named after the backend, and the WAL is in another.
 //!
-//! An engine that is damaged and does not open, or has forgotten everything, is set aside, never deleted, and a fresh one takes its place. The
-//! logs stay: what they hold goes into the fresh one. Whatever does not prove damage is an error instead, and nothing is touched: a folder that is in use, not
-//! readable, of another backend or of another version.
+//! An engine that fails to open because of corruption, or has lost all its data, is quarantined
+//! ("set aside") and never deleted. A new engine replaces it, and the WAL is replayed into that.
+//! Any failure that does not prove corruption is returned as an error and leaves the data
+//! untouched: for example a directory that is locked, unreadable, or written by another backend or
+//! version.
 //!
-//! Where synced writes are missing, a file `LOST` says so before anything goes that shows it. It stays until whoever opened the store has
-//! written down what follows from that ([`loss_is_known`]).
+//! Missing synced writes are recorded in the file `LOST` before recovery destroys the evidence. The
+//! file remains until the caller has persisted its response to the loss and called
+//! [`loss_is_known`].
 
 use std::any::Any;
 use std::fs::{File, OpenOptions};
@@ -25,12 +28,12 @@ use crate::checked::{Checked, Damage};
 use crate::error::Error;
 use crate::fjall::{self, Fjall, MEMTABLE_BYTES};
 use crate::healing::{self, Healing, Opener, Space};
-use crate::logged::{LOG_BYTES, Logged, Missing, refuse};
+use crate::logged::{LOG_BYTES, Logged, Missing, fail_on_missing};
 use crate::memory::Memory;
 use crate::sled::Sled;
 
-/// The version of the folder, of store keys and of stored values. The first had no logs beside an engine, those of the second and the
-/// third are named by a number alone, and else they were the same.
+/// Format version of the directory, store keys and stored values. Version 1 had no WAL, and
+/// versions 2 and 3 named WAL segments by number only. They are otherwise identical.
 const FORMAT: u32 = 4;
 
 const FIRST_FORMAT: u32 = 1;
@@ -39,15 +42,16 @@ const MARKER: &str = "STORAGE";
 
 const LOST: &str = "LOST";
 
-/// Behind all spaces, so that no range of entries holds it.
+/// A key written when the engine is created. Sorts after all spaces, so that no range of entries
+/// includes it.
 const MARK: &[u8] = b"\xffrkv";
 
-/// How much an engine has in one place before it goes on to the next. Small ones are for tests.
+/// Sizes of WAL segments and memtables. Tests use small values.
 #[derive(Debug, Clone, Copy)]
 pub struct Sizes {
-    /// A log is full with so many bytes.
+    /// Size of a full WAL segment in bytes.
     pub log_bytes: u64,
-    /// fjall writes a table when it has so much in memory.
+    /// Memtable size in bytes at which fjall flushes it to a table.
     pub memtable_bytes: u64,
 }
 
@@ -60,27 +64,27 @@ impl Default for Sizes {
     }
 }
 
-/// A store, opened.
+/// The result of opening a store.
 pub struct Opened {
     /// The engine.
     pub backend: Arc<dyn Backend>,
-    /// Where the folder of an engine that did not open has gone.
+    /// The directory to which a corrupt engine was moved, if any.
     pub set_aside: Option<PathBuf>,
-    /// Whether it holds nothing of an earlier life: new, set aside, or volatile.
+    /// Whether the store has no data from an earlier run: it is new, replaced or volatile.
     pub fresh: bool,
-    /// Which writes that had been synced are missing; `None`: all are there.
+    /// A description of the missing synced writes, or `None` if there are none.
     pub lost: Option<String>,
 }
 
-/// Opens the store in `dir`, or makes it there. That no other process uses `dir` is the caller's business.
+/// Opens or creates the store in `dir`. The caller must ensure that no other process uses `dir`.
 pub fn open(kind: BackendKind, dir: &Path) -> Result<Opened, Error> {
     open_sized(kind, dir, Sizes::default())
 }
 
-/// The same with other sizes than the usual ones.
+/// Like [`open`], with custom sizes.
 pub fn open_sized(kind: BackendKind, dir: &Path, sizes: Sizes) -> Result<Opened, Error> {
-    let held = held_kind(dir)?;
-    if let Some(holds) = held.kind.filter(|holds| *holds != kind) {
+    let existing = read_marker(dir)?;
+    if let Some(holds) = existing.kind.filter(|holds| *holds != kind) {
         return Err(Error::OtherBackend {
             dir: dir.to_owned(),
             holds,
@@ -97,8 +101,8 @@ pub fn open_sized(kind: BackendKind, dir: &Path, sizes: Sizes) -> Result<Opened,
             lost: None,
         });
     }
-    let must_be_old = held.is_complete && lost(dir)?.is_none();
-    let (engine, set_aside) = match open_engine(kind, dir, sizes, must_be_old) {
+    let expects_data = existing.is_complete && lost(dir)?.is_none();
+    let (engine, set_aside) = match open_engine(kind, dir, sizes, expects_data) {
         Err(Error::Corrupt(what)) => {
             let aside = set_aside(kind, dir, &what)?;
             (open_engine(kind, dir, sizes, false)?, Some(aside))
@@ -108,7 +112,7 @@ pub fn open_sized(kind: BackendKind, dir: &Path, sizes: Sizes) -> Result<Opened,
     write_marker(dir, kind)?;
     let lost = lost(dir)?;
     if kind == BackendKind::Fjall && lost.is_none() {
-        fjall::forget_torn(&dir.join(kind.as_str()));
+        fjall::remove_torn(&dir.join(kind.as_str()));
     }
     let (backend, fresh) = engine;
     Ok(Opened {
@@ -119,62 +123,64 @@ pub fn open_sized(kind: BackendKind, dir: &Path, sizes: Sizes) -> Result<Opened,
     })
 }
 
-/// What is said to be missing.
+/// Returns the contents of the `LOST` file, if it exists.
 fn lost(dir: &Path) -> Result<Option<String>, Error> {
     match std::fs::read_to_string(dir.join(LOST)) {
         Ok(lost) => Ok(Some(lost.trim_end().to_owned())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(folder_error(dir, error)),
+        Err(error) => Err(dir_error(dir, error)),
     }
 }
 
-/// Synced writes are missing: it is on the disk when this returns.
-fn note_lost(dir: &Path, what: &str) -> Result<(), Error> {
+/// Durably records in the `LOST` file that synced writes are missing.
+fn record_loss(dir: &Path, what: &str) -> Result<(), Error> {
     tracing::error!("synced writes are missing in {}: {what}", dir.display());
-    let note = || -> io::Result<()> {
+    let record = || -> io::Result<()> {
         let path = dir.join(LOST);
         let mut file = OpenOptions::new().create(true).append(true).open(path)?;
         writeln!(file, "{what}")?;
         file.sync_all()?;
         File::open(dir)?.sync_all()
     };
-    note().map_err(|error| folder_error(dir, error))
+    record().map_err(|error| dir_error(dir, error))
 }
 
-/// What follows from a loss in the store in `dir` is on the disk: the next [`open`] need not tell of it.
+/// Acknowledges a data loss in `dir`, so that the next [`open`] does not report it again. Call this
+/// only after the response to the loss is durable.
 pub fn loss_is_known(dir: &Path) -> Result<(), Error> {
     match std::fs::remove_file(dir.join(LOST)) {
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(folder_error(dir, error)),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(dir_error(dir, error)),
         _ => Ok(()),
     }
 }
 
-fn folder_error(dir: &Path, why: impl ToString) -> Error {
+fn dir_error(dir: &Path, why: impl ToString) -> Error {
     Error::Folder {
         dir: dir.to_owned(),
         why: why.to_string(),
     }
 }
 
-/// What a folder says that it holds.
-struct Held {
+/// The contents of a directory according to its `STORAGE` file.
+struct DirContents {
     kind: Option<BackendKind>,
-    /// The engine was made to its end.
+    /// Whether the engine was fully created.
     is_complete: bool,
 }
 
-fn held_kind(dir: &Path) -> Result<Held, Error> {
+fn read_marker(dir: &Path) -> Result<DirContents, Error> {
     let marker = match std::fs::read_to_string(dir.join(MARKER)) {
         Ok(marker) => marker,
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            // A crash came between the making of the engine and of the file.
+            // The store is new, or a crash occurred after creating the engine but before writing
+            // the file.
             let mut disks = [BackendKind::Sled, BackendKind::Fjall].into_iter();
-            return Ok(Held {
+            return Ok(DirContents {
                 kind: disks.find(|kind| dir.join(kind.as_str()).exists()),
                 is_complete: false,
             });
         }
-        Err(error) => return Err(folder_error(dir, error)),
+        Err(error) => return Err(dir_error(dir, error)),
     };
     let words: Vec<&str> = marker.split_whitespace().collect();
     match words[..] {
@@ -182,18 +188,15 @@ fn held_kind(dir: &Path) -> Result<Held, Error> {
             let reads = FIRST_FORMAT..=FORMAT;
             if !format.parse().is_ok_and(|format| reads.contains(&format)) {
                 let why = format!("it has format {format}, this version reads up to {FORMAT}");
-                return Err(folder_error(dir, why));
+                return Err(dir_error(dir, why));
             }
-            let kind = kind.parse().map_err(|error| folder_error(dir, error))?;
-            Ok(Held {
+            let kind = kind.parse().map_err(|error| dir_error(dir, error))?;
+            Ok(DirContents {
                 kind: Some(kind),
                 is_complete: true,
             })
         }
-        _ => Err(folder_error(
-            dir,
-            format!("its file {MARKER} does not say what it holds"),
-        )),
+        _ => Err(dir_error(dir, format!("its {MARKER} file is malformed"))),
     }
 }
 
@@ -201,7 +204,7 @@ fn write_marker(dir: &Path, kind: BackendKind) -> Result<(), Error> {
     let write = || -> io::Result<()> {
         let path = dir.join(MARKER);
         let marker = format!("rkv-storage\nformat {FORMAT}\nbackend {kind}\n");
-        if std::fs::read_to_string(&path).is_ok_and(|held| held == marker) {
+        if std::fs::read_to_string(&path).is_ok_and(|existing| existing == marker) {
             return Ok(());
         }
         let draft = dir.join(format!("{MARKER}.new"));
@@ -211,10 +214,10 @@ fn write_marker(dir: &Path, kind: BackendKind) -> Result<(), Error> {
         std::fs::rename(&draft, &path)?;
         File::open(dir)?.sync_all()
     };
-    write().map_err(|error| folder_error(dir, error))
+    write().map_err(|error| dir_error(dir, error))
 }
 
-/// Makes the folder and tries to write there.
+/// Creates the directory and checks that it is writable.
 fn prepare(dir: &Path) -> Result<(), Error> {
     let prepare = || -> io::Result<()> {
         if !dir.exists() {
@@ -226,12 +229,13 @@ fn prepare(dir: &Path) -> Result<(), Error> {
         File::create(&probe)?;
         std::fs::remove_file(&probe)
     };
-    prepare().map_err(|error| folder_error(dir, format!("node.data_dir must be writable: {error}")))
+    prepare().map_err(|error| dir_error(dir, format!("node.data_dir must be writable: {error}")))
 }
 
-/// Moves the engine into a folder beside `dir`, of the first number that is free. The logs stay.
+/// Moves the engine to a sibling directory of `dir` with the first unused number. The WAL stays in
+/// place.
 fn set_aside(kind: BackendKind, dir: &Path, what: &str) -> Result<PathBuf, Error> {
-    note_lost(dir, what)?;
+    record_loss(dir, what)?;
     let name = |number: u32| {
         let mut name = dir.as_os_str().to_owned();
         name.push(format!(".set-aside-{number}"));
@@ -240,7 +244,7 @@ fn set_aside(kind: BackendKind, dir: &Path, what: &str) -> Result<PathBuf, Error
     let aside = (1..)
         .map(name)
         .find(|path| !path.exists())
-        .expect("folders are fewer than numbers");
+        .expect("an unused number exists");
     let set_aside = || -> io::Result<()> {
         std::fs::create_dir(&aside)?;
         if dir.join(MARKER).exists() {
@@ -248,15 +252,15 @@ fn set_aside(kind: BackendKind, dir: &Path, what: &str) -> Result<PathBuf, Error
         }
         std::fs::rename(dir.join(kind.as_str()), aside.join(kind.as_str()))
     };
-    set_aside().map_err(|error| folder_error(dir, error))?;
+    set_aside().map_err(|error| dir_error(dir, error))?;
     tracing::error!(
-        "the {kind} store does not open, it is kept in {}: {what}",
+        "failed to open the {kind} store; moved it to {}: {what}",
         aside.display()
     );
     Ok(aside)
 }
 
-/// Folders of engines that did not open, beside the store in `dir`, in the order of their names.
+/// Returns the directories of the quarantined engines of the store in `dir`, sorted by name.
 pub fn folders_set_aside(dir: &Path) -> Vec<PathBuf> {
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else {
         return Vec::new();
@@ -264,40 +268,43 @@ pub fn folders_set_aside(dir: &Path) -> Vec<PathBuf> {
     let prefix = format!("{}.set-aside-", name.to_string_lossy());
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
     let aside = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
-    let mut folders: Vec<PathBuf> = aside.map(|entry| entry.path()).collect();
-    folders.sort();
-    folders
+    let mut dirs: Vec<PathBuf> = aside.map(|entry| entry.path()).collect();
+    dirs.sort();
+    dirs
 }
 
-/// The engine, checked and healing, and whether it holds nothing of an earlier life.
+/// Opens the engine with all its layers. Also returns whether it has no data from an earlier run.
 fn open_engine(
     kind: BackendKind,
     dir: &Path,
     sizes: Sizes,
-    must_be_old: bool,
+    expects_data: bool,
 ) -> Result<(Arc<dyn Backend>, bool), Error> {
     let space = space_of(dir.to_owned());
     let damage: Arc<Damage> = Arc::default();
-    let folder = dir.to_owned();
+    let data_dir = dir.to_owned();
     let opener: Opener = Box::new(move |has_failed| {
-        // An engine that is opened afresh while the copies vote must have all that they know of: only a start can judge them anew.
+        // A reopen must not lose writes, because the replicas keep voting. Their state is
+        // reassessed only at startup.
         let missing = |what: &str| match has_failed {
-            false => note_lost(&folder, what),
-            true => refuse(what),
+            false => record_loss(&data_dir, what),
+            true => fail_on_missing(what),
         };
-        open_raw(kind, &folder, sizes, &damage, (has_failed, &missing))
+        open_raw(kind, &data_dir, sizes, &damage, (has_failed, &missing))
     });
     let backend = Healing::open(opener, space)?;
     if backend.get(MARK)?.is_some() {
         return Ok((Arc::new(backend), false));
     }
-    let behind: &[u8] = &[0xff];
-    let is_empty = backend.is_empty(&[], behind)?;
-    if must_be_old && is_empty {
-        return Err(Error::Corrupt("it has lost what it held".to_owned()));
+    let end: &[u8] = &[0xff];
+    let is_empty = backend.is_empty(&[], end)?;
+    if expects_data && is_empty {
+        return Err(Error::Corrupt(
+            "the engine has lost all of its data".to_owned(),
+        ));
     }
     if !is_empty {
-        note_lost(dir, "the engine has lost a part of what it held")?;
+        record_loss(dir, "the engine has lost some of its data")?;
     }
     let mut batch = Batch::default();
     batch.put(Bytes::from_static(MARK), Bytes::from_static(b"1"));
@@ -314,7 +321,7 @@ fn open_raw(
     (has_failed, missing): (bool, Missing<'_>),
 ) -> Result<Box<dyn Backend>, Error> {
     let path = dir.join(kind.as_str());
-    // Both engines panic on some kinds of damage.
+    // Both engines panic on some kinds of corruption.
     let opened = catch_unwind(AssertUnwindSafe(|| -> Result<Box<dyn Backend>, Error> {
         let damage = Arc::clone(damage);
         Ok(match kind {
@@ -323,7 +330,8 @@ fn open_raw(
             BackendKind::Fjall => {
                 let fjall = Fjall::with_what_is_left(sizes.memtable_bytes, &path, missing)?;
                 if has_failed {
-                    // An engine that opens on a disk that still refuses tables would fail again with the next one.
+                    // If the disk still rejects writes, the engine would open but fail on its next
+                    // flush.
                     fjall.probe()?;
                 }
                 let engine = Cached::new(Checked::noting(fjall, damage));
@@ -336,11 +344,12 @@ fn open_raw(
     opened.unwrap_or_else(|panic| Err(panicked(kind, &*panic)))
 }
 
-/// What a panic proves. One that names an error of the system is of today's limits and rights, not of the data.
+/// Classifies a panic during open. One that contains an OS error is caused by limits or permissions
+/// and does not prove corruption.
 fn panicked(kind: BackendKind, panic: &(dyn Any + Send)) -> Error {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    let what = format!("{kind} panicked: {}", text.unwrap_or("it did not say why"));
+    let what = format!("{kind} panicked: {}", text.unwrap_or("no message"));
     match what.contains("Os { code:") {
         true => Error::Broken(what),
         false => Error::Corrupt(what),

@@ -1,29 +1,31 @@
-//! The order of entries in the store.
+//! The encoding and sort order of store keys.
 //!
-//! There is one order for all backends: space, service, slot, keyspace, hash of the key, key. So the entries of any
-//! number of partitions are ranges, splitting a partition moves nothing, and a range is read and dropped as one.
+//! All backends sort by space, service, slot, keyspace, key hash and key. A partition is therefore
+//! a contiguous range for any partition count: splitting it moves no data, and it can be read or
+//! dropped as one range.
 //!
-//! A part of an entry, as a field is one of a hash, lies in the same slot under the keyspace's number with its top bit set, behind the
-//! entries of all keyspaces: whoever walks these steps over no parts, and no part is taken for one.
+//! An element of a collection (a "part"), such as a hash field, is stored in the collection's slot
+//! with the top bit of the keyspace ID set. Elements thus sort after the entries of all keyspaces,
+//! so a scan of entries never has to skip them or mistakes one for an entry.
 
 use std::ops::RangeInclusive;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The first byte of a store key: what kind of entry it is.
+/// The first byte of a store key, which gives the kind of entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Space {
-    /// What the node notes for itself; ordered by name.
+    /// Node metadata, ordered by name.
     Meta = 0,
-    /// Entries of copies that this node holds.
+    /// Entries of this node's replicas.
     Data = 1,
-    /// What is kept for owners that missed a write.
+    /// Hints for owners that missed a write.
     Hint = 2,
-    /// Data of another cluster or life, set aside.
+    /// Quarantined data from another cluster or incarnation.
     Foreign = 3,
-    /// Logs of strongly consistent groups, and what their replicas note: ordered by group, not by slot.
+    /// Raft logs and replica metadata, ordered by group instead of slot.
     Log = 4,
 }
 
@@ -40,27 +42,31 @@ impl Space {
     }
 }
 
-/// Space, service, slot, keyspace and hash: what stands before the key itself.
+/// Size of the header that precedes the key: space, service, slot, keyspace and hash.
 pub const HEADER_BYTES: usize = 1 + 1 + 2 + 4 + HASH_BYTES;
 
-/// The hash alone.
+/// Size of the hash in the header.
 pub const HASH_BYTES: usize = 6;
 
-/// Set in the keyspace's number of a part's store key; the ring gives out numbers below it.
-const OF_PARTS: u32 = 1 << 31;
+/// The bit set in the keyspace ID of an element's store key. The ring assigns only lower IDs.
+const ELEMENT_BIT: u32 = 1 << 31;
 
-/// The store key of an entry: 1 byte space, 1 service, 2 slot, 4 keyspace, 6 of the key's xxh3, the key; numbers
-/// big-endian. Made as plain bytes by [`StoreKey::entry`], taken apart by [`StoreKey::parse`].
+/// The store key of an entry. Built by [`StoreKey::entry`] and parsed by [`StoreKey::parse`].
+/// Numbers are big-endian.
+///
+/// ```text
+/// space (1) | service (1) | slot (2) | keyspace (4) | xxh3 of the key (6) | key
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StoreKey(Bytes);
 
-/// The bytes are no entry's store key.
+/// The error for bytes that are not the store key of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not the store key of an entry")]
 pub struct NotAnEntry;
 
 impl StoreKey {
-    /// The store key of `key`. `space` is one of entries, not [`Space::Meta`] or [`Space::Log`].
+    /// Returns the store key of `key`. `space` must not be [`Space::Meta`] or [`Space::Log`].
     pub fn entry(space: Space, service: u8, slot: u16, keyspace: u32, key: &[u8]) -> Bytes {
         debug_assert_ne!(space, Space::Meta, "meta entries have names, not slots");
         let ([high, low], [a, b, c, d]) = (slot.to_be_bytes(), keyspace.to_be_bytes());
@@ -87,7 +93,7 @@ impl StoreKey {
         Bytes::from(bytes)
     }
 
-    /// The store key of what the node notes under `name`.
+    /// Returns the store key of the node metadata called `name`.
     pub fn meta(name: &[u8]) -> Bytes {
         let mut bytes = BytesMut::with_capacity(1 + name.len());
         bytes.put_u8(Space::Meta as u8);
@@ -95,34 +101,36 @@ impl StoreKey {
         bytes.freeze()
     }
 
-    /// All entries of `slots` of a service in `space`: the first key, and the first behind the last.
+    /// Returns the half-open range of all entries of `service` in `space` and `slots`.
     pub fn range(space: Space, service: u8, slots: RangeInclusive<u16>) -> (Bytes, Bytes) {
-        let place = |slot: u16| {
+        let prefix = |slot: u16| {
             (u32::from(space as u8) << 24) | (u32::from(service) << 16) | u32::from(slot)
         };
-        let start = place(*slots.start());
+        let start = prefix(*slots.start());
         let end = if slots.is_empty() {
             start
         } else {
-            place(*slots.end()) + 1
+            prefix(*slots.end()) + 1
         };
-        let bytes = |place: u32| Bytes::copy_from_slice(&place.to_be_bytes());
+        let bytes = |prefix: u32| Bytes::copy_from_slice(&prefix.to_be_bytes());
         (bytes(start), bytes(end))
     }
 
-    /// How many bytes those keys have in common that lie together and may be many, where the key is one of them: space, service, slot
-    /// and keyspace; of the log of a group also whose it is, and of a part of a strong collection whose and of which kind.
+    /// Returns the length of the prefix that `key` shares with a potentially large group of
+    /// adjacent keys. This is normally space, service, slot and keyspace. For a Raft log it also
+    /// identifies the log, and for an element of a strong collection the collection and the element
+    /// kind.
     pub(crate) fn common_bytes(key: &[u8]) -> usize {
-        const OF_LOGS: usize = 1 + 16 + 8 + 4 + 1;
-        const OF_PARTS: usize = 8 + 8 + 1;
+        const LOG_PREFIX_BYTES: usize = 1 + 16 + 8 + 4 + 1;
+        const ELEMENT_PREFIX_BYTES: usize = 8 + 8 + 1;
         match key {
-            [space, ..] if *space == Space::Log as u8 => OF_LOGS,
-            [_, 2, _, _, number, ..] if number & 1 << 7 != 0 => OF_PARTS,
+            [space, ..] if *space == Space::Log as u8 => LOG_PREFIX_BYTES,
+            [_, 2, _, _, number, ..] if number & 1 << 7 != 0 => ELEMENT_PREFIX_BYTES,
             _ => 8,
         }
     }
 
-    /// The same entry in another space.
+    /// Returns `key` with its space replaced.
     pub fn respace(key: &[u8], space: Space) -> Bytes {
         let mut bytes = BytesMut::from(key);
         if let Some(first) = bytes.first_mut() {
@@ -131,12 +139,12 @@ impl StoreKey {
         bytes.freeze()
     }
 
-    /// The space of a store key; `None` when it is none.
+    /// Returns the space of a store key, or `None` if it has no valid space.
     pub fn space_of(key: &[u8]) -> Option<Space> {
         key.first().copied().and_then(Space::of)
     }
 
-    /// The slot of an entry's store key; `None` when it is none.
+    /// Returns the slot of an entry's store key, or `None` for any other key.
     pub fn slot_of(key: &[u8]) -> Option<u16> {
         match StoreKey::space_of(key)? {
             Space::Meta | Space::Log => None,
@@ -147,9 +155,9 @@ impl StoreKey {
         }
     }
 
-    /// The keyspace of an entry's store key, or of a part's; `None` when it is none.
+    /// Returns the keyspace ID of an entry's or element's store key, or `None` for any other key.
     pub fn keyspace_of(key: &[u8]) -> Option<u32> {
-        StoreKey::number_of(key).map(|number| number & !OF_PARTS)
+        StoreKey::number_of(key).map(|number| number & !ELEMENT_BIT)
     }
 
     fn number_of(key: &[u8]) -> Option<u32> {
@@ -158,19 +166,23 @@ impl StoreKey {
         Some(u32::from_be_bytes(number))
     }
 
-    /// The store key of the part `name` of the entry whose store key is `whole`: the same header with the top bit of the keyspace's number
-    /// set, 4 bytes for the length of the entry's key, that key, 1 byte `kind`, 6 of the name's xxh3, the name.
+    /// Returns the store key of the element `name` of the collection whose store key is `whole`.
+    /// The header is that of `whole`, with the top bit of the keyspace ID set.
+    ///
+    /// ```text
+    /// header | key length (4) | key | kind (1) | xxh3 of the name (6) | name
+    /// ```
     pub fn part(whole: &[u8], kind: u8, name: &[u8]) -> Bytes {
-        let mut bytes = StoreKey::before_parts(whole, 1 + HASH_BYTES + name.len());
+        let mut bytes = StoreKey::element_prefix(whole, 1 + HASH_BYTES + name.len());
         bytes.put_u8(kind);
         bytes.put_slice(&hash_of(name));
         bytes.put_slice(name);
         bytes.freeze()
     }
 
-    fn before_parts(whole: &[u8], room: usize) -> BytesMut {
+    fn element_prefix(whole: &[u8], extra_bytes: usize) -> BytesMut {
         let (header, key) = whole.split_at(HEADER_BYTES);
-        let mut bytes = BytesMut::with_capacity(whole.len() + 4 + room);
+        let mut bytes = BytesMut::with_capacity(whole.len() + 4 + extra_bytes);
         bytes.put_slice(header);
         bytes[4] |= 1 << 7;
         bytes.put_u32(u32::try_from(key.len()).expect("a key is shorter than 4 GiB"));
@@ -178,18 +190,19 @@ impl StoreKey {
         bytes
     }
 
-    /// All parts of an entry: the first store key, and the first behind the last.
+    /// Returns the half-open range of all elements of the collection `whole`.
     pub fn parts_of(whole: &[u8]) -> (Bytes, Bytes) {
-        let mut start = StoreKey::before_parts(whole, 1);
+        let mut start = StoreKey::element_prefix(whole, 1);
         let mut end = start.clone();
         start.put_u8(0);
         end.put_u8(u8::MAX);
         (start.freeze(), end.freeze())
     }
 
-    /// The parts of one kind from this hash of their names on, of which the upper two bytes do not count.
+    /// Returns the half-open range of the elements of `kind` whose name hash is at least `hash`.
+    /// The upper two bytes of `hash` are ignored.
     pub fn parts_from(whole: &[u8], kind: u8, hash: u64) -> (Bytes, Bytes) {
-        let mut start = StoreKey::before_parts(whole, 1 + HASH_BYTES);
+        let mut start = StoreKey::element_prefix(whole, 1 + HASH_BYTES);
         let mut end = start.clone();
         start.put_u8(kind);
         start.put_slice(&hash.to_be_bytes()[8 - HASH_BYTES..]);
@@ -197,13 +210,13 @@ impl StoreKey {
         (start.freeze(), end.freeze())
     }
 
-    /// Whether it is the store key of a part.
+    /// Returns whether `key` is the store key of an element.
     pub fn is_part(key: &[u8]) -> bool {
-        StoreKey::number_of(key).is_some_and(|number| number & OF_PARTS != 0)
+        StoreKey::number_of(key).is_some_and(|number| number & ELEMENT_BIT != 0)
     }
 
-    /// A part's store key taken apart: that of the entry that it is a part of, its kind, its name's hash, and its name. `None`
-    /// when it is no part's.
+    /// Splits an element's store key into the collection's store key, the kind, the name hash and
+    /// the name. Returns `None` for any other key.
     pub fn split_part(key: &Bytes) -> Option<(Bytes, u8, u64, Bytes)> {
         if !StoreKey::is_part(key) {
             return None;
@@ -222,7 +235,8 @@ impl StoreKey {
         Some((whole.freeze(), kind, hash, key.slice(name..)))
     }
 
-    /// Reads what [`StoreKey::entry`] wrote; the hash is checked, so bytes from elsewhere do not pass by chance.
+    /// Parses a key built by [`StoreKey::entry`]. Verifies the hash, so that arbitrary bytes do not
+    /// pass by chance.
     pub fn parse(bytes: Bytes) -> Result<StoreKey, NotAnEntry> {
         let is_entry = StoreKey::slot_of(&bytes).is_some()
             && bytes[HEADER_BYTES - HASH_BYTES..HEADER_BYTES] == hash_of(&bytes[HEADER_BYTES..]);
@@ -233,32 +247,32 @@ impl StoreKey {
         }
     }
 
-    /// Its space.
+    /// Returns the space.
     pub fn space(&self) -> Space {
         Space::of(self.0[0]).expect("a store key was parsed")
     }
 
-    /// Its service's number.
+    /// Returns the service ID.
     pub fn service(&self) -> u8 {
         self.0[1]
     }
 
-    /// Its slot.
+    /// Returns the slot.
     pub fn slot(&self) -> u16 {
         u16::from_be_bytes([self.0[2], self.0[3]])
     }
 
-    /// Its keyspace's number.
+    /// Returns the keyspace ID.
     pub fn keyspace(&self) -> u32 {
         u32::from_be_bytes([self.0[4], self.0[5], self.0[6], self.0[7]])
     }
 
-    /// The key that the caller knows.
+    /// Returns the client's key, without the header.
     pub fn key(&self) -> Bytes {
         self.0.slice(HEADER_BYTES..)
     }
 
-    /// The whole store key.
+    /// Returns the encoded store key.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }
@@ -269,7 +283,7 @@ fn hash_of(key: &[u8]) -> [u8; HASH_BYTES] {
     [hash[0], hash[1], hash[2], hash[3], hash[4], hash[5]]
 }
 
-/// The first key behind `key`.
+/// Returns the smallest key that is greater than `key`.
 pub fn after(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
@@ -281,9 +295,8 @@ pub fn after(key: &[u8]) -> Bytes {
 mod tests {
     use super::*;
 
-    /// Lost without it: a version that looks for entries elsewhere than the one before put them.
     #[test]
-    fn the_order_is_what_it_was() {
+    fn key_encoding_is_stable() {
         let key = StoreKey::entry(Space::Data, 1, 12182, 7, b"foo");
         let expected = [
             1, 1, 0x2f, 0x96, 0, 0, 0, 7, 0xab, 0x6e, 0x5f, 0x64, 0x07, 0x7e, b'f', b'o', b'o',
@@ -309,9 +322,8 @@ mod tests {
         assert_eq!(StoreKey::meta(b"boot"), Bytes::from_static(b"\0boot"));
     }
 
-    /// Lost without it: a field is taken for a key, or for one of another hash; or a version finds no fields that one before it wrote.
     #[test]
-    fn parts_lie_behind_all_keys_of_their_slot() {
+    fn element_keys_are_stable_and_sort_after_entries_of_their_slot() {
         let whole = StoreKey::entry(Space::Data, 1, 7, 3, b"key");
         let part = StoreKey::part(&whole, 2, b"name");
         let length = [0, 0, 0, 3];
@@ -342,16 +354,15 @@ mod tests {
         );
         let other = StoreKey::entry(Space::Data, 1, 7, 3, b"key\0");
         assert!(!within(StoreKey::parts_of(&other)));
-        let last = StoreKey::entry(Space::Data, 1, 7, OF_PARTS - 1, b"z");
+        let last = StoreKey::entry(Space::Data, 1, 7, ELEMENT_BIT - 1, b"z");
         assert!(last < part && part < StoreKey::range(Space::Data, 1, 7..=7).1);
         for cut in 0..part.len() - b"name".len() {
             assert_eq!(StoreKey::split_part(&part.slice(..cut)), None);
         }
     }
 
-    /// Lost without it: a neighbour's entries in a partition's range, or its own left out.
     #[test]
-    fn a_range_holds_its_slots_and_nothing_else() {
+    fn range_contains_exactly_its_slots() {
         for (service, slots) in [
             (0u8, 0u16..=0u16),
             (1, 100..=355),
@@ -378,9 +389,8 @@ mod tests {
         assert_eq!(start, end);
     }
 
-    /// Lost without it: a panic, or another entry, for bytes that a peer or a damaged disk made up.
     #[test]
-    fn foreign_bytes_are_no_store_key() {
+    fn malformed_store_keys_are_rejected() {
         let good = StoreKey::entry(Space::Foreign, 2, 3, 4, b"key");
         for cut in 0..good.len() {
             assert_eq!(StoreKey::parse(good.slice(..cut)), Err(NotAnEntry));

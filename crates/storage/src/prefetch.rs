@@ -1,25 +1,25 @@
-//! Prefetches memory before it is needed.
+//! CPU cache prefetching.
 //!
-//! A cache miss costs as much as some hundred instructions. Asked for early, several are fetched at once while the
-//! processor goes on.
+//! A cache miss costs as much as several hundred instructions. Prefetching overlaps several misses
+//! with each other and with useful work.
 
 use mem_prefetch::prefetch_read_data;
 
-/// What a processor fetches at once.
+/// Size of a cache line.
 const LINE_BYTES: usize = 64;
 
-/// Into the nearest cache.
+/// The locality hint for the L1 cache.
 const NEAREST: i32 = 3;
 
-/// Has the beginning of `thing` fetched.
+/// Prefetches the first cache line of `thing`.
 pub fn fetch<T>(thing: &T) {
     prefetch_read_data::<T, NEAREST>(thing);
 }
 
-/// Has all of `things` fetched.
+/// Prefetches all of `things`.
 pub(crate) fn fetch_all<T>(things: &[T]) {
     let each = (LINE_BYTES / size_of::<T>().max(1)).max(1);
     things.iter().step_by(each).for_each(fetch);
-    // They need not begin where a line does.
+    // The slice may not be aligned to a cache line.
     things.last().into_iter().for_each(fetch);
 }

@@ -1,8 +1,9 @@
-//! Gives consistent scans to an engine that has no snapshots.
+//! Snapshot scans for an engine that has no snapshots.
 //!
-//! A writer that is about to change an entry which an open scan has still to come by first keeps, for that scan, what
-//! the entry held. So a scan costs memory only for what changes before it, never for what it reads. All writes go
-//! through here, and one lock orders them, the opening of scans and the reading of a scan's next page.
+//! Before a write changes an entry that an open scan has not reached yet, it saves the old value
+//! (the preimage) for that scan. A scan therefore uses memory only for entries that change ahead of
+//! it. All writes go through this layer, and one lock serializes writes, the opening of scans and
+//! page reads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::order::after;
 const PAGE_ENTRIES: usize = 256;
 const PAGE_BYTES: usize = 1 << 20;
 
-/// An engine that can read and write, but not stand still.
+/// An engine without snapshots.
 pub(crate) trait Live: Send + Sync + 'static {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
     fn apply(&self, batch: &Batch) -> Result<(), Error>;
@@ -30,7 +31,7 @@ pub(crate) trait Live: Send + Sync + 'static {
     ) -> Result<Vec<(Bytes, Bytes)>, Error>;
 }
 
-/// The engine with snapshots.
+/// Wraps an engine to add snapshot scans.
 pub(crate) struct Preimages<L> {
     pub(crate) live: L,
     open: Mutex<Open>,
@@ -42,11 +43,11 @@ struct Open {
     scans: BTreeMap<u64, Pending>,
 }
 
-/// What one scan has still to come by.
+/// The range that a scan has not read yet.
 struct Pending {
     from: Bytes,
     to: Bytes,
-    /// What entries of `from..to` held when the scan began, where that has changed.
+    /// For each key in `from..to` that has changed, its value when the scan started.
     before: BTreeMap<Bytes, Option<Bytes>>,
 }
 
@@ -62,22 +63,22 @@ impl<L: Live> Preimages<L> {
         let mut open = self.open.lock();
         if !open.scans.is_empty() {
             for op in &batch.ops {
-                self.keep(&mut open, op.key())?;
+                self.save_preimage(&mut open, op.key())?;
             }
         }
         self.live.apply(batch)
     }
 
-    fn keep(&self, open: &mut Open, key: &Bytes) -> Result<(), Error> {
-        let mut held: Option<Option<Bytes>> = None;
+    fn save_preimage(&self, open: &mut Open, key: &Bytes) -> Result<(), Error> {
+        let mut current: Option<Option<Bytes>> = None;
         for scan in open.scans.values_mut() {
             let ahead = scan.from <= *key && *key < scan.to;
             if !ahead || scan.before.contains_key(key) {
                 continue;
             }
-            let value = match &held {
+            let value = match &current {
                 Some(value) => value.clone(),
-                None => held.insert(self.live.get(key)?).clone(),
+                None => current.insert(self.live.get(key)?).clone(),
             };
             scan.before.insert(key.clone(), value);
         }
@@ -104,7 +105,7 @@ impl<L: Live> Preimages<L> {
         })
     }
 
-    /// The next entries of a scan; `None` at its end.
+    /// Returns the next page of a scan, or `None` at its end.
     fn next_page(&self, number: u64) -> Result<Option<Vec<(Bytes, Bytes)>>, Error> {
         let mut open = self.open.lock();
         let Some(scan) = open.scans.get_mut(&number) else {

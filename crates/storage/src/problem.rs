@@ -1,20 +1,20 @@
-//! Says what is wrong with a store at the moment, in words for whoever looks after the node.
+//! Describes the current problems of a store for operators.
 
-/// The kinds of problem that a store can have. It has each of them once at most.
+/// A kind of problem. A store has at most one problem of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ProblemKind {
-    /// The disk has no room for further values.
+    /// The disk has no space for more values.
     DiskFull,
-    /// The engine failed, and is closed and opened again.
+    /// The engine has failed and is being reopened.
     DiskFailing,
-    /// Writes wait for the disk for longer than a second.
+    /// Writes take longer than a second.
     DiskSlow,
-    /// The backend `memory` holds as much as it may.
+    /// The `memory` backend has reached its limit.
     MemoryFull,
 }
 
 impl ProblemKind {
-    /// All of them.
+    /// All kinds.
     pub const ALL: [ProblemKind; 4] = [
         ProblemKind::DiskFull,
         ProblemKind::DiskFailing,
@@ -22,46 +22,46 @@ impl ProblemKind {
         ProblemKind::MemoryFull,
     ];
 
-    /// What is so when it has ended.
+    /// Returns the message to report when the problem is resolved.
     pub fn over(self) -> &'static str {
         match self {
-            ProblemKind::DiskFull => "the disk has space again, writes go on",
-            ProblemKind::DiskFailing => "the storage works again",
+            ProblemKind::DiskFull => "the disk has space again; accepting writes",
+            ProblemKind::DiskFailing => "storage has recovered",
             ProblemKind::DiskSlow => "the disk is no longer slow",
-            ProblemKind::MemoryFull => "there is room in memory again, writes go on",
+            ProblemKind::MemoryFull => "memory is below its limit again; accepting writes",
         }
     }
 
-    /// What an operator does about it.
+    /// Returns the remedy for the operator.
     pub fn remedy(self) -> &'static str {
         match self {
             ProblemKind::DiskFull => {
-                "free some space on the disk of node.data_dir, or delete keys: writes go on by themselves"
+                "free some space on the disk of node.data_dir, or delete keys: writes resume automatically"
             }
             ProblemKind::DiskFailing => {
-                "look at the disk of node.data_dir and at the system's log: the node tries again by itself"
+                "check the disk of node.data_dir and the system log: the node retries automatically"
             }
             ProblemKind::DiskSlow => {
-                "look for what else uses the disk of node.data_dir, or write less: writes go on as fast as it takes them"
+                "check for other load on the disk of node.data_dir, or reduce the write rate: writes continue at the disk's speed"
             }
             ProblemKind::MemoryFull => {
-                "delete keys, raise limits.memory_bytes, or add nodes: writes go on by themselves"
+                "delete keys, raise limits.memory_bytes, or add nodes: writes resume automatically"
             }
         }
     }
 }
 
-/// One thing that is wrong with a store now.
+/// A current problem of a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// Which kind.
+    /// The kind of problem.
     pub kind: ProblemKind,
-    /// A short sentence: "the disk is full: 12 MiB of 20 GiB are free".
+    /// A short description, such as "the disk is full: 12 MiB of 20 GiB are free".
     pub what: String,
 }
 
 impl Problem {
-    /// The disk has `free` of `total` bytes left, too little for puts.
+    /// Describes a disk with only `free` of `total` bytes left, too few to accept puts.
     pub(crate) fn disk_full(free: u64, total: u64) -> Problem {
         Problem {
             kind: ProblemKind::DiskFull,
@@ -73,16 +73,16 @@ impl Problem {
         }
     }
 
-    /// The engine failed, for this reason.
+    /// Describes an engine failure with the reason `why`.
     pub(crate) fn disk_failing(why: &str) -> Problem {
         Problem {
             kind: ProblemKind::DiskFailing,
-            what: format!("the storage failed and is being opened again: {why}"),
+            what: format!("the storage failed and is being reopened: {why}"),
         }
     }
 }
 
-/// A number of bytes as people read it.
+/// Formats a byte count for humans.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     if bytes < 1024 {
@@ -104,9 +104,8 @@ pub(crate) fn size(bytes: u64) -> String {
 mod tests {
     use super::*;
 
-    /// Lost without it: an operator counts digits to learn how much is free.
     #[test]
-    fn sizes_are_read_at_a_glance() {
+    fn sizes_use_binary_units() {
         let sizes = [
             (0, "0 bytes"),
             (1 << 10, "1 KiB"),

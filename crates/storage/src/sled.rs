@@ -1,9 +1,9 @@
-//! The backend on sled.
+//! The sled backend: one database with one tree.
 //!
-//! One database with one tree. Writes stay in the process until it flushes, and its flush is no fsync on Linux (it starts
-//! and awaits the writing of pages, but neither the drive's cache nor the file's size), nor does it ever sync the
-//! files of values that are larger than a segment: so [`Backend::push`] flushes, and [`Backend::sync`] flushes and
-//! then syncs those files itself.
+//! sled buffers writes in the process until it flushes. On Linux its flush is not an fsync: it
+//! waits for page writeback, but not for the drive's cache or the file's size. sled also never
+//! syncs the blob files of values larger than a segment. [`Backend::push`] therefore flushes, and
+//! [`Backend::sync`] flushes and then syncs these files itself.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -21,18 +21,19 @@ use crate::preimage::{Live, Preimages};
 
 const CACHE_BYTES: u64 = 64 << 20;
 
-/// How long the lock of a database that this process has just closed is waited for: sled's threads let it go late.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+/// How long to wait for the lock of a database that this process has just closed. sled's threads
+/// release it late.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Values up to this size are copied out of sled's pages, larger ones are shared with them.
-const COPIED_BYTES: usize = 4096;
+/// Values up to this size are copied out of sled's pages. Larger ones are shared.
+const MAX_COPIED_BYTES: usize = 4096;
 
-/// The engine, without checksums of ours.
+/// The sled engine, without rkv's checksums.
 pub struct Sled {
     entries: Arc<Preimages<Tree>>,
     database: sled::Db,
     dir: PathBuf,
-    /// sled's own file, opened once more to sync it: fsync works on the inode, whoever wrote it.
+    /// A second handle to sled's data file, for syncing it. fsync covers all writes to the inode.
     log: File,
     synced_blobs: Mutex<BTreeSet<OsString>>,
 }
@@ -40,18 +41,18 @@ pub struct Sled {
 struct Tree(sled::Tree);
 
 impl Sled {
-    /// Opens or makes the database in `dir`.
+    /// Opens or creates the database in `dir`.
     pub fn open(dir: &Path) -> Result<Sled, Error> {
         // The writer pushes every group, so sled's own flusher would only add fsyncs at random moments.
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None);
-        let give_up = Instant::now() + LOCK_PATIENCE;
+        let deadline = Instant::now() + LOCK_TIMEOUT;
         let database = loop {
             match config.open() {
                 Ok(database) => break database,
-                Err(error) if is_locked(&error) && Instant::now() < give_up => {
+                Err(error) if is_locked(&error) && Instant::now() < deadline => {
                     std::thread::sleep(Duration::from_millis(5));
                 }
                 Err(error) => return Err(convert(&error)),
@@ -66,7 +67,7 @@ impl Sled {
             log,
             synced_blobs: Mutex::default(),
         };
-        // What a killed process left is on the disk from now on.
+        // Make the unsynced writes of a killed process durable.
         sled.sync()?;
         sync_files(dir).map_err(|e| Error::from_io(&e))?;
         Ok(sled)
@@ -74,17 +75,17 @@ impl Sled {
 
     fn sync_blobs(&self) -> std::io::Result<()> {
         let dir = self.dir.join("blobs");
-        let mut there = BTreeSet::new();
+        let mut present = BTreeSet::new();
         for blob in std::fs::read_dir(&dir)? {
-            there.insert(blob?.file_name());
+            present.insert(blob?.file_name());
         }
         let mut synced = self.synced_blobs.lock();
-        let mut new = there.difference(&synced).peekable();
+        let mut new = present.difference(&synced).peekable();
         let any = new.peek().is_some();
         for name in new {
             match File::open(dir.join(name)) {
                 Ok(blob) => blob.sync_data()?,
-                // sled deletes them when their values are gone.
+                // sled deletes a blob when its value is removed.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 Err(error) => return Err(error),
             }
@@ -92,12 +93,12 @@ impl Sled {
         if any {
             File::open(&dir)?.sync_all()?;
         }
-        *synced = there;
+        *synced = present;
         Ok(())
     }
 }
 
-/// sled syncs neither its file `conf` nor the names of its files.
+/// Syncs `dir` and its files, because sled syncs neither its `conf` file nor the directory.
 fn sync_files(dir: &Path) -> std::io::Result<()> {
     for entry in std::fs::read_dir(dir)? {
         File::open(entry?.path())?.sync_all()?;
@@ -120,7 +121,7 @@ fn convert(error: &sled::Error) -> Error {
 }
 
 fn bytes_of(value: sled::IVec) -> Bytes {
-    if value.len() <= COPIED_BYTES {
+    if value.len() <= MAX_COPIED_BYTES {
         Bytes::copy_from_slice(&value)
     } else {
         Bytes::from_owner(value)
@@ -188,7 +189,9 @@ impl Backend for Sled {
     fn sync(&self) -> Result<(), Error> {
         self.push()?;
         let synced = self.sync_blobs().and_then(|()| self.log.sync_data());
-        synced.map_err(|error| Error::Broken(format!("sync of {}: {error}", self.dir.display())))
+        synced.map_err(|error| {
+            Error::Broken(format!("failed to sync {}: {error}", self.dir.display()))
+        })
     }
 
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
@@ -216,9 +219,9 @@ impl Backend for Sled {
 
 impl Drop for Sled {
     fn drop(&mut self) {
-        // What was applied and not pushed: a clean end loses nothing.
+        // A clean shutdown must not lose writes that were applied but not pushed.
         if let Err(error) = self.sync() {
-            tracing::error!(%error, "the last writes may not be on disk");
+            tracing::error!(%error, "failed to sync on close; the last writes may not be on disk");
         }
     }
 }

@@ -1,7 +1,8 @@
-//! The store as the rest of a node sees it.
+//! The storage interface that the rest of a node uses.
 //!
-//! Reads go straight to the engine. Whatever changes something is a job: jobs are applied in the order in which they were
-//! submitted, by whichever thread that is, and each says once how it went. A simulated disk implements the same trait.
+//! Reads go directly to the engine. Every write is a job. Jobs are applied in submission order,
+//! whichever thread submits them, and each reports its result exactly once. The simulator's disk
+//! implements the same trait.
 
 use std::fmt;
 use std::str::FromStr;
@@ -17,41 +18,42 @@ use crate::error::Error;
 use crate::faults::Faults;
 use crate::problem::Problem;
 
-/// Told once how a job went, on the thread that carried it out: be brief, and do not wait for other jobs.
+/// A callback for a job's result. It runs on the thread that executed the job, so it must be short
+/// and must not wait for other jobs.
 pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
 
-/// Told once, with a snapshot.
+/// A callback that receives a snapshot scan.
 pub type Snapshot = Box<dyn FnOnce(Result<Scan, Error>) + Send>;
 
-/// Whom to tell how many writes went, all at once that ended together.
+/// Receives the results of several writes in one call.
 pub trait Listener: Send + Sync {
-    /// These have ended. Those of one writer are in the order in which they were submitted. Told on the thread that carried
-    /// them out, as [`Done`] is.
+    /// Called with writes that completed together, in submission order. Runs on the thread that
+    /// executed them, like [`Done`].
     fn landed(&self, ended: Vec<Ended>);
 }
 
-/// A write whose end a [`Listener`] waits for.
+/// Identifies a write whose result goes to a [`Listener`].
 pub struct Awaited {
-    /// Whom to tell. Nobody, if it is gone.
+    /// The listener. If it has been dropped, the result is discarded.
     pub by: Weak<dyn Listener>,
-    /// Whose write it is, as the listener knows it.
+    /// The listener's ID for the source of the write.
     pub of: u64,
-    /// Its number among those.
+    /// The write's sequence number within that source.
     pub number: u64,
 }
 
-/// How an awaited write ended.
+/// The result of an awaited write.
 pub struct Ended {
-    /// [`Awaited::of`]
+    /// Copied from [`Awaited::of`].
     pub of: u64,
-    /// [`Awaited::number`]
+    /// Copied from [`Awaited::number`].
     pub number: u64,
-    /// How.
+    /// Whether the write succeeded.
     pub result: Result<(), Error>,
 }
 
 impl Awaited {
-    /// Tells of this one alone.
+    /// Delivers the result of this write alone to the listener.
     pub fn tell(self, result: Result<(), Error>) {
         if let Some(listener) = self.by.upgrade() {
             let Awaited { of, number, .. } = self;
@@ -61,19 +63,19 @@ impl Awaited {
     }
 }
 
-/// A batch on its way to the disk.
+/// A batch to write, with its completion callback.
 pub struct Job {
-    /// What to change; an empty batch lands after all that was submitted before it.
+    /// The changes. An empty batch completes after all earlier jobs.
     pub batch: Batch,
-    /// Whether it, and all before it, must survive a power cut before it is done.
+    /// Whether this job and all earlier ones must be synced before it completes.
     pub sync: bool,
-    /// Told how it went.
+    /// Called with the result.
     pub done: Done,
 }
 
-/// A node's entries.
+/// A node's local key-value storage.
 pub trait Store: Send + Sync + 'static {
-    /// The value of `key`, as of the jobs applied so far.
+    /// Returns the value of `key` as of the jobs applied so far.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error>;
 
     /// See [`Backend::look`].
@@ -82,7 +84,7 @@ pub trait Store: Send + Sync + 'static {
         Ok(())
     }
 
-    /// The first entries of `start..end`; see [`Backend::page`].
+    /// Returns the first entries of `start..end`. See [`Backend::page`].
     fn page(
         &self,
         start: &[u8],
@@ -91,15 +93,17 @@ pub trait Store: Send + Sync + 'static {
         bytes: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Error>;
 
-    /// Whether `start..end` holds no entry.
+    /// Returns whether `start..end` contains no entries.
     fn is_empty(&self, start: &[u8], end: &[u8]) -> Result<bool, Error> {
         Ok(self.page(start, end, 1, usize::MAX)?.is_empty())
     }
 
-    /// Queues a batch. Never blocks; a full queue answers [`Error::Busy`] at once.
+    /// Queues a job. Never blocks: if the queue is full, the job fails immediately with
+    /// [`Error::Busy`].
     fn submit(&self, job: Job);
 
-    /// The same of a batch without a wish of its own, whose end is told together with those of others.
+    /// Queues a batch that requests no sync. Its result is delivered to a [`Listener`] together
+    /// with those of other writes.
     fn submit_awaited(&self, batch: Batch, awaited: Awaited) {
         self.submit(Job {
             batch,
@@ -108,52 +112,56 @@ pub trait Store: Send + Sync + 'static {
         });
     }
 
-    /// Queues a batch that can be made again from what is synced: it is done when a killed process leaves it, at every level.
+    /// Queues a batch that can be reconstructed from synced data. At every durability level it
+    /// completes once it would survive a process crash, without waiting for a sync.
     fn submit_repeatable(&self, batch: Batch, done: Done) {
         let sync = false;
         self.submit(Job { batch, sync, done });
     }
 
-    /// Queues the opening of a scan: it sees what was submitted before it, and nothing else.
+    /// Queues the opening of a scan, which sees exactly the jobs submitted before it.
     fn snapshot(&self, start: Bytes, end: Bytes, done: Snapshot);
 
-    /// Queues the dropping of a range. Not one change: a crash may leave a part.
+    /// Queues the deletion of a range. Not atomic: a crash may leave some of the entries.
     fn drop_range(&self, start: Bytes, end: Bytes, done: Done);
 
-    /// Queues a sync: when it is done, all that was submitted before it survives a power cut.
+    /// Queues a sync. When it completes, all earlier jobs survive a power failure.
     fn sync(&self, done: Done);
 
-    /// Applies a batch behind all that is queued, and waits for it. At once on a volatile store. On the thread that tells a
-    /// [`Done`], which cannot wait: [`Error::Busy`], and nothing is done.
+    /// Applies a batch after all queued jobs and waits for the result. A volatile store applies it
+    /// inline. On the writer thread, that is inside a [`Done`] callback, fails with [`Error::Busy`]
+    /// and applies nothing.
     fn apply(&self, batch: &Batch) -> Result<(), Error>;
 
-    /// Drops a range behind all that is queued, and waits for it; else as [`Store::apply`].
+    /// Deletes a range after all queued jobs and waits for the result, like [`Store::apply`].
     fn drop_now(&self, start: &[u8], end: &[u8]) -> Result<(), Error>;
 
-    /// Whether [`Store::apply_at_once`] does anything.
+    /// Returns whether the store currently supports [`Store::apply_at_once`].
     fn takes_at_once(&self) -> bool {
         false
     }
 
-    /// See [`Backend::apply_at_once`]. Nobody is to be told of it before it has landed: [`Store::land`].
+    /// Applies a batch inline; see [`Backend::apply_at_once`]. The write must not be acknowledged
+    /// before [`Store::land`] or [`Store::land_at_once`] has succeeded.
     fn apply_at_once(&self, make: &mut dyn FnMut() -> Batch) -> Option<Result<(), Error>> {
         let _ = make;
         None
     }
 
-    /// See [`Backend::life`].
+    /// Returns the engine's generation. See [`Backend::life`].
     fn life(&self) -> u64 {
         0
     }
 
-    /// What was applied at once survives what other writes survive, when this returns. It was applied since the store had this
-    /// [`Store::life`]. `None`: that takes a while, and [`Store::land`] does it.
+    /// Makes inline writes as durable as the durability level requires, on the calling thread.
+    /// `life` is the [`Store::life`] from before those writes; fails if it has changed. Returns
+    /// `None` if this would be slow, in which case the caller must use [`Store::land`].
     fn land_at_once(&self, life: u64) -> Option<Result<(), Error>> {
         let _ = life;
         None
     }
 
-    /// The same, told when it is so.
+    /// Like [`Store::land_at_once`], but asynchronous: calls `done` with the result.
     fn land(&self, life: u64, done: Done) {
         let _ = life;
         self.sync(done);
@@ -169,21 +177,22 @@ pub trait Store: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// What the engine says of itself.
+    /// Returns the engine's statistics.
     fn stats(&self) -> Stats;
 
-    /// Has the space given back of what was deleted or replaced, if it is much: `live` is what all entries amount to. Returns at
-    /// once.
+    /// Starts a background compaction if there is enough garbage. `live` is the total size of all
+    /// current entries in bytes. Returns immediately.
     fn tidy(&self, live: u64) {
         let _ = live;
     }
 
-    /// What is wrong with it now, each kind once at most. Answers at once, whatever the disk does.
+    /// Returns the store's current problems, at most one of each kind. Never waits for the disk.
     fn problems(&self) -> Vec<Problem> {
         Vec::new()
     }
 
-    /// What a value is refused with now, for want of room, so that it need not be tried; `None`: it is taken.
+    /// Returns the error that a put would get because the store is full, or `None` if there is
+    /// space. Lets callers reject a write early.
     fn refusal(&self) -> Option<Error> {
         None
     }
@@ -193,36 +202,38 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// Whether everything is forgotten when the process ends. Then each job is carried out, and done, before the call that
-    /// submits it returns.
+    /// Returns whether all data is lost when the process exits. A volatile store completes each job
+    /// before the call that submits it returns.
     fn is_volatile(&self) -> bool;
 
-    /// Whether nothing is taken any more: it was closed, or whoever carries jobs out has panicked.
+    /// Returns whether the store accepts no more jobs, because it was closed or the writer
+    /// panicked.
     fn has_ended(&self) -> bool {
         false
     }
 
-    /// Carries out what is queued, syncs, and takes no more. The engine itself closes with the last handle to it.
+    /// Executes the queued jobs, syncs, and rejects further jobs. The engine itself closes when its
+    /// last handle is dropped.
     fn close(&self) -> Result<(), Error>;
 }
 
-/// What an acknowledged write survives. A job that asks for a sync has one at every level.
+/// When writes are synced to disk. A job that requests a sync gets one at every level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Durability {
-    /// Each group of jobs is synced before it is done.
+    /// Sync each group of jobs before completing it.
     Always,
-    /// Synced every interval.
+    /// Sync periodically.
     #[default]
     Batch,
-    /// Left to the operating system.
+    /// Leave writeback to the operating system.
     Os,
 }
 
 impl Durability {
-    /// All of them.
+    /// All levels.
     pub const ALL: [Durability; 3] = [Durability::Always, Durability::Batch, Durability::Os];
 
-    /// Its name in the configuration.
+    /// Returns the name used in the configuration.
     pub fn as_str(self) -> &'static str {
         match self {
             Durability::Always => "always",
@@ -238,7 +249,7 @@ impl fmt::Display for Durability {
     }
 }
 
-/// There is no durability of that name.
+/// The error for an unknown durability level.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("storage.durability must be `always`, `batch` or `os`, not `{0}`")]
 pub struct NotADurability(pub String);
@@ -252,8 +263,8 @@ impl FromStr for Durability {
     }
 }
 
-/// The store over `backend`: without a thread when it is volatile, else with the one writer. `sync_interval` is that of
-/// [`Durability::Batch`].
+/// Creates a store over `backend`: a [`Direct`] if it is volatile, otherwise a [`Writer`].
+/// `sync_interval` applies to [`Durability::Batch`].
 pub fn start(
     backend: Arc<dyn Backend>,
     durability: Durability,

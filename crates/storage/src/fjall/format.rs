@@ -1,9 +1,10 @@
-//! Tells a damaged folder of fjall's from one of another version.
+//! Distinguishes a corrupt fjall directory from one written by another version.
 //!
-//! fjall 3.1 and lsm-tree 3.1 answer both with the same errors, and tidy up before they look at the format of a keyspace
-//! (`Tree::recover`): so that is done here first. A file `version` names the format of the folder. Each keyspace has a file `current`
-//! that names its manifest and holds that one's checksum; a manifest begins with its format. What is unknown in a
-//! manifest that is whole was written so.
+//! fjall 3.1 and lsm-tree 3.1 return the same errors for both, and they delete files before they
+//! check a keyspace's format (`Tree::recover`), so the format is checked here first. The file
+//! `version` gives the format of the directory. Each keyspace has a file `current` with the name
+//! and checksum of its manifest, and a manifest starts with its format. Unknown content in a
+//! manifest with a valid checksum must come from another version.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -15,10 +16,10 @@ use crate::error::Error;
 
 const MAGIC: &[u8] = b"FJL";
 
-/// That this version of fjall reads, of the folder and of manifests.
+/// The directory and manifest format that this version of fjall reads.
 const FORMAT: u8 = 3;
 
-/// Refuses a folder of another format, before anything in it is touched.
+/// Fails if `dir` has another format. Modifies nothing.
 pub(super) fn check(dir: &Path) -> Result<(), Error> {
     let version = match std::fs::read(dir.join("version")) {
         Ok(version) => version,
@@ -33,7 +34,7 @@ pub(super) fn check(dir: &Path) -> Result<(), Error> {
         _ => {}
     }
     for keyspace in keyspaces(dir) {
-        // The oldest format had this file.
+        // Only the oldest format has this file.
         if keyspace.join("version").exists() {
             return Err(unknown(dir, "a keyspace has format 1 of lsm-tree"));
         }
@@ -48,49 +49,49 @@ pub(super) fn check(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// What to say of an error that names something unknown; `None`: it says nothing of versions, or comes of damage.
-pub(super) fn judge(dir: &Path, error: &fjall::Error) -> Option<Error> {
+/// Returns a version mismatch error if `error` was caused by an unknown format. `None` if it is
+/// unrelated or caused by corruption.
+pub(super) fn version_error(dir: &Path, error: &fjall::Error) -> Option<Error> {
     let fjall::Error::Storage(storage) = error else {
         return None;
     };
     let is_unknown = match storage {
         LsmError::InvalidVersion(_) => true,
-        // A block's type is read before its checksum is compared.
+        // A block's type is read before its checksum is verified, so it may be corrupt.
         LsmError::InvalidTag((what, _)) => *what != "BlockType",
         _ => false,
     };
-    let are_whole = || {
+    let are_intact = || {
         keyspaces(dir)
             .iter()
             .all(|keyspace| manifest(keyspace).is_some())
     };
-    (is_unknown && are_whole()).then(|| unknown(dir, &storage.to_string()))
+    (is_unknown && are_intact()).then(|| unknown(dir, &storage.to_string()))
 }
 
 fn unknown(dir: &Path, what: &str) -> Error {
     Error::Folder {
         dir: dir.to_owned(),
         why: format!(
-            "another version of rkv wrote it ({what}); start that version, or give node.data_dir another folder"
+            "another version of rkv wrote it ({what}); start that version, or set node.data_dir to another directory"
         ),
     }
 }
 
-/// The folders of the keyspaces that were made to their end.
+/// Returns the directories of the fully created keyspaces.
 fn keyspaces(dir: &Path) -> Vec<PathBuf> {
-    let folders = std::fs::read_dir(dir.join("keyspaces"));
-    let folders = folders.into_iter().flatten().flatten();
-    let made = folders.map(|folder| folder.path());
-    made.filter(|folder| folder.join("current").exists())
-        .collect()
+    let entries = std::fs::read_dir(dir.join("keyspaces"));
+    let entries = entries.into_iter().flatten().flatten();
+    let paths = entries.map(|path| path.path());
+    paths.filter(|path| path.join("current").exists()).collect()
 }
 
-/// A keyspace's manifest, if it has the checksum that is kept of it.
+/// Returns a keyspace's manifest, or `None` if it is unreadable or fails its checksum.
 fn manifest(keyspace: &Path) -> Option<Vec<u8>> {
     let current = std::fs::read(keyspace.join("current")).ok()?;
     let (number, rest) = current.split_first_chunk::<8>()?;
     let name = format!("v{}", u64::from_le_bytes(*number));
     let manifest = std::fs::read(keyspace.join(name)).ok()?;
-    let is_whole = rest.starts_with(&xxh3_128(&manifest).to_le_bytes());
-    is_whole.then_some(manifest)
+    let is_intact = rest.starts_with(&xxh3_128(&manifest).to_le_bytes());
+    is_intact.then_some(manifest)
 }

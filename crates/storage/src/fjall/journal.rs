@@ -1,12 +1,13 @@
-//! Cuts fjall's journals behind their last whole batch after a power cut.
+//! Truncates fjall's journals after their last intact batch, to recover from a power failure.
 //!
-//! A power cut may leave any page unwritten that was not synced. fjall 3.1 drops the end of a journal when it breaks off
-//! between two entries (`JournalBatchReader::next`), but does not open when a page of zeros lies inside a value. So journals are
-//! cut here before fjall sees them: behind the last batch that is whole, as all behind it in the newest one was never
-//! synced. An earlier journal was synced before the next one began (`Writer::rotate`): whatever is cut off there is lost.
+//! A power failure may leave any unsynced page unwritten. fjall 3.1 discards a journal's tail if it
+//! ends between two entries (`JournalBatchReader::next`), but fails to open if a value contains an
+//! unwritten page. Journals are therefore truncated before fjall opens them. In the newest journal,
+//! the discarded tail was never synced. An older journal was synced before the next one started
+//! (`Writer::rotate`), so truncating it loses data.
 //!
-//! A batch is a start (its number of entries, its sequence number), the entries, and an end with a checksum of them
-//! (`journal/entry.rs`).
+//! A batch consists of a start marker (entry count and sequence number), the entries, and an end
+//! marker with their checksum (`journal/entry.rs`).
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -22,54 +23,56 @@ const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 
-/// What an end closes with, so that one that is half written is told from a whole one.
+/// The last bytes of an end marker, which reveal whether it was written completely.
 const TRAILER: &[u8] = b"FJL\x03";
 
-/// Behind an entry's tag: kind, compression, keyspace, length of the key, of the value, and of the value as it is stored.
+/// Size of the header after an entry's tag: kind, compression, keyspace, key length, value length
+/// and stored value length.
 const ITEM_BYTES: usize = 1 + 1 + 8 + 2 + 4 + 4;
 
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 const JOURNAL: &str = "jnl";
 
-/// What was cut off, until it is known that nothing of it is missed.
+/// File extension of a truncated tail, which is kept until recovery finds no writes missing.
 const TORN: &str = "torn";
 
-/// Cuts each journal in `dir` behind its last whole batch. `missing` is told before anything goes that was synced.
-pub(super) fn mend(dir: &Path, missing: Missing<'_>) -> Result<(), Error> {
+/// Truncates each journal in `dir` after its last intact batch. Calls `missing` before it discards
+/// synced data.
+pub(super) fn truncate_torn(dir: &Path, missing: Missing<'_>) -> Result<(), Error> {
     let from_io = |error: io::Error| Error::from_io(&error);
     let journals = files(dir, JOURNAL).map_err(from_io)?;
     for (number, path) in &journals {
-        let Some(whole) = torn_behind(path).map_err(from_io)? else {
+        let Some(valid_bytes) = torn_offset(path).map_err(from_io)? else {
             continue;
         };
         if Some(number) != journals.last().map(|(last, _)| last) {
             missing(&format!(
-                "journal {number} of fjall is damaged behind byte {whole}"
+                "fjall journal {number} is corrupt after byte {valid_bytes}"
             ))?;
         }
-        if let Err(error) = keep_rest(path, whole) {
-            tracing::warn!(%error, "what is cut off {} is not kept", path.display());
+        if let Err(error) = save_tail(path, valid_bytes) {
+            tracing::warn!(%error, "failed to save the truncated tail of {}", path.display());
         }
-        let cut = || -> io::Result<()> {
+        let truncate = || -> io::Result<()> {
             let journal = OpenOptions::new().write(true).open(path)?;
-            journal.set_len(whole)?;
+            journal.set_len(valid_bytes)?;
             journal.sync_all()
         };
-        cut().map_err(from_io)?;
-        tracing::info!("journal {number} of fjall ended at byte {whole}: what lay behind was torn");
+        truncate().map_err(from_io)?;
+        tracing::info!("truncated the torn tail of fjall journal {number} at byte {valid_bytes}");
     }
     Ok(())
 }
 
-/// Nothing is missing: what was cut off is not needed.
-pub(crate) fn forget_torn(dir: &Path) {
+/// Deletes the saved tails. Call this only if no writes are missing.
+pub(crate) fn remove_torn(dir: &Path) {
     for (_, path) in files(dir, TORN).unwrap_or_default() {
         let _ = std::fs::remove_file(path);
     }
 }
 
-/// Files named by a number and `kind`, ascending.
+/// Returns the files named `NUMBER.kind`, in ascending order.
 fn files(dir: &Path, kind: &str) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -85,33 +88,33 @@ fn files(dir: &Path, kind: &str) -> io::Result<Vec<(u64, PathBuf)>> {
     Ok(files)
 }
 
-fn keep_rest(journal: &Path, whole: u64) -> io::Result<()> {
+fn save_tail(journal: &Path, valid_bytes: u64) -> io::Result<()> {
     let mut rest = File::open(journal)?;
-    rest.seek(SeekFrom::Start(whole))?;
+    rest.seek(SeekFrom::Start(valid_bytes))?;
     io::copy(&mut rest, &mut File::create(journal.with_extension(TORN))?)?;
     Ok(())
 }
 
-/// Where the last whole batch ends, if anything but zeros lies behind it.
-fn torn_behind(path: &Path) -> io::Result<Option<u64>> {
+/// Returns the end offset of the last intact batch, or `None` if only zeros follow it.
+fn torn_offset(path: &Path) -> io::Result<Option<u64>> {
     let file = File::open(path)?;
     let mut journal = Journal {
         left: file.metadata()?.len(),
-        file: BufReader::with_capacity(PIECE_BYTES, file),
+        file: BufReader::with_capacity(CHUNK_BYTES, file),
         buffer: Vec::new(),
     };
-    let mut whole = 0;
+    let mut valid_bytes = 0;
     while let Some(bytes) = journal.batch()? {
-        whole += bytes;
+        valid_bytes += bytes;
     }
     let mut rest = journal.file.into_inner();
-    rest.seek(SeekFrom::Start(whole))?;
-    // A journal is made at its full size, so there are tens of megabytes to compare.
-    let (mut piece, zeros) = (vec![0; PIECE_BYTES], vec![0; PIECE_BYTES]);
+    rest.seek(SeekFrom::Start(valid_bytes))?;
+    // Journals are preallocated, so there are tens of megabytes to compare.
+    let (mut chunk, zeros) = (vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]);
     loop {
-        match rest.read(&mut piece)? {
+        match rest.read(&mut chunk)? {
             0 => return Ok(None),
-            read if piece[..read] != zeros[..read] => return Ok(Some(whole)),
+            read if chunk[..read] != zeros[..read] => return Ok(Some(valid_bytes)),
             _ => {}
         }
     }
@@ -119,13 +122,13 @@ fn torn_behind(path: &Path) -> io::Result<Option<u64>> {
 
 struct Journal {
     file: BufReader<File>,
-    /// Bytes of the file that were not read.
+    /// Number of unread bytes in the file.
     left: u64,
     buffer: Vec<u8>,
 }
 
 impl Journal {
-    /// So many bytes; `None`: there are fewer.
+    /// Reads `bytes` bytes. Returns `None` if fewer remain.
     fn take(&mut self, bytes: usize) -> io::Result<Option<&[u8]>> {
         if bytes as u64 > self.left {
             return Ok(None);
@@ -136,7 +139,7 @@ impl Journal {
         Ok(Some(&self.buffer))
     }
 
-    /// The length of the next batch; `None`: what follows is none.
+    /// Reads the next batch and returns its length, or `None` if no intact batch follows.
     fn batch(&mut self) -> io::Result<Option<u64>> {
         let begins = self.left;
         let entries = match self.take(1 + 4 + 8)? {
@@ -152,12 +155,12 @@ impl Journal {
         let Some(end) = self.take(1 + 8 + TRAILER.len())? else {
             return Ok(None);
         };
-        let is_whole =
+        let is_intact =
             end[0] == END && end[1..9] == sum.digest().to_le_bytes() && end[9..] == *TRAILER;
-        Ok(is_whole.then(|| begins - self.left))
+        Ok(is_intact.then(|| begins - self.left))
     }
 
-    /// Whether there is one; it is added to `sum`.
+    /// Reads an entry and adds it to `sum`. Returns `false` if no complete entry follows.
     fn entry(&mut self, sum: &mut Xxh3) -> io::Result<bool> {
         let Some(&[tag]) = self.take(1)? else {
             return Ok(false);

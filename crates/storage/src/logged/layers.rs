@@ -1,6 +1,6 @@
-//! Reads through several layers of entries, of which the upper hide the lower.
+//! Merges the memtables with the engine for range reads.
 //!
-//! The tables in memory hold what was written last: a value, or that there is none. Below them lies the engine.
+//! The memtables hold the most recent values and tombstones, which shadow the engine's entries.
 
 use std::collections::BTreeMap;
 use std::iter::Peekable;
@@ -11,45 +11,45 @@ use super::log::value_of;
 use crate::backend::Scan;
 use crate::error::Error;
 
-/// Of each key what the uppermost layer holds that knows it.
-pub(super) type Over = BTreeMap<Bytes, Bytes>;
+/// The newest memtable entry of each key.
+pub(super) type Overlay = BTreeMap<Bytes, Bytes>;
 
-/// The value of what a table holds; `None`: it was deleted.
-pub(super) fn value(held: &Bytes) -> Option<Bytes> {
-    value_of(held).map(|value| held.slice_ref(value))
+/// Decodes a memtable entry. Returns `None` for a tombstone.
+pub(super) fn value(stored: &Bytes) -> Option<Bytes> {
+    value_of(stored).map(|value| stored.slice_ref(value))
 }
 
-/// Lays `over` on a page of the engine, both of the same range.
-pub(super) fn lay_over(page: Vec<(Bytes, Bytes)>, over: Over) -> Vec<(Bytes, Bytes)> {
-    if over.is_empty() {
+/// Merges `overlay` into an engine page that covers the same range.
+pub(super) fn merge_page(page: Vec<(Bytes, Bytes)>, overlay: Overlay) -> Vec<(Bytes, Bytes)> {
+    if overlay.is_empty() {
         return page;
     }
-    let mut laid: BTreeMap<Bytes, Bytes> = page.into_iter().collect();
-    for (key, held) in over {
-        match value(&held) {
-            Some(value) => laid.insert(key, value),
-            None => laid.remove(&key),
+    let mut merged: BTreeMap<Bytes, Bytes> = page.into_iter().collect();
+    for (key, stored) in overlay {
+        match value(&stored) {
+            Some(value) => merged.insert(key, value),
+            None => merged.remove(&key),
         };
     }
-    laid.into_iter().collect()
+    merged.into_iter().collect()
 }
 
-/// A scan of the engine under `over`.
-pub(super) struct Laid {
-    over: Peekable<std::collections::btree_map::IntoIter<Bytes, Bytes>>,
+/// An engine scan merged with an overlay.
+pub(super) struct MergedScan {
+    overlay: Peekable<std::collections::btree_map::IntoIter<Bytes, Bytes>>,
     engine: Peekable<Scan>,
 }
 
-impl Laid {
-    pub(super) fn new(over: Over, engine: Scan) -> Laid {
-        Laid {
-            over: over.into_iter().peekable(),
+impl MergedScan {
+    pub(super) fn new(overlay: Overlay, engine: Scan) -> MergedScan {
+        MergedScan {
+            overlay: overlay.into_iter().peekable(),
             engine: engine.peekable(),
         }
     }
 }
 
-impl Iterator for Laid {
+impl Iterator for MergedScan {
     type Item = Result<(Bytes, Bytes), Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -60,14 +60,14 @@ impl Iterator for Laid {
                 None => None,
             };
             let is_next = |key: &Bytes| below.is_none_or(|below| key <= below);
-            let Some((key, held)) = self.over.next_if(|(key, _)| is_next(key)) else {
+            let Some((key, stored)) = self.overlay.next_if(|(key, _)| is_next(key)) else {
                 return self.engine.next();
             };
             let hides = |entry: &Result<(Bytes, Bytes), Error>| {
                 entry.as_ref().is_ok_and(|(below, _)| *below == key)
             };
             self.engine.next_if(hides);
-            if let Some(value) = value(&held) {
+            if let Some(value) = value(&stored) {
                 return Some(Ok((key, value)));
             }
         }

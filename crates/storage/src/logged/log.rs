@@ -1,19 +1,26 @@
-//! The format of a log file, and which of its records are valid after a crash.
+//! The WAL segment format, and the rules for which records are valid after a crash.
 //!
-//! Each batch is one record: a checksum, the record's length, the log's life, then its changes. A log's records count up to the
-//! first that is not whole: what a crash tore, or what the file held in an earlier life. For a log that is done with is
-//! written over by a later one: its blocks are there already, so a sync writes what is new and nothing about the file.
+//! ```text
+//! record:    CRC32C (4) | payload length (8) | nonce (8) | operation...
+//! operation: key length (4) | data length (4) | key | tag (1) | value
+//! ```
 //!
-//! What a crash tears was never synced. So the first record behind a sync bears a mark: how much of which log is on the disk for
-//! certain. A log that is whole for less than that was damaged since, and that is said: who took its end for torn would lose what
-//! was acknowledged. Not told apart from a crash is damage behind which nothing was written any more.
+//! Each batch is one record. A segment ends at the first invalid record, which is either a torn
+//! write or data from the file's previous use. The files of retired segments are reused because
+//! their blocks are already allocated, so a sync writes no file metadata.
 //!
-//! What is whole in a damaged log is replayed all the same, and its file is kept as `N.LIFE.damaged`.
+//! A torn write was never synced. To tell it from corruption, the first record after a sync carries
+//! a mark that states how many bytes of which segment are durable. A segment with fewer valid bytes
+//! than that is reported as corrupt, because treating its tail as torn would silently lose
+//! acknowledged writes. Corruption with no records after it cannot be told from a torn write. The
+//! intact records of a corrupt segment are still replayed, and its file is kept as
+//! `N.NONCE.damaged`.
 //!
-//! A file is named by the number of its log and by its life, `N.LIFE.log`, and by the last number that it had when it waits to be a
-//! log again, `N.spare`; `0.spare` was none yet. A life is drawn at random when a log begins, and nobody is told: nothing that the
-//! file held before, and nothing that a client has written, passes for a record of this log. (`N.log` is of the format before:
-//! its life is its number, and it bears no marks.) A name is on the disk before what relies on it.
+//! A segment's file is named `N.NONCE.log`, where `N` is the segment number. A file awaiting reuse
+//! is named `N.spare` after its last segment; `0.spare` has never been used. The nonce is random
+//! and never exposed, so neither old file contents nor client data can pass for a record of the
+//! segment. `N.log` is the legacy format, in which the nonce equals the number and there are no
+//! marks. A file name is synced before anything depends on it.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -29,30 +36,31 @@ use bytes::{Buf, Bytes};
 use crate::backend::{Batch, Op};
 use crate::error::Error;
 
-/// Checksum of all behind it, length of the changes, life of the log.
+/// Size of a record header: checksum of the rest of the record, payload length and nonce.
 const HEADER_BYTES: usize = 4 + 8 + 8;
 
-const LIFE_AT: usize = 4 + 8;
+const NONCE_AT: usize = 4 + 8;
 
-/// Lengths of a key and of what is held under it.
+/// Size of an operation's key length and data length.
 const LENGTHS_BYTES: usize = 4 + 4;
 
-/// What is held under a key that has no value. Else it is a value behind [`VALUE`].
+/// The encoding of a tombstone. A value is encoded as [`VALUE`] followed by its bytes.
 pub(super) const DELETED: &[u8] = &[0];
 
 const VALUE: u8 = 1;
 
-/// What is held under no key at all: a [`Mark`], its log and its bytes behind this.
+/// Tag of a [`Mark`], which has an empty key. The segment number and byte count follow.
 const MARK: u8 = 2;
 
-/// A buffer that a large batch has blown up further than this is given back.
-const KEPT_BUFFER_BYTES: usize = 4 << 20;
+/// Maximum buffer capacity to retain after a large batch.
+const MAX_RETAINED_BUFFER_BYTES: usize = 4 << 20;
 
-/// A file is prepared in pieces of so much, and after each it is rested for so many times as long as that took: the disk is others'.
-const PIECE_BYTES: usize = 256 << 10;
-const RESTS: u32 = 3;
+/// Files are preallocated in chunks of this size. After each chunk the thread sleeps for
+/// [`PAUSE_FACTOR`] times as long as the chunk took, to leave the disk to other writes.
+const CHUNK_BYTES: usize = 256 << 10;
+const PAUSE_FACTOR: u32 = 3;
 
-/// A block of the file system, and a page of its cache, on most machines.
+/// The file system block size and page size on most hosts.
 const BLOCK_BYTES: u64 = 4096;
 
 const LOG: &str = "log";
@@ -60,55 +68,56 @@ const SPARE: &str = "spare";
 const DRAFT: &str = "draft";
 const DAMAGED: &str = "damaged";
 
-/// The number of a file that was no log yet.
+/// The segment number of a spare file that has never been used.
 const UNUSED: u64 = 0;
 
-/// The value of what is held under a key; `None`: it was deleted.
-pub(super) fn value_of(held: &[u8]) -> Option<&[u8]> {
-    held.strip_prefix(&[VALUE])
+/// Decodes an operation's data. Returns `None` for a tombstone.
+pub(super) fn value_of(data: &[u8]) -> Option<&[u8]> {
+    data.strip_prefix(&[VALUE])
 }
 
-/// Which log a file is.
+/// Identifies a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Name {
     pub(super) number: u64,
-    life: u64,
+    nonce: u64,
 }
 
 impl Name {
-    fn drawn(number: u64) -> Name {
-        let life = RandomState::new().build_hasher().finish();
-        Name { number, life }
+    fn random(number: u64) -> Name {
+        let nonce = RandomState::new().build_hasher().finish();
+        Name { number, nonce }
     }
 
-    /// Of a file name without its last part.
+    /// Parses a file name without its extension.
     fn parse(name: &str) -> Option<Name> {
-        let Some((number, life)) = name.split_once('.') else {
+        let Some((number, nonce)) = name.split_once('.') else {
             let number = name.parse().ok()?;
-            let life = number;
-            return Some(Name { number, life });
+            let nonce = number;
+            return Some(Name { number, nonce });
         };
         Some(Name {
             number: number.parse().ok()?,
-            life: u64::from_str_radix(life, 16).ok()?,
+            nonce: u64::from_str_radix(nonce, 16).ok()?,
         })
     }
 
-    /// Whether it is of the format before, which has no marks and may be told from other bytes by chance.
-    fn is_old(self) -> bool {
-        self.life == self.number
+    /// Returns whether the segment has the legacy format, which has no marks and a predictable
+    /// nonce.
+    fn is_legacy(self) -> bool {
+        self.nonce == self.number
     }
 
     pub(super) fn path(self, dir: &Path) -> PathBuf {
-        let Name { number, life } = self;
-        match self.is_old() {
+        let Name { number, nonce } = self;
+        match self.is_legacy() {
             true => dir.join(format!("{number}.{LOG}")),
-            false => dir.join(format!("{number}.{life:016x}.{LOG}")),
+            false => dir.join(format!("{number}.{nonce:016x}.{LOG}")),
         }
     }
 }
 
-/// Records on their way to the operating system.
+/// Records that are about to be written to the file.
 pub(super) struct Unwritten {
     file: Arc<File>,
     bytes: Vec<u8>,
@@ -116,8 +125,9 @@ pub(super) struct Unwritten {
 }
 
 impl Unwritten {
-    /// Fills a block that they begin with zeros, which are no record. Else the system would first read that block of a reused file
-    /// from the disk, and each sync of a growing file would write its length too.
+    /// Pads a newly started block with zeros, which never form a valid record. Otherwise the kernel
+    /// would first read that block of a reused file from disk, and every sync of a growing file
+    /// would also write its length.
     pub(super) fn fill_block(&mut self) {
         let end = (self.at + self.bytes.len() as u64).next_multiple_of(BLOCK_BYTES);
         if end > self.at.next_multiple_of(BLOCK_BYTES) {
@@ -125,44 +135,46 @@ impl Unwritten {
         }
     }
 
-    /// After a failure nobody knows what it has: the log is done for.
+    /// Writes the records. After a failure the file's contents are unknown and the segment is
+    /// unusable.
     pub(super) fn write(&self) -> io::Result<()> {
         self.file.write_all_at(&self.bytes, self.at)
     }
 }
 
-/// How much of a log is on the disk for certain.
+/// The length of a segment's prefix that is known to be durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mark {
     log: u64,
     bytes: u64,
 }
 
-/// The log that is being written.
+/// The segment that is being written.
 pub(super) struct Log {
     name: Name,
     file: Arc<File>,
-    /// Bytes that the operating system has, or is just being given.
+    /// Bytes written, or currently being written, to the file.
     written: u64,
-    /// Records behind those.
+    /// Records that follow the first `written` bytes.
     buffer: Vec<u8>,
-    /// What the next record is to say.
+    /// The mark to include in the next record.
     mark: Option<Mark>,
-    /// The last log before this one whose number the engine holds, or will before this one is the oldest; 0: none.
+    /// Number of the last earlier segment that the engine contains, or will contain by the time
+    /// this segment is the oldest; 0 if none.
     pub(super) before: u64,
 }
 
 impl Log {
-    /// Begins a log in `dir`, under a number above all that were used there.
+    /// Starts a segment in `dir`. `number` must be higher than any used there before.
     pub(super) fn begin(dir: &Path, number: u64) -> io::Result<Log> {
-        let name = Name::drawn(number);
+        let name = Name::random(number);
         let path = name.path(dir);
         match spares(dir)?.last() {
-            Some(spare) => std::fs::rename(waiting(dir, *spare, SPARE), &path)?,
+            Some(spare) => std::fs::rename(numbered_path(dir, *spare, SPARE), &path)?,
             None => drop(File::create_new(&path)?),
         }
         let file = OpenOptions::new().write(true).open(&path)?;
-        sync_folder(dir)?;
+        sync_dir(dir)?;
         Ok(Log {
             name,
             file: Arc::new(file),
@@ -173,7 +185,7 @@ impl Log {
         })
     }
 
-    /// The log behind this one, all of which is on the disk.
+    /// Starts the next segment. This one must be fully synced.
     pub(super) fn next(&self, dir: &Path) -> io::Result<Log> {
         let next = Log::begin(dir, self.name.number + 1)?;
         let (mark, before) = (Some(self.pushed()), self.name.number);
@@ -184,7 +196,7 @@ impl Log {
         })
     }
 
-    /// What the operating system has; on the disk when the file has been synced since.
+    /// Returns a mark for the bytes written so far, which is valid after the next sync.
     pub(super) fn pushed(&self) -> Mark {
         Mark {
             log: self.name.number,
@@ -192,7 +204,7 @@ impl Log {
         }
     }
 
-    /// So much is on the disk.
+    /// Records that everything up to `mark` is durable.
     pub(super) fn synced(&mut self, mark: Mark) {
         self.mark = Some(mark);
     }
@@ -201,13 +213,13 @@ impl Log {
         self.name
     }
 
-    /// Bytes of its records.
+    /// Returns the total size of the records, including buffered ones.
     pub(super) fn bytes(&self) -> u64 {
         self.written + self.buffer.len() as u64
     }
 
-    /// Adds a batch; `hold` is told what each change leaves under which key.
-    pub(super) fn add(&mut self, batch: &Batch, mut hold: impl FnMut(&[u8], &[u8])) {
+    /// Appends a batch, and calls `on_op` with each key and its encoded value or tombstone.
+    pub(super) fn add(&mut self, batch: &Batch, mut on_op: impl FnMut(&[u8], &[u8])) {
         let begins = self.buffer.len();
         let changes = begins + HEADER_BYTES;
         let lengths = batch.ops.len() * (LENGTHS_BYTES + 1);
@@ -225,11 +237,11 @@ impl Log {
                 Op::Put(key, value) => (key, Some(value)),
                 Op::Delete(key) => (key, None),
             };
-            let held_bytes = 1 + value.map_or(0, Bytes::len);
+            let data_bytes = 1 + value.map_or(0, Bytes::len);
             self.buffer.extend_from_slice(&length(key.len()));
-            self.buffer.extend_from_slice(&length(held_bytes));
+            self.buffer.extend_from_slice(&length(data_bytes));
             self.buffer.extend_from_slice(key);
-            let held = self.buffer.len();
+            let data = self.buffer.len();
             match value {
                 Some(value) => {
                     self.buffer.push(VALUE);
@@ -237,25 +249,26 @@ impl Log {
                 }
                 None => self.buffer.extend_from_slice(DELETED),
             }
-            hold(key, &self.buffer[held..]);
+            on_op(key, &self.buffer[data..]);
         }
         let bytes = (self.buffer.len() - changes) as u64;
         let (sum, rest) = self.buffer[begins..].split_at_mut(4);
         rest[..8].copy_from_slice(&bytes.to_le_bytes());
-        rest[8..16].copy_from_slice(&self.name.life.to_le_bytes());
+        rest[8..16].copy_from_slice(&self.name.nonce.to_le_bytes());
         sum.copy_from_slice(&crc32c::crc32c(rest).to_le_bytes());
     }
 
-    /// Hands all records to the operating system. After a failure the log is done for.
+    /// Writes all buffered records to the file. After a failure the segment is unusable.
     pub(super) fn push(&mut self) -> io::Result<()> {
         if let Some(unwritten) = self.take_unwritten() {
             unwritten.write()?;
-            self.give_back(unwritten);
+            self.recycle(unwritten);
         }
         Ok(())
     }
 
-    /// All records that the operating system does not have, to be written without the log in hand; none: it has all.
+    /// Takes the buffered records, so that they can be written without holding the segment's lock.
+    /// Returns `None` if there are none.
     pub(super) fn take_unwritten(&mut self) -> Option<Unwritten> {
         if self.buffer.is_empty() {
             return None;
@@ -269,16 +282,16 @@ impl Log {
         Some(unwritten)
     }
 
-    /// They were written: what they stood in may be used again.
-    pub(super) fn give_back(&mut self, unwritten: Unwritten) {
+    /// Reuses the buffer of records that have been written.
+    pub(super) fn recycle(&mut self, unwritten: Unwritten) {
         if self.buffer.capacity() == 0 {
             self.buffer = unwritten.bytes;
             self.buffer.clear();
-            self.buffer.shrink_to(KEPT_BUFFER_BYTES);
+            self.buffer.shrink_to(MAX_RETAINED_BUFFER_BYTES);
         }
     }
 
-    /// Where its records are, to be synced without the log in hand.
+    /// Returns the file, so that it can be synced without holding the segment's lock.
     pub(super) fn file(&self) -> Arc<File> {
         Arc::clone(&self.file)
     }
@@ -289,60 +302,65 @@ fn length(bytes: usize) -> [u8; 4] {
     bytes.to_le_bytes()
 }
 
-/// The file that was the log of this number last, or none yet.
-fn waiting(dir: &Path, number: u64, what: &str) -> PathBuf {
+/// Returns the path of a spare or draft file.
+fn numbered_path(dir: &Path, number: u64, what: &str) -> PathBuf {
     dir.join(format!("{number}.{what}"))
 }
 
-fn sync_folder(dir: &Path) -> io::Result<()> {
+fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Makes the folder of the logs; it is there after a power cut when this returns.
-pub(super) fn make_folder(dir: &Path) -> io::Result<()> {
+/// Creates the WAL directory durably.
+pub(super) fn create_dir(dir: &Path) -> io::Result<()> {
     std::fs::create_dir_all(dir)?;
-    dir.parent().map_or(Ok(()), sync_folder)
+    dir.parent().map_or(Ok(()), sync_dir)
 }
 
-/// Writes a file of `bytes` that waits to be a log, unless one waits or `goes_on` says no. It is no harm if it cannot. Piece by
-/// piece: the log that is in use is synced meanwhile, and waits for no more of it than one.
-pub(super) fn prepare(dir: &Path, bytes: u64, goes_on: impl Fn() -> bool) -> io::Result<()> {
+/// Preallocates a spare file of `bytes`, unless one exists or `should_continue` returns false. A
+/// failure is harmless. The file is synced chunk by chunk, so that a sync of the active segment
+/// waits for at most one chunk.
+pub(super) fn prepare(
+    dir: &Path,
+    bytes: u64,
+    should_continue: impl Fn() -> bool,
+) -> io::Result<()> {
     if !spares(dir)?.is_empty() {
         return Ok(());
     }
-    let draft = waiting(dir, UNUSED, DRAFT);
+    let draft = numbered_path(dir, UNUSED, DRAFT);
     let write = || -> io::Result<bool> {
         let file = File::create(&draft)?;
-        let piece = vec![0; usize::try_from(bytes).map_or(PIECE_BYTES, |all| all.min(PIECE_BYTES))];
+        let chunk = vec![0; usize::try_from(bytes).map_or(CHUNK_BYTES, |all| all.min(CHUNK_BYTES))];
         let mut written = 0;
         while written < bytes {
-            if !goes_on() {
+            if !should_continue() {
                 return Ok(false);
             }
-            let next = &piece[..piece.len().min((bytes - written) as usize)];
+            let next = &chunk[..chunk.len().min((bytes - written) as usize)];
             let begun = Instant::now();
             file.write_all_at(next, written)?;
             file.sync_data()?;
             written += next.len() as u64;
-            std::thread::sleep(begun.elapsed() * RESTS);
+            std::thread::sleep(begun.elapsed() * PAUSE_FACTOR);
         }
-        std::fs::rename(&draft, waiting(dir, UNUSED, SPARE))?;
-        sync_folder(dir)?;
+        std::fs::rename(&draft, numbered_path(dir, UNUSED, SPARE))?;
+        sync_dir(dir)?;
         Ok(true)
     };
     let is_prepared = write();
     if !matches!(is_prepared, Ok(true)) {
-        forget_draft(dir);
+        remove_draft(dir);
     }
     is_prepared.map(drop)
 }
 
-/// What a crash left of a file that was being prepared goes.
-pub(super) fn forget_draft(dir: &Path) {
-    let _ = std::fs::remove_file(waiting(dir, UNUSED, DRAFT));
+/// Deletes a partially preallocated file.
+pub(super) fn remove_draft(dir: &Path) {
+    let _ = std::fs::remove_file(numbered_path(dir, UNUSED, DRAFT));
 }
 
-/// All files of this kind, ascending.
+/// Returns the names of all files with the extension `what`, in ascending order.
 fn names(dir: &Path, what: &str) -> io::Result<Vec<Name>> {
     let mut names = Vec::new();
     for entry in std::fs::read_dir(dir)? {
@@ -355,32 +373,33 @@ fn names(dir: &Path, what: &str) -> io::Result<Vec<Name>> {
     Ok(names)
 }
 
-/// The files of retired logs with the numbers of those.
+/// Returns the numbers and paths of the retired segments.
 pub(super) fn retired(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let spares = spares(dir)?.into_iter().filter(|spare| *spare != UNUSED);
     Ok(spares
-        .map(|spare| (spare, waiting(dir, spare, SPARE)))
+        .map(|spare| (spare, numbered_path(dir, spare, SPARE)))
         .collect())
 }
 
-/// The batch that the file begins with, whichever log that is of; `None`: it begins with none.
+/// Returns the first batch in the file, whatever its nonce. `None` if the file does not start with
+/// a valid record.
 pub(super) fn first(path: &Path) -> io::Result<Option<Batch>> {
-    let mut log = Reading::open(path, 0)?;
+    let mut log = Reader::open(path, 0)?;
     let mut header = [0; HEADER_BYTES];
     match log.file.read_exact(&mut header) {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
         read => read?,
     }
-    log.life = Header::read(&header).life;
+    log.nonce = Header::read(&header).nonce;
     log.file.rewind()?;
     Ok(log.next()?.map(|record| record.batch))
 }
 
-/// Keeps the file of a damaged log for people to look at: it is no log any more.
-pub(super) fn keep(dir: &Path, log: Name) -> io::Result<()> {
+/// Renames a corrupt segment, so that it is kept for inspection but not replayed again.
+pub(super) fn quarantine(dir: &Path, log: Name) -> io::Result<()> {
     let path = log.path(dir);
     std::fs::rename(&path, path.with_extension(DAMAGED))?;
-    sync_folder(dir)
+    sync_dir(dir)
 }
 
 fn spares(dir: &Path) -> io::Result<Vec<u64>> {
@@ -388,14 +407,14 @@ fn spares(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(spares.map(|name| name.number).collect())
 }
 
-/// The logs that were not done with, in order.
-pub(super) fn left(dir: &Path) -> io::Result<Vec<Name>> {
+/// Returns the segments that have not been retired, in order.
+pub(super) fn unretired(dir: &Path) -> io::Result<Vec<Name>> {
     names(dir, LOG)
 }
 
-/// A number above all that were used in `dir`.
-pub(super) fn unused(dir: &Path) -> io::Result<u64> {
-    let (logs, spares) = (left(dir)?, spares(dir)?);
+/// Returns a segment number higher than any used in `dir`.
+pub(super) fn next_number(dir: &Path) -> io::Result<u64> {
+    let (logs, spares) = (unretired(dir)?, spares(dir)?);
     let last = logs
         .last()
         .map(|name| name.number)
@@ -403,42 +422,43 @@ pub(super) fn unused(dir: &Path) -> io::Result<u64> {
     Ok(last.map_or(1, |last| last + 1))
 }
 
-/// Another place has all that this log holds: from now on its file waits to be another one. On the disk when this returns, so
-/// that no log comes back when one behind it does not.
+/// Turns a segment that has been flushed to the engine into the spare file. The rename is synced,
+/// so that a crash cannot bring back a segment whose successor stays retired.
 pub(super) fn retire(dir: &Path, log: Name) -> io::Result<()> {
     for spare in spares(dir)? {
-        std::fs::remove_file(waiting(dir, spare, SPARE))?;
+        std::fs::remove_file(numbered_path(dir, spare, SPARE))?;
     }
-    std::fs::rename(log.path(dir), waiting(dir, log.number, SPARE))?;
-    sync_folder(dir)
+    std::fs::rename(log.path(dir), numbered_path(dir, log.number, SPARE))?;
+    sync_dir(dir)
 }
 
-/// Hands the batches of these logs to `take`, in their order, each log as far as it is whole. Returns the numbers of those that
-/// are damaged, each with the byte where that begins: of those the whole batches behind the damage are handed over too.
+/// Passes the valid batches of `logs` to `take`, in order. Returns the numbers of the corrupt
+/// segments, each with the offset of the corruption. For those, the intact batches after the
+/// corruption are replayed too.
 pub(super) fn replay(
     dir: &Path,
     logs: &[Name],
     mut take: impl FnMut(Batch) -> Result<(), Error>,
 ) -> Result<BTreeMap<u64, u64>, Error> {
-    let mut found = Found::default();
+    let mut found = ReplayState::default();
     for name in logs {
-        let mut log = Reading::open(&name.path(dir), name.life).map_err(from_io)?;
+        let mut log = Reader::open(&name.path(dir), name.nonce).map_err(from_io)?;
         while let Some(record) = log.next().map_err(from_io)? {
             found.check(record.mark);
             take(record.batch)?;
         }
-        found.whole.insert(name.number, log.whole);
-        if name.is_old() {
+        found.valid.insert(name.number, log.valid);
+        if name.is_legacy() {
             continue;
         }
-        let behind = log.behind().map_err(from_io)?;
-        behind.iter().for_each(|record| found.check(record.mark));
-        // It was synced before the next one began.
-        if Some(name) != logs.last() && !behind.is_empty() {
-            found.damaged.insert(name.number, log.whole);
+        let salvage = log.salvage().map_err(from_io)?;
+        salvage.iter().for_each(|record| found.check(record.mark));
+        // This segment was synced before the next one started, so a gap in it is corruption.
+        if Some(name) != logs.last() && !salvage.is_empty() {
+            found.damaged.insert(name.number, log.valid);
         }
         if found.damaged.contains_key(&name.number) {
-            behind
+            salvage
                 .into_iter()
                 .try_for_each(|record| take(record.batch))?;
         }
@@ -450,39 +470,39 @@ fn from_io(error: io::Error) -> Error {
     Error::from_io(&error)
 }
 
-/// What a replay knows of the logs so far, by their numbers.
+/// The findings of a replay so far, by segment number.
 #[derive(Default)]
-struct Found {
-    /// How many bytes are whole.
-    whole: BTreeMap<u64, u64>,
-    /// Where they are whole for less than was synced.
+struct ReplayState {
+    /// Length of each segment's valid prefix.
+    valid: BTreeMap<u64, u64>,
+    /// The same, for the segments whose valid prefix is shorter than their synced length.
     damaged: BTreeMap<u64, u64>,
 }
 
-impl Found {
+impl ReplayState {
     fn check(&mut self, mark: Option<Mark>) {
         if let Some(mark) = mark
-            && let Some(whole) = self.whole.get(&mark.log)
-            && *whole < mark.bytes
+            && let Some(valid) = self.valid.get(&mark.log)
+            && *valid < mark.bytes
         {
-            self.damaged.insert(mark.log, *whole);
+            self.damaged.insert(mark.log, *valid);
         }
     }
 }
 
-/// A batch as it stands in a log.
+/// A decoded record.
 #[derive(Debug, PartialEq, Eq)]
 struct Record {
     mark: Option<Mark>,
     batch: Batch,
 }
 
-/// What a record begins with.
+/// A record header.
 struct Header {
     sum: u32,
-    /// Of its changes.
+    /// Length of the payload.
     bytes: u64,
-    life: u64,
+    nonce: u64,
 }
 
 impl Header {
@@ -490,39 +510,39 @@ impl Header {
         Header {
             sum: header.get_u32_le(),
             bytes: header.get_u64_le(),
-            life: header.get_u64_le(),
+            nonce: header.get_u64_le(),
         }
     }
 }
 
-/// Whether these are the changes of the record that begins with `header`.
-fn is_whole(header: &[u8], changes: &[u8]) -> bool {
+/// Returns whether `header` and `changes` match the checksum in `header`.
+fn is_intact(header: &[u8], changes: &[u8]) -> bool {
     let found = crc32c::crc32c_append(crc32c::crc32c(&header[4..]), changes);
     found == Header::read(header).sum
 }
 
-/// A log that is read.
-struct Reading {
+/// Reads a segment.
+struct Reader {
     file: BufReader<File>,
-    life: u64,
-    /// Of the whole file.
+    nonce: u64,
+    /// Length of the file.
     bytes: u64,
-    /// Of the records so far.
-    whole: u64,
+    /// Total length of the valid records read so far.
+    valid: u64,
 }
 
-impl Reading {
-    fn open(path: &Path, life: u64) -> io::Result<Reading> {
+impl Reader {
+    fn open(path: &Path, nonce: u64) -> io::Result<Reader> {
         let file = File::open(path)?;
-        Ok(Reading {
+        Ok(Reader {
             bytes: file.metadata()?.len(),
             file: BufReader::with_capacity(1 << 20, file),
-            life,
-            whole: 0,
+            nonce,
+            valid: 0,
         })
     }
 
-    /// The next record; `None`: what follows is none of this log.
+    /// Returns the next record, or `None` if no valid record of this segment follows.
     fn next(&mut self) -> io::Result<Option<Record>> {
         let mut bytes = [0; HEADER_BYTES];
         match self.file.read_exact(&mut bytes) {
@@ -530,29 +550,30 @@ impl Reading {
             read => read?,
         }
         let header = Header::read(&bytes);
-        let left = self.bytes - self.whole - HEADER_BYTES as u64;
-        if header.life != self.life || header.bytes > left {
+        let left = self.bytes - self.valid - HEADER_BYTES as u64;
+        if header.nonce != self.nonce || header.bytes > left {
             return Ok(None);
         }
-        let mut changes = vec![0; usize::try_from(header.bytes).expect("it is in a file")];
+        let mut changes =
+            vec![0; usize::try_from(header.bytes).expect("the length is bounded by the file size")];
         self.file.read_exact(&mut changes)?;
-        if !is_whole(&bytes, &changes) {
+        if !is_intact(&bytes, &changes) {
             return Ok(None);
         }
-        self.whole += HEADER_BYTES as u64 + header.bytes;
+        self.valid += HEADER_BYTES as u64 + header.bytes;
         Ok(decode(Bytes::from(changes)))
     }
 
-    /// The records of this log that are whole behind what is not.
-    fn behind(&mut self) -> io::Result<Vec<Record>> {
+    /// Searches for intact records of this segment after the first invalid one.
+    fn salvage(&mut self) -> io::Result<Vec<Record>> {
         let mut rest = Vec::new();
-        self.file.seek(SeekFrom::Start(self.whole))?;
+        self.file.seek(SeekFrom::Start(self.valid))?;
         self.file.read_to_end(&mut rest)?;
         let rest = Bytes::from(rest);
         let (mut found, mut at) = (Vec::new(), 1);
         while let Some(header) = rest.get(at..at + HEADER_BYTES) {
             at += 1;
-            if header[LIFE_AT..] != self.life.to_le_bytes() {
+            if header[NONCE_AT..] != self.nonce.to_le_bytes() {
                 continue;
             }
             let bytes = Header::read(header).bytes;
@@ -562,7 +583,7 @@ impl Reading {
             }
             let ends = begins + bytes as usize;
             let changes = rest.slice(begins..ends);
-            if is_whole(header, &changes)
+            if is_intact(header, &changes)
                 && let Some(record) = decode(changes)
             {
                 found.push(record);
@@ -579,18 +600,18 @@ fn decode(mut changes: Bytes) -> Option<Record> {
         if changes.len() < LENGTHS_BYTES {
             return None;
         }
-        let (key, held) = (changes.get_u32_le() as usize, changes.get_u32_le() as usize);
-        if changes.len() < key.checked_add(held)? {
+        let (key, data) = (changes.get_u32_le() as usize, changes.get_u32_le() as usize);
+        if changes.len() < key.checked_add(data)? {
             return None;
         }
-        let (key, held) = (changes.split_to(key), changes.split_to(held));
-        if let Some(mut said) = held.strip_prefix(&[MARK]) {
-            let (log, bytes) = (said.try_get_u64_le().ok()?, said.try_get_u64_le().ok()?);
+        let (key, data) = (changes.split_to(key), changes.split_to(data));
+        if let Some(mut fields) = data.strip_prefix(&[MARK]) {
+            let (log, bytes) = (fields.try_get_u64_le().ok()?, fields.try_get_u64_le().ok()?);
             mark = Some(Mark { log, bytes });
             continue;
         }
-        match value_of(&held) {
-            Some(value) => batch.put(key, held.slice_ref(value)),
+        match value_of(&data) {
+            Some(value) => batch.put(key, data.slice_ref(value)),
             None => batch.delete(key),
         }
     }
@@ -634,28 +655,28 @@ mod tests {
         }
     }
 
-    /// What becomes of a log that is cut, and of one that is flipped, at each of its bytes.
-    fn spoil(dir: &Path, log: Name, mut look: impl FnMut(usize, bool)) {
+    /// Truncates the segment at each byte and flips a bit in each byte, and calls `check` each time
+    /// with the offset and whether it truncated.
+    fn corrupt_each_byte(dir: &Path, log: Name, mut check: impl FnMut(usize, bool)) {
         let path = log.path(dir);
-        let whole = std::fs::read(&path).unwrap();
-        for at in 0..whole.len() {
-            std::fs::write(&path, &whole[..at]).unwrap();
-            look(at, true);
-            let mut flipped = whole.clone();
+        let valid = std::fs::read(&path).unwrap();
+        for at in 0..valid.len() {
+            std::fs::write(&path, &valid[..at]).unwrap();
+            check(at, true);
+            let mut flipped = valid.clone();
             flipped[at] ^= 1;
             std::fs::write(&path, flipped).unwrap();
-            look(at, false);
+            check(at, false);
         }
-        std::fs::write(&path, whole).unwrap();
+        std::fs::write(&path, valid).unwrap();
     }
 
     fn untouched(ends: &[usize], at: usize) -> usize {
         ends.iter().filter(|end| **end <= at).count()
     }
 
-    /// Lost without it: zeros stand between two records, and all behind them is taken for torn.
     #[test]
-    fn records_follow_each_other_in_filled_blocks() {
+    fn block_padding_leaves_no_gap_between_records() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = Log::begin(dir.path(), 7).unwrap();
         for n in 0..150 {
@@ -663,7 +684,7 @@ mod tests {
             let mut unwritten = log.take_unwritten().unwrap();
             unwritten.fill_block();
             unwritten.write().unwrap();
-            log.give_back(unwritten);
+            log.recycle(unwritten);
             log.synced(log.pushed());
             let length = log.file().metadata().unwrap().len();
             assert_eq!(length, log.bytes().next_multiple_of(BLOCK_BYTES));
@@ -675,22 +696,20 @@ mod tests {
         assert_eq!(read(dir.path(), &[log.name(), next.name()]).unwrap(), all);
     }
 
-    /// Lost without it: a torn batch is taken for whole, or a whole one before it is lost.
     #[test]
-    fn a_log_counts_up_to_the_first_record_that_is_not_whole() {
+    fn replay_stops_at_first_invalid_record() {
         let dir = tempfile::tempdir().unwrap();
         let (log, ends) = write(dir.path(), 7, 0..4);
         let all: Vec<Batch> = (0..4).map(batch).collect();
         assert_eq!(read(dir.path(), &[log]).unwrap(), all);
-        spoil(dir.path(), log, |at, _| {
+        corrupt_each_byte(dir.path(), log, |at, _| {
             let read = read(dir.path(), &[log]).unwrap();
             assert_eq!(read, all[..untouched(&ends, at)], "at {at}");
         });
     }
 
-    /// Lost without it: what was acknowledged behind a byte that has rotted is dropped without a word, as if a crash had torn it.
     #[test]
-    fn what_was_synced_and_cannot_be_read_is_damage() {
+    fn unreadable_synced_record_is_reported_as_corruption() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = Log::begin(dir.path(), 7).unwrap();
         let mut ends = Vec::new();
@@ -705,9 +724,9 @@ mod tests {
         log.push().unwrap();
         let all: Vec<Batch> = (0..6).map(batch).collect();
         assert_eq!(read(dir.path(), &[log.name()]).unwrap(), all);
-        spoil(dir.path(), log.name(), |at, is_cut| {
+        corrupt_each_byte(dir.path(), log.name(), |at, is_cut| {
             match read(dir.path(), &[log.name()]) {
-                // Behind a cut there is nothing that could say more.
+                // Truncation also removes the mark that would reveal the loss.
                 Ok(read) => {
                     assert!(is_cut || at >= ends[2], "flipped at {at}");
                     assert_eq!(read, all[..untouched(&ends, at)], "at {at}");
@@ -720,9 +739,8 @@ mod tests {
         });
     }
 
-    /// Lost without it: the same of a log behind which another has begun, to its last byte.
     #[test]
-    fn a_log_before_another_is_whole_or_damaged() {
+    fn any_damage_to_earlier_segment_is_reported_as_corruption() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = Log::begin(dir.path(), 7).unwrap();
         (0..3).for_each(|n| log.add(&batch(n), |_, _| ()));
@@ -737,7 +755,7 @@ mod tests {
             all[3..],
             "7 is retired"
         );
-        spoil(dir.path(), log.name(), |at, _| {
+        corrupt_each_byte(dir.path(), log.name(), |at, _| {
             assert!(
                 read(dir.path(), &[log.name(), next.name()]).is_err(),
                 "at {at}"
@@ -745,9 +763,8 @@ mod tests {
         });
     }
 
-    /// Lost without it: a client writes values that look like records, and the store does not open after the next crash.
     #[test]
-    fn nothing_that_a_client_writes_passes_for_a_record() {
+    fn client_data_cannot_forge_a_record() {
         let dir = tempfile::tempdir().unwrap();
         let mut forged = Log::begin(dir.path(), 7).unwrap();
         forged.synced(Mark {
@@ -760,9 +777,9 @@ mod tests {
         let mut log = forged.next(dir.path()).unwrap();
         log.add(&batch(2), |_, _| ());
         let mut value = Batch::default();
-        // Of the log before, and of this one by its number.
+        // Forge one record with the previous segment's nonce and one with this segment's number.
         let mut by_number = record.clone();
-        by_number[LIFE_AT..HEADER_BYTES].copy_from_slice(&8_u64.to_le_bytes());
+        by_number[NONCE_AT..HEADER_BYTES].copy_from_slice(&8_u64.to_le_bytes());
         let sum = crc32c::crc32c(&by_number[4..]);
         by_number[..4].copy_from_slice(&sum.to_le_bytes());
         value.put(Bytes::from("a"), Bytes::from([record, by_number].concat()));
@@ -777,37 +794,35 @@ mod tests {
         assert_eq!(read(dir.path(), &logs).unwrap(), [batch(2)]);
     }
 
-    /// Lost without it: a folder of the format before opens without what its log holds.
     #[test]
-    fn a_log_of_the_format_before_is_read() {
+    fn legacy_segment_is_replayed() {
         let dir = tempfile::tempdir().unwrap();
         let (name, _) = write(dir.path(), 7, 0..1);
         let mut bytes = std::fs::read(name.path(dir.path())).unwrap();
-        bytes[LIFE_AT..HEADER_BYTES].copy_from_slice(&7_u64.to_le_bytes());
+        bytes[NONCE_AT..HEADER_BYTES].copy_from_slice(&7_u64.to_le_bytes());
         let sum = crc32c::crc32c(&bytes[4..]);
         bytes[..4].copy_from_slice(&sum.to_le_bytes());
         std::fs::remove_file(name.path(dir.path())).unwrap();
         std::fs::write(dir.path().join("7.log"), bytes).unwrap();
-        let logs = left(dir.path()).unwrap();
+        let logs = unretired(dir.path()).unwrap();
         assert_eq!(read(dir.path(), &logs).unwrap(), [batch(0)]);
         retire(dir.path(), logs[0]).unwrap();
-        assert_eq!(unused(dir.path()).unwrap(), 8);
+        assert_eq!(next_number(dir.path()).unwrap(), 8);
     }
 
-    /// Lost without it: writes of long ago come back behind those of today.
     #[test]
-    fn what_a_file_held_as_another_log_is_not_taken() {
+    fn stale_records_in_reused_file_are_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let (first, _) = write(dir.path(), 1, 0..9);
         retire(dir.path(), first).unwrap();
-        let number = unused(dir.path()).unwrap();
+        let number = next_number(dir.path()).unwrap();
         assert_eq!(number, 2);
-        // The same batches: each of the earlier ones follows where a record of this log could.
+        // Write the same batches, so that an old record starts exactly where the new ones end.
         let (second, _) = write(dir.path(), number, 0..3);
-        assert_eq!(left(dir.path()).unwrap(), [second]);
+        assert_eq!(unretired(dir.path()).unwrap(), [second]);
         assert_eq!(read(dir.path(), &[second]).unwrap().len(), 3);
         assert!(spares(dir.path()).unwrap().is_empty());
         retire(dir.path(), second).unwrap();
-        assert_eq!(unused(dir.path()).unwrap(), 3);
+        assert_eq!(next_number(dir.path()).unwrap(), 3);
     }
 }

@@ -1,10 +1,12 @@
-//! Records in the engine which logs it holds.
+//! Records in the engine which WAL segments it contains.
 //!
-//! A log is retired when the engine has synced what it held. Whether the engine still has that is asked at the next start: the
-//! first batch of each log puts the log's number under [`KEY`], and the engine gets that entry last of all the log's. An
-//! engine whose number is lower than that of a retired log has lost synced writes.
+//! A segment is retired once the engine has synced its contents. To verify on the next start that
+//! the engine still has them, the first batch of each segment stores the segment's number under
+//! [`KEY`], and the flush writes that entry last. An engine whose number is lower than that of a
+//! retired segment has lost synced writes.
 //!
-//! Versions that do not know this hand the entry on like any other, and begin logs without it: those prove nothing.
+//! Older versions flush this entry like any other but do not add it to new segments, so their
+//! segments prove nothing.
 
 use std::path::Path;
 
@@ -14,30 +16,31 @@ use super::log::{self, Name};
 use crate::backend::{Backend, Batch, Op};
 use crate::error::Error;
 
-/// Behind all spaces, so that no range of entries holds it.
+/// Sorts after all spaces, so that no range of entries includes it.
 pub(super) const KEY: &[u8] = b"\xffrkv-log";
 
-/// What the first batch of a log says.
+/// The value stored under [`KEY`] by a segment's first batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Said {
-    /// Its own number.
+struct SegmentInfo {
+    /// The segment's number.
     number: u64,
-    /// Of the last log before it that says so too; 0: none. When this log is the oldest, the engine holds that one.
+    /// Number of the last earlier segment that has this entry; 0 if none. If this segment is the
+    /// oldest, the engine must contain that one.
     before: u64,
 }
 
-impl Said {
-    fn read(value: &[u8]) -> Option<Said> {
+impl SegmentInfo {
+    fn read(value: &[u8]) -> Option<SegmentInfo> {
         let (number, before) = value.split_first_chunk::<8>()?;
-        Some(Said {
+        Some(SegmentInfo {
             number: u64::from_le_bytes(*number),
             before: u64::from_le_bytes(*before.first_chunk()?),
         })
     }
 
-    fn of(batch: &Batch) -> Option<Said> {
+    fn of(batch: &Batch) -> Option<SegmentInfo> {
         match batch.ops.first()? {
-            Op::Put(key, value) if key == KEY => Said::read(value),
+            Op::Put(key, value) if key == KEY => SegmentInfo::read(value),
             _ => None,
         }
     }
@@ -48,7 +51,7 @@ fn op(number: u64, before: u64) -> Op {
     Op::Put(Bytes::from_static(KEY), value.into())
 }
 
-/// `batch` as the first one of a log.
+/// Returns `batch` with the segment's number prepended.
 pub(super) fn begin(batch: &Batch, number: u64, before: u64) -> Batch {
     let mut ops = batch.ops.clone();
     ops.insert(0, op(number, before));
@@ -58,15 +61,15 @@ pub(super) fn begin(batch: &Batch, number: u64, before: u64) -> Batch {
     }
 }
 
-/// Takes a log's number out of its first batch.
+/// Removes and returns the segment number, if `batch` has one.
 pub(super) fn take(batch: &mut Batch) -> Option<u64> {
-    let said = Said::of(batch)?;
+    let info = SegmentInfo::of(batch)?;
     batch.ops.remove(0);
-    Some(said.number)
+    Some(info.number)
 }
 
-/// Tells `engine` that it has all logs up to this one.
-pub(super) fn tell(engine: &impl Backend, number: u64) -> Result<(), Error> {
+/// Records in `engine` that it contains all segments up to `number`.
+pub(super) fn set_last_flushed(engine: &impl Backend, number: u64) -> Result<(), Error> {
     let ops = [op(number, 0)].into_iter().collect();
     engine.apply(&Batch {
         ops,
@@ -74,26 +77,27 @@ pub(super) fn tell(engine: &impl Backend, number: u64) -> Result<(), Error> {
     })
 }
 
-/// The last log that `engine` holds; 0: it does not say.
-pub(super) fn held(engine: &impl Backend) -> Result<u64, Error> {
-    let held = engine.get(KEY)?;
-    let said = held.and_then(|value| Said::read(&value));
-    Ok(said.map_or(0, |said| said.number))
+/// Returns the number of the last segment that `engine` contains; 0 if none is recorded.
+pub(super) fn last_flushed(engine: &impl Backend) -> Result<u64, Error> {
+    let stored = engine.get(KEY)?;
+    let info = stored.and_then(|value| SegmentInfo::read(&value));
+    Ok(info.map_or(0, |info| info.number))
 }
 
-/// The last log of which the files in `dir` prove that the engine held it, where `left` are the logs that were not retired.
-pub(super) fn proven(dir: &Path, left: &[Name]) -> std::io::Result<u64> {
-    let oldest = match left.first() {
+/// Returns the last segment that the engine must contain according to the files in `dir`.
+/// `unretired` lists the segments that have not been retired.
+pub(super) fn proven(dir: &Path, unretired: &[Name]) -> std::io::Result<u64> {
+    let oldest = match unretired.first() {
         Some(name) => log::first(&name.path(dir))?,
         None => None,
     };
     let mut proven = oldest
-        .and_then(|batch| Said::of(&batch))
-        .map_or(0, |said| said.before);
+        .and_then(|batch| SegmentInfo::of(&batch))
+        .map_or(0, |info| info.before);
     for (number, path) in log::retired(dir)? {
-        let said = log::first(&path)?.and_then(|batch| Said::of(&batch));
-        // A file that an earlier version used again may show what it held before that.
-        if said.is_some_and(|said| said.number == number) {
+        let info = log::first(&path)?.and_then(|batch| SegmentInfo::of(&batch));
+        // A file reused by an older version may still start with an earlier segment's record.
+        if info.is_some_and(|info| info.number == number) {
             proven = proven.max(number);
         }
     }

@@ -5,26 +5,26 @@ use std::time::{Duration, Instant};
 use super::*;
 use crate::order::{Space, StoreKey, after};
 
-/// Small enough that a test fills many.
+/// A segment size small enough for a test to fill many segments.
 const SMALL: u64 = 4 << 10;
 
-/// An engine that outlives who has it, as a disk does; it fails, or waits, when told to.
+/// An engine that outlives its user, like a disk, and can be made to fail or block.
 #[derive(Clone, Default)]
 struct Disk(Arc<State>);
 
 #[derive(Default)]
 struct State {
-    held: Memory,
+    memory: Memory,
     fails: AtomicBool,
     stopped: Mutex<bool>,
-    go_on: Condvar,
+    resumed: Condvar,
     batches: AtomicUsize,
 }
 
 impl Disk {
     fn stop(&self, stopped: bool) {
         *self.0.stopped.lock() = stopped;
-        self.0.go_on.notify_all();
+        self.0.resumed.notify_all();
     }
 
     fn fail(&self, fails: bool) {
@@ -34,18 +34,18 @@ impl Disk {
 
 impl Backend for Disk {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
-        self.0.held.get(key)
+        self.0.memory.get(key)
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
         let mut stopped = self.0.stopped.lock();
         while *stopped {
-            self.0.go_on.wait(&mut stopped);
+            self.0.resumed.wait(&mut stopped);
         }
         self.0.batches.fetch_add(1, Ordering::Relaxed);
         match self.0.fails.load(Ordering::Relaxed) {
-            true => Err(Error::Broken("told to".to_owned())),
-            false => self.0.held.apply(batch),
+            true => Err(Error::Broken("injected failure".to_owned())),
+            false => self.0.memory.apply(batch),
         }
     }
 
@@ -58,7 +58,7 @@ impl Backend for Disk {
     }
 
     fn scan(&self, start: &[u8], end: &[u8]) -> Scan {
-        self.0.held.scan(start, end)
+        self.0.memory.scan(start, end)
     }
 
     fn page(
@@ -68,11 +68,11 @@ impl Backend for Disk {
         entries: usize,
         bytes: usize,
     ) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        self.0.held.page(start, end, entries, bytes)
+        self.0.memory.page(start, end, entries, bytes)
     }
 
     fn stats(&self) -> Stats {
-        self.0.held.stats()
+        self.0.memory.stats()
     }
 }
 
@@ -111,7 +111,7 @@ fn pages(logged: &Logged<Disk>, start: &[u8], end: &[u8], entries: usize) -> Vec
     }
 }
 
-fn is_as(logged: &Logged<Disk>, model: &BTreeMap<Bytes, Bytes>) {
+fn assert_matches(logged: &Logged<Disk>, model: &BTreeMap<Bytes, Bytes>) {
     let (start, end) = (Bytes::new(), Bytes::from_static(&[9]));
     assert_eq!(pages(logged, &start, &end, usize::MAX).len(), model.len());
     for slots in [0..=199, 20..=90] {
@@ -123,8 +123,8 @@ fn is_as(logged: &Logged<Disk>, model: &BTreeMap<Bytes, Bytes>) {
         for entries in [1, 7, usize::MAX] {
             assert_eq!(pages(logged, &start, &end, entries), expected);
         }
-        let at_once = logged.page(&start, &end, usize::MAX, usize::MAX).unwrap();
-        assert_eq!(at_once, expected);
+        let single_page = logged.page(&start, &end, usize::MAX, usize::MAX).unwrap();
+        assert_eq!(single_page, expected);
         assert_eq!(logged.is_empty(&start, &end).unwrap(), expected.is_empty());
     }
     for n in 0..300 {
@@ -132,17 +132,16 @@ fn is_as(logged: &Logged<Disk>, model: &BTreeMap<Bytes, Bytes>) {
     }
 }
 
-/// Lost without it: a read that finds what was there before, or what was deleted, because of where it lies by now.
 #[test]
-fn reads_find_what_was_written_last_wherever_it_lies() {
+fn reads_return_latest_write_from_any_layer() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
     let mut seed = 5;
     let mut model = BTreeMap::new();
-    for life in 0..4 {
+    for run in 0..4 {
         let logged = open(&disk, dir.path());
-        for turn in 0..20 {
-            // Half of the time a sealed table stays where it is while others look.
-            let stops = turn % 2 == 0 && logged.shared.tables.read().sealed.is_none();
+        for round in 0..20 {
+            // On every other round, block the flush so that reads see a sealed memtable.
+            let stops = round % 2 == 0 && logged.shared.tables.read().sealed.is_none();
             disk.stop(stops);
             let mut left = logged.shared.log_bytes as usize;
             while left > 200 && (!stops || logged.shared.tables.read().sealed.is_none()) {
@@ -161,27 +160,26 @@ fn reads_find_what_was_written_last_wherever_it_lies() {
                 logged.apply(&batch).unwrap();
                 left -= batch.bytes().min(left);
             }
-            is_as(&logged, &model);
+            assert_matches(&logged, &model);
         }
         disk.stop(false);
-        if life % 2 == 0 {
+        if run % 2 == 0 {
             let (start, end) = StoreKey::range(Space::Data, 1, 30..=60);
             let before = model.len();
             model.retain(|key, _| *key < start || *key >= end);
             let dropped = logged.drop_range(&start, &end).unwrap();
             assert_eq!(dropped as usize, before - model.len());
-            is_as(&logged, &model);
+            assert_matches(&logged, &model);
         }
         drop(logged);
         let engine: BTreeMap<_, _> = disk.scan(&[], &[9]).map(Result::unwrap).collect();
-        assert_eq!(engine, model, "a clean end leaves all in the engine");
+        assert_eq!(engine, model, "a clean shutdown flushes everything");
     }
 }
 
-/// Lost without it: a list is read without its last elements, and a shard is merged without its youngest keys, as long as these are in a
-/// table alone.
+/// Verifies this also for entries that exist only in a memtable.
 #[test]
-fn a_page_is_short_only_where_nothing_follows() {
+fn page_is_short_only_at_end_of_range() {
     let dir = tempfile::tempdir().unwrap();
     let logged = open(&Disk::default(), dir.path());
     let all: BTreeMap<Bytes, Bytes> = (0..300).map(|n| (key(n), key(n))).collect();
@@ -190,16 +188,15 @@ fn a_page_is_short_only_where_nothing_follows() {
         batch.put(key.clone(), key.clone());
         logged.apply(&batch).unwrap();
         let (first, end) = (all.keys().next().unwrap(), after(key));
-        for most in [1, 7, 128, 1_000] {
-            let page = logged.page(first, &end, most, usize::MAX).unwrap();
-            assert_eq!(page.len(), most.min(at + 1), "of {}", at + 1);
+        for limit in [1, 7, 128, 1_000] {
+            let page = logged.page(first, &end, limit, usize::MAX).unwrap();
+            assert_eq!(page.len(), limit.min(at + 1), "of {}", at + 1);
         }
     }
 }
 
-/// Lost without it: a scan that begins between two tables misses entries, or shows what is written later.
 #[test]
-fn a_scan_stays_on_its_moment() {
+fn scan_is_a_snapshot_across_segment_rotation() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
     let logged = open(&disk, dir.path());
     for n in 0..50 {
@@ -215,7 +212,7 @@ fn a_scan_stays_on_its_moment() {
     assert!(seen.iter().all(|(_, value)| value == "before"));
 }
 
-/// Copies what a crash at this moment would leave of the logs.
+/// Copies the WAL files as a crash at this moment would leave them.
 fn crash(from: &Path) -> tempfile::TempDir {
     let to = tempfile::tempdir().unwrap();
     for entry in std::fs::read_dir(from).unwrap() {
@@ -225,18 +222,17 @@ fn crash(from: &Path) -> tempfile::TempDir {
     to
 }
 
-/// Lost without it: acknowledged writes that no engine had yet when the process died.
 #[test]
-fn what_was_pushed_is_there_after_a_crash_at_any_moment() {
+fn pushed_writes_survive_crash_at_any_point() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Disk::default();
     let logged = open(&disk, dir.path());
     let mut seed = 9;
     for crash_at in 0..60u64 {
-        // The engine stands still, so that logs and engine are copied as of one moment.
+        // Block the engine, so that the WAL and the engine are copied at the same point.
         let stopped = crash_at % 3 == 0;
         if stopped {
-            logged.shared.wait_for_turn().unwrap();
+            logged.shared.wait_for_flush().unwrap();
             disk.stop(true);
         }
         let mut model = BTreeMap::new();
@@ -250,17 +246,17 @@ fn what_was_pushed_is_there_after_a_crash_at_any_moment() {
         }
         logged.push().unwrap();
         if !stopped {
-            logged.shared.wait_for_turn().unwrap();
+            logged.shared.wait_for_flush().unwrap();
         }
         let left = crash(dir.path());
         let engine = Disk::default();
-        let all = disk.0.held.collect(&[], &[0xff; 9]);
+        let all = disk.0.memory.collect(&[], &[0xff; 9]);
         let ops = all.into_iter().map(|(k, v)| crate::backend::Op::Put(k, v));
         let batch = Batch {
             ops: ops.collect(),
             ..Batch::default()
         };
-        engine.0.held.apply(&batch).unwrap();
+        engine.0.memory.apply(&batch).unwrap();
         let again = open(&engine, left.path());
         for (key, value) in &model {
             assert_eq!(again.get(key).unwrap().unwrap(), *value.as_bytes());
@@ -272,24 +268,23 @@ fn what_was_pushed_is_there_after_a_crash_at_any_moment() {
     }
 }
 
-/// Lost without it: a write is acknowledged though what was written before it is nowhere.
 #[test]
-fn after_a_failure_nothing_is_taken_until_it_is_opened_again() {
+fn writes_are_rejected_after_failure_until_reopened() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
     let logged = open(&disk, dir.path());
     disk.fail(true);
     let mut taken = 0;
-    let refused = loop {
+    let rejected = loop {
         match put(&logged, taken, "v").and_then(|()| logged.sync()) {
             Ok(()) => taken += 1,
             Err(error) => break error,
         }
     };
-    assert_eq!(refused, Error::Broken("told to".to_owned()));
-    assert_eq!(put(&logged, 1_000, "v"), Err(refused.clone()));
+    assert_eq!(rejected, Error::Broken("injected failure".to_owned()));
+    assert_eq!(put(&logged, 1_000, "v"), Err(rejected.clone()));
     assert_eq!(
         (logged.push(), logged.sync()),
-        (Err(refused.clone()), Err(refused))
+        (Err(rejected.clone()), Err(rejected))
     );
     drop(logged);
     assert!(Logged::with_logs_of(SMALL, disk.clone(), dir.path()).is_err());
@@ -301,9 +296,8 @@ fn after_a_failure_nothing_is_taken_until_it_is_opened_again() {
     assert_eq!(again.get(&key(1_000)).unwrap(), None);
 }
 
-/// Lost without it: each write of a key that is written over and over costs the engine one.
 #[test]
-fn the_engine_hears_of_each_key_once_a_log() {
+fn repeated_writes_to_a_key_are_flushed_once_per_segment() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
     let logged = open(&disk, dir.path());
     for _ in 0..10 * SMALL {
@@ -313,7 +307,7 @@ fn the_engine_hears_of_each_key_once_a_log() {
     let logs = 10 * SMALL as usize * 64 / SMALL as usize;
     assert!(disk.0.batches.load(Ordering::Relaxed) <= logs);
     let files = std::fs::read_dir(dir.path()).unwrap().count();
-    assert_eq!(files, 1, "one file waits to be a log again");
+    assert_eq!(files, 1, "one spare file remains");
 }
 
 fn log_of(dir: &Path, number: u64) -> PathBuf {
@@ -322,12 +316,11 @@ fn log_of(dir: &Path, number: u64) -> PathBuf {
         let name = file.file_name().into_string().unwrap();
         name.starts_with(&format!("{number}.")) && name.ends_with(".log")
     };
-    files.find(is_it).expect("it is there").path()
+    files.find(is_it).expect("the segment exists").path()
 }
 
-/// Lost without it: a start that goes on without what was acknowledged, though the log shows that it was there.
 #[test]
-fn a_log_that_has_rotted_does_not_open() {
+fn corrupt_segment_fails_open() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
     let logged = open(&disk, dir.path());
     put(&logged, 1, "acknowledged").unwrap();
@@ -340,14 +333,14 @@ fn a_log_that_has_rotted_does_not_open() {
     bytes[30] ^= 1;
     std::fs::write(&log, bytes).unwrap();
     let opened = Logged::with_logs_of(SMALL, Disk::default(), left.path());
-    let error = opened.err().expect("it is damaged");
+    let error = opened.err().expect("the segment is corrupt");
     assert!(matches!(error, Error::Corrupt(_)), "{error}");
-    assert!(error.to_string().contains("log 1"), "{error}");
+    assert!(error.to_string().contains("segment 1"), "{error}");
 }
 
-/// Lost without it: the second log of each life begins in a new file, and each of its syncs takes twice as long.
+/// Without preallocation, each sync of the second segment would take twice as long.
 #[test]
-fn the_second_log_finds_a_file_whose_blocks_are_there() {
+fn second_segment_uses_preallocated_file() {
     let (dir, disk) = (tempfile::tempdir().unwrap(), Disk::default());
     std::fs::write(dir.path().join("0.draft"), "a crash left it").unwrap();
     let logged = open(&disk, dir.path());
@@ -355,9 +348,9 @@ fn the_second_log_finds_a_file_whose_blocks_are_there() {
     put(&logged, 0, "little").unwrap();
     logged.push().unwrap();
     assert_eq!(
-        log::unused(dir.path()).unwrap(),
+        log::next_number(dir.path()).unwrap(),
         2,
-        "and no file but its log"
+        "only the first segment exists"
     );
     let spare = dir.path().join("0.spare");
     let prepared = || spare.metadata().is_ok_and(|file| file.len() == SMALL);

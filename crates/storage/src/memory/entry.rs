@@ -1,8 +1,13 @@
-//! One entry in memory, and how entries compare.
+//! The layout and ordering of an in-memory entry.
 //!
-//! A key has three parts. What all entries of a run have in common (see `run`), 8 bytes at least, is kept there once; the
-//! next 8 stand in the entry itself: they hold hash and keys' beginnings, so almost no comparison looks further; what
-//! remains is in one piece of the heap with the value.
+//! ```text
+//! key:       | prefix (8) | stem (0 to 24) | head (8) | rest           |
+//! stored in: | the run, once               | entry    | entry's tail   |
+//! ```
+//!
+//! The prefix and stem are common to all entries of a run (see `run`). The head is stored inline.
+//! It contains the hash and the start of the client's key, so it decides almost every comparison.
+//! The rest of the key shares one heap allocation with the value.
 
 use std::cmp::Ordering;
 
@@ -11,51 +16,51 @@ use bytes::Bytes;
 use crate::order::StoreKey;
 use crate::prefetch;
 
-/// Bytes of a key that a run keeps for its entries at least, and bytes that an entry has at hand.
+/// Size in bytes of a key's prefix and of its head.
 const PART_BYTES: usize = 8;
-/// What of a key without its stem is not in an entry's tail.
+/// Combined size of prefix and head.
 const HEAD_BYTES: usize = 2 * PART_BYTES;
-/// Bytes of a tail that hold its key's length.
+/// Size of the key length at the start of a tail.
 const LENGTH_BYTES: usize = 4;
 
-/// One entry: 24 bytes in its run and one piece of the heap.
+/// An entry: 24 bytes in its run, plus one heap allocation.
 pub(super) struct Entry {
-    /// The 8 bytes of the key behind what its run keeps, missing ones as zero.
+    /// The 8 key bytes after the prefix and stem, zero-padded.
     head: u64,
-    /// The key's length without its stem, the rest of the key, the value.
+    /// The key's length excluding the stem, the rest of the key, and the value.
     tail: Box<[u8]>,
 }
 
 impl Entry {
-    pub(super) fn new(key: &Sought<'_>, value: &[u8]) -> Entry {
-        let length = u32::try_from(key.length).expect("no key is that long");
+    pub(super) fn new(key: &SplitKey<'_>, value: &[u8]) -> Entry {
+        let length = u32::try_from(key.length).expect("a key is shorter than 4 GiB");
         Entry {
             head: key.head,
             tail: [&length.to_le_bytes()[..], key.rest, value].concat().into(),
         }
     }
 
-    /// Holds another value from now on.
-    pub(super) fn replace(&mut self, key: &Sought<'_>, value: &[u8]) {
-        let held = self.value_begins();
-        if self.tail.len() - held == value.len() {
-            self.tail[held..].copy_from_slice(value);
+    /// Replaces the value.
+    pub(super) fn replace(&mut self, key: &SplitKey<'_>, value: &[u8]) {
+        let offset = self.value_begins();
+        if self.tail.len() - offset == value.len() {
+            self.tail[offset..].copy_from_slice(value);
         } else {
             *self = Entry::new(key, value);
         }
     }
 
-    /// Has what is not at hand of it fetched, of a long one the beginning.
-    pub(super) fn expect(&self) {
-        const MOST_BYTES: usize = 256;
-        prefetch::fetch_all(&self.tail[..self.tail.len().min(MOST_BYTES)]);
+    /// Prefetches the tail, or its start if it is long.
+    pub(super) fn prefetch(&self) {
+        const MAX_BYTES: usize = 256;
+        prefetch::fetch_all(&self.tail[..self.tail.len().min(MAX_BYTES)]);
     }
 
     pub(super) fn head(&self) -> u64 {
         self.head
     }
 
-    /// Its key, in a run of this prefix and stem.
+    /// Reassembles the key from the run's prefix and stem.
     fn key(&self, prefix: u64, stem: &Stem) -> Bytes {
         let length = stem.len() + self.length();
         let mut key = Vec::with_capacity(length.max(stem.len() + HEAD_BYTES));
@@ -71,19 +76,19 @@ impl Entry {
         &self.tail[self.value_begins()..]
     }
 
-    /// Bytes of key and value, without the stem.
+    /// Returns the size of the key and value, excluding the stem.
     pub(super) fn bytes(&self) -> u64 {
         (self.length() + self.tail.len() - self.value_begins()) as u64
     }
 
-    /// Key and value, in a run of this prefix and stem.
+    /// Returns the key and value, given the run's prefix and stem.
     pub(super) fn to_pair(&self, prefix: u64, stem: &Stem) -> (Bytes, Bytes) {
         (self.key(prefix, stem), Bytes::copy_from_slice(self.value()))
     }
 
-    /// How it lies to a key of the same prefix and stem. Of two with one head and nothing behind it the shorter is the beginning of
-    /// the longer.
-    pub(super) fn order(&self, key: &Sought<'_>) -> Ordering {
+    /// Compares this entry's key with a key of the same prefix and stem. If heads and rests are
+    /// equal, the keys differ only in zero padding and the shorter one sorts first.
+    pub(super) fn order(&self, key: &SplitKey<'_>) -> Ordering {
         self.head.cmp(&key.head).then_with(|| {
             let rests = self.rest().cmp(key.rest);
             rests.then_with(|| self.length().cmp(&key.length))
@@ -106,10 +111,10 @@ impl Entry {
     }
 }
 
-/// What the keys of a run have in common behind their first 8 bytes, as numbers that order as these bytes do.
+/// The bytes after the prefix that all keys of a run share, as integers that sort like the bytes.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Stem {
-    /// Missing bytes are zero.
+    /// Zero-padded.
     parts: (u64, u64, u64),
     length: usize,
 }
@@ -139,32 +144,33 @@ impl Stem {
     }
 }
 
-/// A key that is looked for, in its parts.
+/// A key split into its parts, for lookups.
 #[derive(Clone, Copy)]
-pub(super) struct Sought<'a> {
+pub(super) struct SplitKey<'a> {
     pub(super) whole: &'a [u8],
-    /// The first 8 bytes, missing ones as zero.
+    /// The first 8 bytes, zero-padded.
     pub(super) prefix: u64,
-    /// What else its run keeps for all its entries: of most keys nothing.
+    /// The further bytes that all keys of its run share. Empty for most keys.
     pub(super) stem: Stem,
-    /// The next 8 bytes, missing ones as zero.
+    /// The next 8 bytes, zero-padded.
     pub(super) head: u64,
     rest: &'a [u8],
-    /// Bytes without the stem.
+    /// Length of the key, excluding the stem.
     length: usize,
 }
 
-impl<'a> Sought<'a> {
-    pub(super) fn new(key: &'a [u8]) -> Sought<'a> {
-        Sought::behind(key, StoreKey::common_bytes(key).saturating_sub(PART_BYTES))
+impl<'a> SplitKey<'a> {
+    pub(super) fn new(key: &'a [u8]) -> SplitKey<'a> {
+        SplitKey::with_stem(key, StoreKey::common_bytes(key).saturating_sub(PART_BYTES))
     }
 
-    /// The key taken apart like those of a run with a stem of this length: a bound of a range may have another one.
-    pub(super) fn behind(key: &'a [u8], stem: usize) -> Sought<'a> {
-        let (prefix, behind) = part_of(key);
-        let (stem, behind) = behind.split_at(stem.min(behind.len()));
-        let (head, rest) = part_of(behind);
-        Sought {
+    /// Splits `key` with a stem of the given length. A range bound must be split like the run's
+    /// keys, even if its own stem would differ.
+    pub(super) fn with_stem(key: &'a [u8], stem: usize) -> SplitKey<'a> {
+        let (prefix, remainder) = part_of(key);
+        let (stem, remainder) = remainder.split_at(stem.min(remainder.len()));
+        let (head, rest) = part_of(remainder);
+        SplitKey {
             whole: key,
             prefix,
             stem: Stem::of(stem),
@@ -175,10 +181,10 @@ impl<'a> Sought<'a> {
     }
 }
 
-/// The first 8 bytes as a number that orders as they do, and what is behind them.
+/// Returns the first 8 bytes as a zero-padded big-endian integer, and the remaining bytes.
 fn part_of(bytes: &[u8]) -> (u64, &[u8]) {
     match bytes.split_first_chunk::<PART_BYTES>() {
-        Some((part, behind)) => (u64::from_be_bytes(*part), behind),
+        Some((part, remainder)) => (u64::from_be_bytes(*part), remainder),
         None => {
             let backwards = bytes.iter().rev();
             (

@@ -1,379 +1,403 @@
-//! Sorted entries whose keys begin alike, in compact pieces.
+//! A sorted sequence of entries whose keys share a prefix, stored in compact chunks.
 //!
-//! What they have in common says [`StoreKey::common_bytes`](crate::StoreKey::common_bytes): so the few bytes that each has at hand are
-//! those that differ, also among the million fields of one hash. A run that has become long is made two, or each new piece would move
-//! all behind it.
+//! [`StoreKey::common_bytes`](crate::StoreKey::common_bytes) determines the length of the shared
+//! part. The few key bytes that each entry stores inline are therefore the ones that differ, even
+//! among a million fields of one hash. A long run is split in two, because inserting a chunk moves
+//! all later chunks.
 //!
-//! In pieces of [`PIECE_ENTRIES`], each one stretch of memory. A full piece gives to a neighbour that has room before it is
-//! made two, so that pieces are some four fifths full when keys come in any order, where a tree's nodes are two thirds. What
-//! comes in order or against it, as a copy that is handed over or what is pushed to a list, fills its pieces. All but a run's first few entries lie in pieces of one
-//! size: of several, the allocator would keep room for each.
+//! A chunk is a contiguous array of up to [`CHUNK_ENTRIES`] entries. A full chunk moves entries to
+//! a neighbour with free space before it splits. With random inserts, chunks are thus about 4/5
+//! full, compared with 2/3 for B-tree nodes. Ascending or descending inserts, as in a handoff or a
+//! list push, fill chunks completely. Except in very small runs all chunks have the same capacity,
+//! because the allocator would keep free memory for each size class.
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::entry::{Entry, Sought, Stem};
+use super::entry::{Entry, SplitKey, Stem};
 use crate::prefetch;
 
-/// Entries of a piece at most: just under 512 bytes, which allocators have a size for.
-const PIECE_ENTRIES: usize = 21;
-/// Entries that a run has room for at first; twice as many then, and then a piece's.
+/// Maximum entries per chunk: just under 512 bytes, a common allocator size class.
+const CHUNK_ENTRIES: usize = 21;
+/// Initial capacity of a run. It doubles once and then grows to a full chunk.
 const FIRST_ENTRIES: usize = 5;
-/// Pieces of a run at most.
-const MOST_PIECES: usize = 256;
-/// So many pieces are read around the place where a key is expected.
+/// Maximum chunks per run.
+const MAX_CHUNKS: usize = 256;
+/// Number of chunks to examine around a key's interpolated position.
 const WINDOW: usize = 12;
 
-/// Entries whose keys begin alike, with neither another such key between them. There is at least one.
+/// A non-empty sequence of adjacent entries whose keys have the same prefix and stem.
 pub(super) struct Run {
     /// The first 8 bytes of all keys.
     prefix: u64,
-    /// What else they have in common behind that.
+    /// The further bytes that all keys share.
     stem: Stem,
-    /// The head of the first: a run that is passed over is not looked into.
-    least: u64,
-    /// In order; none is empty. The first is at hand: a small store has no more.
-    pieces: SmallVec<[Piece; 1]>,
+    /// Head of the first entry, cached so that a search can skip the run without reading it.
+    first_head: u64,
+    /// Non-empty chunks in key order. A single chunk, as in a small store, is stored inline.
+    chunks: SmallVec<[Chunk; 1]>,
 }
 
-/// Some neighbouring entries.
-struct Piece {
-    /// The head of the first: a piece that is passed over is not looked into.
-    least: u64,
-    /// In order.
+/// A sequence of adjacent entries.
+struct Chunk {
+    /// Head of the first entry, cached so that a search can skip the chunk without reading it.
+    first_head: u64,
+    /// In key order.
     entries: Vec<Entry>,
 }
 
-/// The piece of a key that is needed soon.
+/// The chunk of a key that is about to be accessed, for prefetching.
 pub(super) struct Near<'a> {
     entries: &'a [Entry],
     head: u64,
 }
 
 impl Near<'_> {
-    pub(super) fn prefetch_piece(&self) {
+    pub(super) fn prefetch_chunk(&self) {
         prefetch::fetch_all(self.entries);
     }
 
-    /// Reads the piece, and prefetches the entries that the key is compared with.
+    /// Reads the chunk and prefetches the entries that the key will be compared with.
     pub(super) fn prefetch_entry(&self) {
         let like = self
             .entries
             .iter()
             .filter(|entry| entry.head() == self.head);
-        like.for_each(Entry::expect);
+        like.for_each(Entry::prefetch);
     }
 }
 
-/// A piece, and a place in it.
-type Place = (usize, usize);
+/// The index of a chunk and an index within it.
+type Position = (usize, usize);
 
 impl Run {
-    /// One entry.
-    pub(super) fn of(key: &Sought<'_>, value: &[u8]) -> Run {
+    /// Creates a run with one entry.
+    pub(super) fn of(key: &SplitKey<'_>, value: &[u8]) -> Run {
         let mut entries = Vec::with_capacity(FIRST_ENTRIES);
         entries.push(Entry::new(key, value));
-        let least = key.head;
+        let first_head = key.head;
         Run {
             prefix: key.prefix,
             stem: key.stem,
-            least,
-            pieces: smallvec![Piece { least, entries }],
+            first_head,
+            chunks: smallvec![Chunk {
+                first_head,
+                entries
+            }],
         }
     }
 
-    /// Whether the key begins as those of this run.
-    pub(super) fn is_of(&self, key: &Sought<'_>) -> bool {
+    /// Returns whether the key has this run's prefix and stem.
+    pub(super) fn shares_prefix(&self, key: &SplitKey<'_>) -> bool {
         self.prefix == key.prefix && self.stem == key.stem
     }
 
-    /// Whether its first key is at or before this one.
+    /// Returns whether the run's first key is less than or equal to `key`.
     #[inline]
-    pub(super) fn begins_by(&self, key: &Sought<'_>) -> bool {
-        let order = |key: &Sought<'_>| {
-            let order = self.stem.cmp(&key.stem).then(self.least.cmp(&key.head));
-            order.then_with(|| self.pieces[0].entries[0].order(key))
+    pub(super) fn starts_at_or_before(&self, key: &SplitKey<'_>) -> bool {
+        let order = |key: &SplitKey<'_>| {
+            let order = self
+                .stem
+                .cmp(&key.stem)
+                .then(self.first_head.cmp(&key.head));
+            order.then_with(|| self.chunks[0].entries[0].order(key))
         };
         let prefixes = self.prefix.cmp(&key.prefix);
         let order = prefixes.then_with(|| match self.stem.len() == key.stem.len() {
             true => order(key),
-            false => order(&Sought::behind(key.whole, self.stem.len())),
+            false => order(&SplitKey::with_stem(key.whole, self.stem.len())),
         });
         order.is_le()
     }
 
-    /// How what its keys have in common lies to the beginning of this one.
-    fn order(&self, key: &Sought<'_>) -> Ordering {
+    /// Compares the run's prefix and stem with those of `key`.
+    fn order(&self, key: &SplitKey<'_>) -> Ordering {
         let prefixes = self.prefix.cmp(&key.prefix);
         prefixes.then_with(|| self.stem.cmp(&key.stem))
     }
 
-    /// The upper half, if it has become long.
+    /// Splits off and returns the upper half if the run has too many chunks.
     pub(super) fn split_if_long(&mut self) -> Option<Run> {
-        if self.pieces.len() <= MOST_PIECES {
+        if self.chunks.len() <= MAX_CHUNKS {
             return None;
         }
-        let pieces: SmallVec<[Piece; 1]> = self.pieces.drain(MOST_PIECES / 2..).collect();
+        let chunks: SmallVec<[Chunk; 1]> = self.chunks.drain(MAX_CHUNKS / 2..).collect();
         Some(Run {
             prefix: self.prefix,
             stem: self.stem,
-            least: pieces[0].least,
-            pieces,
+            first_head: chunks[0].first_head,
+            chunks,
         })
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
+        self.chunks.is_empty()
     }
 
-    /// Where the key is, or else would be. Numbers are compared as long as they tell: almost always to the end.
-    fn find(&self, key: &Sought<'_>) -> Result<Place, Place> {
-        let at = self.piece_of(key);
-        let entries = self.pieces.get(at).map_or(&[][..], |piece| &piece.entries);
+    /// Returns the key's position, or as `Err` the position at which to insert it. Comparing heads
+    /// is almost always sufficient.
+    fn find(&self, key: &SplitKey<'_>) -> Result<Position, Position> {
+        let at = self.chunk_of(key);
+        let entries = self.chunks.get(at).map_or(&[][..], |chunk| &chunk.entries);
         let is_less = |entry: &&Entry| entry.head() < key.head;
-        // All are read, without a branch: their cache misses overlap.
+        // Read all entries without branching, so that their cache misses overlap.
         let less = entries.iter().filter(is_less).count();
         let is_like = |entry: &&Entry| entry.head() == key.head;
         let like = entries[less..].iter().take_while(is_like).count();
         let found = entries[less..less + like].binary_search_by(|entry| entry.order(key));
         match found {
-            Ok(place) => Ok((at, less + place)),
-            Err(place) => Err((at, less + place)),
+            Ok(position) => Ok((at, less + position)),
+            Err(position) => Err((at, less + position)),
         }
     }
 
-    /// The last piece that begins at or before the key; the first, if none does.
-    fn piece_of(&self, key: &Sought<'_>) -> usize {
-        let at = self.pieces_upto(key.head).saturating_sub(1);
-        if at == 0 || self.pieces[at].least < key.head {
+    /// Returns the index of the last chunk that starts at or before the key, or 0 if none does.
+    fn chunk_of(&self, key: &SplitKey<'_>) -> usize {
+        let at = self.chunks_upto(key.head).saturating_sub(1);
+        if at == 0 || self.chunks[at].first_head < key.head {
             return at;
         }
-        let begins_by = |piece: &Piece| match piece.least.cmp(&key.head) {
+        let starts_at_or_before = |chunk: &Chunk| match chunk.first_head.cmp(&key.head) {
             Ordering::Less => true,
-            Ordering::Equal => piece.entries[0].order(key) != Ordering::Greater,
+            Ordering::Equal => chunk.entries[0].order(key) != Ordering::Greater,
             Ordering::Greater => false,
         };
-        self.pieces.partition_point(begins_by).saturating_sub(1)
+        self.chunks
+            .partition_point(starts_at_or_before)
+            .saturating_sub(1)
     }
 
-    /// How many pieces begin at or before this head.
+    /// Returns the number of chunks that start at or before `head`.
     ///
-    /// Each step of a binary search waits for memory before the next can ask. Hashes, positions and most scores are spread evenly, so
-    /// the place is interpolated first, and the pieces around it are read at once.
+    /// Each step of a binary search waits for a memory access. Hashes, list positions and most
+    /// scores are evenly distributed, so this first interpolates the position and reads the chunks
+    /// around it together.
     #[inline]
-    fn pieces_upto(&self, head: u64) -> usize {
-        let pieces = &self.pieces[..];
-        let begins_by = |piece: &Piece| piece.least <= head;
-        if let Some(last) = pieces.last().filter(|_| pieces.len() > WINDOW) {
-            let share = head.saturating_sub(self.least) as f64 / (last.least - self.least) as f64;
-            let guess = (share * pieces.len() as f64) as usize;
-            let first = guess.saturating_sub(WINDOW / 2).min(pieces.len() - WINDOW);
-            let window = pieces[first..first + WINDOW].iter();
-            let within = window.filter(|piece| begins_by(piece)).count();
-            if (within > 0 || first == 0) && (within < WINDOW || first + WINDOW == pieces.len()) {
+    fn chunks_upto(&self, head: u64) -> usize {
+        let chunks = &self.chunks[..];
+        let starts_at_or_before = |chunk: &Chunk| chunk.first_head <= head;
+        if let Some(last) = chunks.last().filter(|_| chunks.len() > WINDOW) {
+            let share = head.saturating_sub(self.first_head) as f64
+                / (last.first_head - self.first_head) as f64;
+            let guess = (share * chunks.len() as f64) as usize;
+            let first = guess.saturating_sub(WINDOW / 2).min(chunks.len() - WINDOW);
+            let window = chunks[first..first + WINDOW].iter();
+            let within = window.filter(|chunk| starts_at_or_before(chunk)).count();
+            if (within > 0 || first == 0) && (within < WINDOW || first + WINDOW == chunks.len()) {
                 return first + within;
             }
         }
-        pieces.partition_point(begins_by)
+        chunks.partition_point(starts_at_or_before)
     }
 
-    /// The first entry of a piece is another one perhaps.
-    fn note_least(&mut self, at: usize) {
-        if let Some(piece) = self.pieces.get_mut(at)
-            && let Some(first) = piece.entries.first()
+    /// Refreshes the cached head of chunk `at` and of the run.
+    fn refresh_heads(&mut self, at: usize) {
+        if let Some(chunk) = self.chunks.get_mut(at)
+            && let Some(first) = chunk.entries.first()
         {
-            piece.least = first.head();
+            chunk.first_head = first.head();
         }
-        self.note_first();
+        self.refresh_run_head();
     }
 
-    /// The first piece is another one perhaps.
-    fn note_first(&mut self) {
-        if let Some(first) = self.pieces.first() {
-            self.least = first.least;
+    /// Refreshes the cached head of the run.
+    fn refresh_run_head(&mut self) {
+        if let Some(first) = self.chunks.first() {
+            self.first_head = first.first_head;
         }
     }
 
-    pub(super) fn get(&self, key: &Sought<'_>) -> Option<&Entry> {
-        let (at, place) = self.find(key).ok()?;
-        Some(&self.pieces[at].entries[place])
+    pub(super) fn get(&self, key: &SplitKey<'_>) -> Option<&Entry> {
+        let (at, position) = self.find(key).ok()?;
+        Some(&self.chunks[at].entries[position])
     }
 
-    /// Prefetches what a search reads first.
+    /// Prefetches the fields that a search reads first.
     pub(super) fn prefetch(&self) {
         prefetch::fetch(&self.prefix);
-        prefetch::fetch(&self.least);
-        prefetch::fetch(&self.pieces);
+        prefetch::fetch(&self.first_head);
+        prefetch::fetch(&self.chunks);
     }
 
-    /// The entries that the key is among, as far as numbers tell: none is looked into.
-    pub(super) fn near(&self, key: &Sought<'_>) -> Near<'_> {
-        let behind = self.pieces_upto(key.head);
-        let piece = self.pieces.get(behind.saturating_sub(1));
+    /// Returns the chunk that probably contains the key, without reading any entry.
+    pub(super) fn near(&self, key: &SplitKey<'_>) -> Near<'_> {
+        let after = self.chunks_upto(key.head);
+        let chunk = self.chunks.get(after.saturating_sub(1));
         Near {
-            entries: piece.map_or(&[], |piece| &piece.entries),
+            entries: chunk.map_or(&[], |chunk| &chunk.entries),
             head: key.head,
         }
     }
 
-    /// Holds the value under the key; how many bytes of key and value were held there before, if there was an entry.
-    pub(super) fn put(&mut self, key: &Sought<'_>, value: &[u8]) -> Option<u64> {
+    /// Stores `value` under `key`. Returns the size of the replaced key and value, if any.
+    pub(super) fn put(&mut self, key: &SplitKey<'_>, value: &[u8]) -> Option<u64> {
         match self.find(key) {
-            Ok((at, place)) => {
+            Ok((at, position)) => {
                 let stem = self.stem.len() as u64;
-                let entry = &mut self.pieces[at].entries[place];
-                let held = entry.bytes() + stem;
+                let entry = &mut self.chunks[at].entries[position];
+                let old = entry.bytes() + stem;
                 entry.replace(key, value);
-                Some(held)
+                Some(old)
             }
-            Err(place) => {
-                self.insert(place, key, value);
+            Err(position) => {
+                self.insert(position, key, value);
                 None
             }
         }
     }
 
-    fn insert(&mut self, mut place: Place, key: &Sought<'_>, value: &[u8]) {
-        if self.pieces[place.0].entries.len() == PIECE_ENTRIES {
-            place = self.relieve(place, key);
+    fn insert(&mut self, mut position: Position, key: &SplitKey<'_>, value: &[u8]) {
+        if self.chunks[position.0].entries.len() == CHUNK_ENTRIES {
+            position = self.rebalance(position, key);
         }
-        let entries = &mut self.pieces[place.0].entries;
-        make_room(entries);
-        entries.insert(place.1, Entry::new(key, value));
-        self.note_least(place.0);
+        let entries = &mut self.chunks[position.0].entries;
+        grow(entries);
+        entries.insert(position.1, Entry::new(key, value));
+        self.refresh_heads(position.0);
     }
 
-    /// Makes room at a place of a full piece, or beside it: by a neighbour that has some, else by another piece. What
-    /// is to come behind all others, or before them, begins a new one. A neighbour keeps room for itself, so that both have some then.
-    /// Says where the place of the key is now.
-    fn relieve(&mut self, (at, place): Place, key: &Sought<'_>) -> Place {
-        let room = |at: usize| match self.pieces.get(at) {
-            Some(piece) => PIECE_ENTRIES - piece.entries.len(),
+    /// Makes space for an insert into a full chunk, and returns the key's new position.
+    ///
+    /// Moves entries to a neighbour, filling half of its free space so that both chunks have some.
+    /// Splits the chunk if neither neighbour has space. A key before or after all others starts a
+    /// new chunk.
+    fn rebalance(&mut self, (at, position): Position, key: &SplitKey<'_>) -> Position {
+        let space = |at: usize| match self.chunks.get(at) {
+            Some(chunk) => CHUNK_ENTRIES - chunk.entries.len(),
             None => 0,
         };
-        let gives = |at: usize| room(at) / 2;
-        let (before, behind) = (at.checked_sub(1).map_or(0, gives), gives(at + 1));
-        if (at, place) == (0, 0) {
-            let least = key.head;
-            let entries = Vec::with_capacity(PIECE_ENTRIES);
-            self.pieces.insert(0, Piece { least, entries });
+        let gives = |at: usize| space(at) / 2;
+        let (before, after) = (at.checked_sub(1).map_or(0, gives), gives(at + 1));
+        if (at, position) == (0, 0) {
+            let first_head = key.head;
+            let entries = Vec::with_capacity(CHUNK_ENTRIES);
+            self.chunks.insert(
+                0,
+                Chunk {
+                    first_head,
+                    entries,
+                },
+            );
             return (0, 0);
-        } else if before > behind {
-            let (lower, upper) = self.pieces.split_at_mut(at);
+        } else if before > after {
+            let (lower, upper) = self.chunks.split_at_mut(at);
             let given = upper[0].entries.drain(..before);
             lower[at - 1].entries.extend(given);
-            self.note_least(at);
+            self.refresh_heads(at);
         } else {
-            let mut given = behind;
-            if behind == 0 {
-                let is_last = at + 1 == self.pieces.len() && place == PIECE_ENTRIES;
-                let least = key.head;
-                let entries = Vec::with_capacity(PIECE_ENTRIES);
-                self.pieces.insert(at + 1, Piece { least, entries });
+            let mut given = after;
+            if after == 0 {
+                let is_last = at + 1 == self.chunks.len() && position == CHUNK_ENTRIES;
+                let first_head = key.head;
+                let entries = Vec::with_capacity(CHUNK_ENTRIES);
+                self.chunks.insert(
+                    at + 1,
+                    Chunk {
+                        first_head,
+                        entries,
+                    },
+                );
                 if is_last {
                     return (at + 1, 0);
                 }
-                given = PIECE_ENTRIES / 2;
+                given = CHUNK_ENTRIES / 2;
             }
-            let (lower, upper) = self.pieces.split_at_mut(at + 1);
-            let given = lower[at].entries.drain(PIECE_ENTRIES - given..);
+            let (lower, upper) = self.chunks.split_at_mut(at + 1);
+            let given = lower[at].entries.drain(CHUNK_ENTRIES - given..);
             upper[0].entries.splice(..0, given);
-            self.note_least(at + 1);
+            self.refresh_heads(at + 1);
         }
-        self.find(key).unwrap_or_else(|place| place)
+        self.find(key).unwrap_or_else(|position| position)
     }
 
-    /// Lets go of the key; how many bytes were held there, if there was an entry.
-    pub(super) fn delete(&mut self, key: &Sought<'_>) -> Option<u64> {
-        let (at, place) = self.find(key).ok()?;
-        let held = self.pieces[at].entries.remove(place).bytes();
-        self.note_least(at);
-        self.tidy(at);
-        Some(held + self.stem.len() as u64)
+    /// Deletes `key`. Returns the size of the deleted key and value, if any.
+    pub(super) fn delete(&mut self, key: &SplitKey<'_>) -> Option<u64> {
+        let (at, position) = self.find(key).ok()?;
+        let old = self.chunks[at].entries.remove(position).bytes();
+        self.refresh_heads(at);
+        self.shrink(at);
+        Some(old + self.stem.len() as u64)
     }
 
-    /// An entry went from a piece: gives it back when it is empty, and makes one of two neighbours that fit well into it.
-    fn tidy(&mut self, at: usize) {
-        if self.pieces[at].entries.is_empty() {
-            self.pieces.remove(at);
-            return self.note_first();
+    /// After a delete, frees the chunk if it is empty, or merges it with a neighbour if the result
+    /// is at most 2/3 full.
+    fn shrink(&mut self, at: usize) {
+        if self.chunks[at].entries.is_empty() {
+            self.chunks.remove(at);
+            return self.refresh_run_head();
         }
         for lower in [at.saturating_sub(1), at] {
-            let entries = |at: usize| self.pieces.get(at).map(|piece| piece.entries.len());
+            let entries = |at: usize| self.chunks.get(at).map(|chunk| chunk.entries.len());
             let both = entries(lower).zip(entries(lower + 1));
-            if both.is_some_and(|(one, other)| one + other <= PIECE_ENTRIES * 2 / 3) {
-                let mut upper = self.pieces.remove(lower + 1);
-                self.pieces[lower].entries.append(&mut upper.entries);
+            if both.is_some_and(|(one, other)| one + other <= CHUNK_ENTRIES * 2 / 3) {
+                let mut upper = self.chunks.remove(lower + 1);
+                self.chunks[lower].entries.append(&mut upper.entries);
                 return;
             }
         }
     }
 
-    /// All entries, in order.
+    /// Returns all entries in key order.
     pub(super) fn entries(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let entries = self.pieces.iter().flat_map(|piece| &piece.entries);
+        let entries = self.chunks.iter().flat_map(|chunk| &chunk.entries);
         entries.map(|entry| entry.to_pair(self.prefix, &self.stem))
     }
 
-    /// The entries of `start..end`, in order.
+    /// Returns the entries of `start..end` in key order.
     pub(super) fn between(&self, start: &[u8], end: &[u8]) -> impl Iterator<Item = (Bytes, Bytes)> {
-        let (first, behind) = (self.place_of(start), self.place_of(end));
-        let pieces = self.pieces.iter().enumerate();
-        let pieces = pieces.take(behind.0 + 1).skip(first.0);
-        pieces
-            .flat_map(move |(at, piece)| &piece.entries[part(at, &piece.entries, first, behind)])
+        let (first, after) = (self.position_of(start), self.position_of(end));
+        let chunks = self.chunks.iter().enumerate();
+        let chunks = chunks.take(after.0 + 1).skip(first.0);
+        chunks
+            .flat_map(move |(at, chunk)| &chunk.entries[part(at, &chunk.entries, first, after)])
             .map(|entry| entry.to_pair(self.prefix, &self.stem))
     }
 
-    /// Lets go of the entries of `start..end`; how many they were, and their bytes.
+    /// Deletes the entries of `start..end`. Returns their number and total size.
     pub(super) fn drop_between(&mut self, start: &[u8], end: &[u8]) -> (u64, u64) {
-        let (first, behind) = (self.place_of(start), self.place_of(end));
+        let (first, after) = (self.position_of(start), self.position_of(end));
         let (mut dropped, mut bytes) = (0, 0);
-        for at in first.0..self.pieces.len().min(behind.0 + 1) {
-            let entries = &mut self.pieces[at].entries;
-            for entry in entries.drain(part(at, entries, first, behind)) {
+        for at in first.0..self.chunks.len().min(after.0 + 1) {
+            let entries = &mut self.chunks[at].entries;
+            for entry in entries.drain(part(at, entries, first, after)) {
                 dropped += 1;
                 bytes += entry.bytes() + self.stem.len() as u64;
             }
-            self.note_least(at);
+            self.refresh_heads(at);
         }
-        self.pieces.retain(|piece| !piece.entries.is_empty());
-        self.note_first();
+        self.chunks.retain(|chunk| !chunk.entries.is_empty());
+        self.refresh_run_head();
         (dropped, bytes)
     }
 
-    /// Where the bound of a range lies.
-    fn place_of(&self, bound: &[u8]) -> Place {
-        let bound = Sought::behind(bound, self.stem.len());
+    /// Returns the position of a range bound.
+    fn position_of(&self, bound: &[u8]) -> Position {
+        let bound = SplitKey::with_stem(bound, self.stem.len());
         match self.order(&bound) {
-            Ordering::Less => (self.pieces.len(), 0),
-            Ordering::Equal => self.find(&bound).unwrap_or_else(|place| place),
+            Ordering::Less => (self.chunks.len(), 0),
+            Ordering::Equal => self.find(&bound).unwrap_or_else(|position| position),
             Ordering::Greater => (0, 0),
         }
     }
 }
 
-/// Grows a piece that is full and smaller than it may be.
-fn make_room(piece: &mut Vec<Entry>) {
-    if piece.len() == piece.capacity() {
-        let room = match piece.len() {
+/// Grows the chunk's allocation if it is full.
+fn grow(chunk: &mut Vec<Entry>) {
+    if chunk.len() == chunk.capacity() {
+        let space = match chunk.len() {
             FIRST_ENTRIES => 2 * FIRST_ENTRIES,
-            _ => PIECE_ENTRIES,
+            _ => CHUNK_ENTRIES,
         };
-        piece.reserve_exact(room - piece.len());
+        chunk.reserve_exact(space - chunk.len());
     }
 }
 
-/// What of a piece lies between two places.
-fn part(at: usize, piece: &[Entry], first: Place, behind: Place) -> std::ops::Range<usize> {
+/// Returns the indices of chunk `at` that are between two positions.
+fn part(at: usize, chunk: &[Entry], first: Position, after: Position) -> std::ops::Range<usize> {
     let begins = if at == first.0 { first.1 } else { 0 };
-    let ends = if at == behind.0 {
-        behind.1
-    } else {
-        piece.len()
-    };
+    let ends = if at == after.0 { after.1 } else { chunk.len() };
     begins..ends
 }
 
@@ -385,76 +409,73 @@ mod tests {
         [&[1; 8][..], &n.to_be_bytes()].concat()
     }
 
-    /// A run with these keys, each as its own value.
+    /// Returns a run with these keys, each stored as its own value.
     fn filled(keys: impl IntoIterator<Item = u64>) -> Run {
         let keys: Vec<Vec<u8>> = keys.into_iter().map(key).collect();
-        let mut run = Run::of(&Sought::new(&keys[0]), &keys[0]);
+        let mut run = Run::of(&SplitKey::new(&keys[0]), &keys[0]);
         for key in &keys[1..] {
-            assert_eq!(run.put(&Sought::new(key), key), None);
+            assert_eq!(run.put(&SplitKey::new(key), key), None);
         }
         run
     }
 
-    /// Keys in no order.
+    /// Returns `n` keys in pseudo-random order.
     fn mixed(n: u64) -> impl Iterator<Item = u64> {
         (0..n).map(|n| n.wrapping_mul(0x9e37_79b9_7f4a_7c15))
     }
 
-    /// Lost without it: memory that nobody uses, when keys come in order or in none, or when most of them go.
     #[test]
-    fn pieces_stay_full() {
+    fn chunks_stay_dense_after_inserts_and_deletes() {
         let mut run = filled(0..1_000);
-        let pieces = 1_000_usize.div_ceil(PIECE_ENTRIES);
-        assert_eq!(run.pieces.len(), pieces);
-        assert_eq!(filled((0..1_000).rev()).pieces.len(), pieces);
+        let chunks = 1_000_usize.div_ceil(CHUNK_ENTRIES);
+        assert_eq!(run.chunks.len(), chunks);
+        assert_eq!(filled((0..1_000).rev()).chunks.len(), chunks);
         for n in (0..1_000).filter(|n| n % 50 != 0) {
-            assert_eq!(run.delete(&Sought::new(&key(n))), Some(32));
+            assert_eq!(run.delete(&SplitKey::new(&key(n))), Some(32));
         }
         assert_eq!(run.entries().count(), 20);
-        assert!(run.pieces.len() <= 3, "{} pieces", run.pieces.len());
+        assert!(run.chunks.len() <= 3, "{} chunks", run.chunks.len());
         for n in (0..1_000).step_by(50) {
-            assert!(run.get(&Sought::new(&key(n))).is_some());
-            run.delete(&Sought::new(&key(n)));
+            assert!(run.get(&SplitKey::new(&key(n))).is_some());
+            run.delete(&SplitKey::new(&key(n)));
         }
         assert!(run.is_empty());
 
         let run = filled(mixed(10_000));
-        let room = run.pieces.iter().map(|piece| piece.entries.capacity());
-        let room = room.sum::<usize>();
-        assert!(room <= 10_000 * 5 / 4, "room for {room}");
-        assert_eq!(room, run.pieces.len() * PIECE_ENTRIES);
+        let space = run.chunks.iter().map(|chunk| chunk.entries.capacity());
+        let space = space.sum::<usize>();
+        assert!(space <= 10_000 * 5 / 4, "capacity {space}");
+        assert_eq!(space, run.chunks.len() * CHUNK_ENTRIES);
     }
 
-    /// Lost without it: a key is looked for in the wrong piece, where keys are not spread as evenly as the search expects.
     #[test]
-    fn pieces_are_found_however_keys_are_spread() {
+    fn chunk_search_handles_skewed_keys() {
         let bunched = (0..3_000).map(|n: u64| n << (n % 50));
         let bunched = std::collections::BTreeSet::from_iter(bunched);
         for run in [filled(mixed(3_000)), filled(100..3_000), filled(bunched)] {
-            let leasts = run.pieces.iter().map(|piece| piece.least);
-            let near = leasts.flat_map(|it| [it.saturating_sub(1), it, it.saturating_add(1)]);
+            let heads = run.chunks.iter().map(|chunk| chunk.first_head);
+            let near = heads.flat_map(|it| [it.saturating_sub(1), it, it.saturating_add(1)]);
             for head in near.chain([0, u64::MAX]) {
-                let expected = run.pieces.partition_point(|piece| piece.least <= head);
-                assert_eq!(run.pieces_upto(head), expected, "{head}");
+                let expected = run.chunks.partition_point(|chunk| chunk.first_head <= head);
+                assert_eq!(run.chunks_upto(head), expected, "{head}");
             }
         }
     }
 
-    /// Lost without it: entries that are lost, doubled or out of order where pieces are made two, filled up and joined.
     #[test]
-    fn a_run_is_what_an_ordered_map_is() {
+    fn run_matches_ordered_map() {
         let mut run = filled([1]);
         let mut map = std::collections::BTreeMap::from([(key(1), 16)]);
         for (turn, n) in mixed(6_000).enumerate() {
             let key = key(n % 700);
-            let sought = Sought::new(&key);
+            let split_key = SplitKey::new(&key);
             if turn % 3 == 0 || (turn > 4_000 && turn % 8 != 0) {
-                let held = map.remove(&key).map(|value| 16 + value as u64);
-                assert_eq!(run.delete(&sought), held);
+                let old = map.remove(&key).map(|value| 16 + value as u64);
+                assert_eq!(run.delete(&split_key), old);
             } else {
-                let held = map.insert(key.clone(), turn % 40);
-                let held = held.map(|value| 16 + value as u64);
-                assert_eq!(run.put(&sought, &vec![7; turn % 40]), held);
+                let old = map.insert(key.clone(), turn % 40);
+                let old = old.map(|value| 16 + value as u64);
+                assert_eq!(run.put(&split_key, &vec![7; turn % 40]), old);
             }
             assert_eq!(run.entries().count(), map.len());
             if turn % 50 == 0 {

@@ -1,4 +1,4 @@
-//! Runs every backend through the same contract.
+//! Runs the same conformance tests against every backend.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,7 @@ use rkv_storage::{Backend, BackendKind, Batch, Error, Op, Opened, Scan, Space, S
 
 const DISKS: [BackendKind; 2] = [BackendKind::Sled, BackendKind::Fjall];
 
-/// Behind all entries.
+/// Sorts after all entries.
 const END: &[u8] = &[4];
 
 fn opened(kind: BackendKind, dir: &Path) -> Opened {
@@ -45,9 +45,8 @@ fn all(scan: Scan) -> Vec<(Bytes, Bytes)> {
     scan.map(Result::unwrap).collect()
 }
 
-/// Lost without it: a backend that forgets, mixes up or misorders entries.
 #[test]
-fn entries_are_kept_in_order() {
+fn entries_match_ordered_map() {
     each(&BackendKind::ALL, |backend| {
         let mut model = BTreeMap::new();
         let mut seed = 7u64;
@@ -99,9 +98,8 @@ fn entries_are_kept_in_order() {
     });
 }
 
-/// Lost without it: of two changes to one key in a batch (many writers' are merged into one) the older may win.
 #[test]
-fn the_last_change_of_a_batch_counts() {
+fn last_operation_on_a_key_in_a_batch_wins() {
     each(&BackendKind::ALL, |backend| {
         let (a, b, c) = (key(1, "a"), key(1, "b"), key(9, "c"));
         let v = |n: u8| Bytes::from(vec![n]);
@@ -121,9 +119,8 @@ fn the_last_change_of_a_batch_counts() {
     });
 }
 
-/// Lost without it: a handoff that sends a mixture of two moments.
 #[test]
-fn a_scan_stays_on_its_snapshot() {
+fn scan_ignores_later_writes() {
     each(&BackendKind::ALL, |backend| {
         let entries: Vec<_> = (0..2000u32)
             .map(|n| (key(5, &format!("{n:05}")), Bytes::from(n.to_string())))
@@ -136,19 +133,19 @@ fn a_scan_stays_on_its_snapshot() {
                 .cloned()
                 .collect::<Vec<_>>()
         };
-        let (held, other) = (half(0), half(1));
-        put(&*backend, &held);
-        let mut sorted = held.clone();
+        let (stored, other) = (half(0), half(1));
+        put(&*backend, &stored);
+        let mut sorted = stored.clone();
         sorted.sort();
         let (start, end) = StoreKey::range(Space::Data, 1, 5..=5);
         let untouched = backend.scan(&start, &end);
         let mut begun = backend.scan(&start, &end);
         let first: Vec<_> = begun.by_ref().take(300).map(Result::unwrap).collect();
-        let given_up = backend.scan(&start, &end);
-        // Everything changes under them: overwritten, deleted, new, and the same once more.
+        let abandoned = backend.scan(&start, &end);
+        // Overwrite, delete and insert entries twice while the scans are open.
         for round in 0..2 {
             let mut batch = Batch::default();
-            for (n, (key, _)) in held.iter().enumerate() {
+            for (n, (key, _)) in stored.iter().enumerate() {
                 if (n + round) % 2 == 0 {
                     batch.put(key.clone(), Bytes::from("changed"));
                 } else {
@@ -158,7 +155,7 @@ fn a_scan_stays_on_its_snapshot() {
             backend.apply(&batch).unwrap();
             put(&*backend, &other);
         }
-        drop(given_up);
+        drop(abandoned);
         backend.drop_range(&start, &end).unwrap();
         let rest: Vec<_> = begun.map(Result::unwrap).collect();
         assert_eq!([first, rest].concat(), sorted);
@@ -167,9 +164,8 @@ fn a_scan_stays_on_its_snapshot() {
     });
 }
 
-/// Lost without it: half a batch in a snapshot, when another thread writes.
 #[test]
-fn a_scan_sees_a_batch_whole_or_not_at_all() {
+fn scan_sees_batches_atomically() {
     each(&BackendKind::ALL, |backend| {
         let keys: Vec<_> = (0..64).map(|slot| key(slot * 100, "k")).collect();
         let write = |n: u32| {
@@ -190,9 +186,8 @@ fn a_scan_sees_a_batch_whole_or_not_at_all() {
     });
 }
 
-/// Lost without it: a dropped copy that leaves entries, or takes a neighbour's along.
 #[test]
-fn a_range_is_dropped_and_nothing_else() {
+fn drop_range_deletes_exactly_its_range() {
     each(&BackendKind::ALL, |backend| {
         let entries: Vec<_> = (0..3000)
             .map(|n| (key(n % 3, &n.to_string()), Bytes::from(vec![1; 2000])))
@@ -211,11 +206,9 @@ fn a_range_is_dropped_and_nothing_else() {
     });
 }
 
-/// Lost without it: an empty value taken for none, a key with odd bytes or of the longest kind refused, or a large value
-/// cut.
 #[test]
-fn odd_keys_and_large_values_are_kept() {
-    // Around where a store key stops fitting an engine, and the longest that a client may use.
+fn edge_case_keys_and_values_round_trip() {
+    // Lengths around the engine's key limit, and the longest that a client may use.
     let lengths = (65_500..65_525).chain([0usize, 1, 65_534, 65_535, 65_536]);
     let lengths: Vec<usize> = lengths.collect();
     for kind in BackendKind::ALL {
@@ -275,22 +268,21 @@ fn odd_keys_and_large_values_are_kept() {
     }
 }
 
-/// Lost without it: a node that comes back without its data, or that cannot come back in the same process.
 #[test]
-fn what_was_written_is_there_when_it_is_opened_again() {
+fn writes_survive_reopen() {
     for kind in DISKS {
         let dir = tempfile::tempdir().unwrap();
         for round in 0..5u8 {
             let store = opened(kind, dir.path());
             assert_eq!(store.fresh, round == 0, "{kind}");
             assert_eq!(store.set_aside, None);
-            let held = all(store.backend.scan(&[], END));
-            assert_eq!(held.len(), usize::from(round) * 100, "{kind}");
+            let stored = all(store.backend.scan(&[], END));
+            assert_eq!(stored.len(), usize::from(round) * 100, "{kind}");
             let entries: Vec<_> = (0..100)
                 .map(|n| (key(n, &format!("{round}")), Bytes::from(vec![round; 50])))
                 .collect();
             put(&*store.backend, &entries);
-            // A clean end needs no push.
+            // A clean shutdown needs no push.
         }
     }
     let dir = tempfile::tempdir().unwrap();
@@ -301,9 +293,8 @@ fn what_was_written_is_there_when_it_is_opened_again() {
     }
 }
 
-/// Lost without it: a damaged value handed out as true, or one that nobody ever hears of.
 #[test]
-fn a_damaged_value_counts_as_missing() {
+fn corrupt_value_is_counted_and_treated_as_missing() {
     for kind in DISKS {
         let dir = tempfile::tempdir().unwrap();
         let entries: Vec<_> = (0..10)
@@ -326,22 +317,21 @@ fn a_damaged_value_counts_as_missing() {
         assert_eq!(backend.get(damaged).unwrap(), None);
         assert_eq!(backend.stats().damaged, 1);
         let (start, end) = StoreKey::range(Space::Data, 1, 1..=1);
-        let held = all(backend.scan(&start, &end));
-        assert_eq!(held.len(), 9);
-        assert!(held.iter().all(|(key, _)| key != damaged));
-        assert_eq!(backend.page(&start, &end, 1000, 1000).unwrap(), held);
+        let stored = all(backend.scan(&start, &end));
+        assert_eq!(stored.len(), 9);
+        assert!(stored.iter().all(|(key, _)| key != damaged));
+        assert_eq!(backend.page(&start, &end, 1000, 1000).unwrap(), stored);
         let after = [&damaged[..], &[0]].concat();
         assert!(backend.is_empty(damaged, &after).unwrap());
         put(&*backend, &[(damaged.clone(), Bytes::from("repaired"))]);
         assert_eq!(backend.get(damaged).unwrap(), Some(Bytes::from("repaired")));
-        // Dropping takes what it cannot read along.
+        // Dropping a range also removes unreadable entries.
         assert_eq!(backend.drop_range(&start, &end).unwrap(), 10);
     }
 }
 
-/// Lost without it: a store that looks empty because another engine was asked to read it.
 #[test]
-fn another_backends_folder_is_refused() {
+fn directory_of_another_backend_is_rejected() {
     for kind in BackendKind::ALL {
         let dir = tempfile::tempdir().unwrap();
         drop(opened(kind, dir.path()));
@@ -361,9 +351,8 @@ fn another_backends_folder_is_refused() {
     }
 }
 
-/// Lost without it: a damaged engine that keeps its node from starting, or whose remains are deleted.
 #[test]
-fn an_engine_that_does_not_open_is_set_aside() {
+fn corrupt_engine_is_quarantined() {
     let damages: [(BackendKind, &str, &[u8]); 4] = [
         (BackendKind::Fjall, "fjall/version", b"garbage"),
         (BackendKind::Fjall, "fjall/keyspaces/0/current", b"garbage"),
@@ -389,7 +378,7 @@ fn an_engine_that_does_not_open_is_set_aside() {
             assert_eq!(store.set_aside.as_ref(), Some(&aside), "{}", file.display());
             assert!(aside.join(kind.as_str()).exists());
             let known = rkv_storage::folders_set_aside(&dir.path().join("store"));
-            assert_eq!(known.last(), Some(&aside), "a later start can name it");
+            assert_eq!(known.last(), Some(&aside), "listed after a restart");
             assert!(store.fresh && store.backend.is_empty(&[], END).unwrap());
             assert!(store.lost.is_some());
             drop(store);
@@ -400,9 +389,8 @@ fn an_engine_that_does_not_open_is_set_aside() {
     }
 }
 
-/// Lost without it: a healthy engine set aside because its folder could not be used at the moment.
 #[test]
-fn a_folder_that_cannot_be_used_is_named() {
+fn unusable_directory_fails_without_quarantine() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("file");
     std::fs::write(&file, b"").unwrap();

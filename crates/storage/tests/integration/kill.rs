@@ -1,4 +1,5 @@
-//! Tests what an acknowledged write survives when a process is killed, at every durability on each disk backend.
+//! Tests that acknowledged writes survive a killed process, for every durability level and disk
+//! backend.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -17,32 +18,33 @@ use rkv_storage::{
 
 const CHILD: &str = "RKV_STORAGE_TEST_CHILD";
 
-/// In the place of a backend's name.
+/// A pseudo backend name that selects [`with_small_logs`].
 const SMALL_LOGS: &str = "small-logs";
 
-/// After this many acknowledgements the child is killed.
-const ENOUGH: usize = 300;
+/// Number of acknowledgements after which the child is killed.
+const ACKS_BEFORE_KILL: usize = 300;
 
-/// Writes that wait for their acknowledgement at a time.
-const UNDER_WAY: usize = 64;
+/// Number of writes in flight.
+const IN_FLIGHT: usize = 64;
 
 fn key(n: u64) -> Bytes {
     Bytes::from([&[1u8][..], &n.to_be_bytes()].concat())
 }
 
-/// With the log full after some hundred writes, and so sealed and brought into the engine all the time.
+/// Opens an engine whose WAL segments fill after a few hundred writes, so that it constantly seals
+/// and flushes memtables.
 fn with_small_logs(dir: &Path) -> Logged<Fjall> {
     let engine = Fjall::open(&dir.join("fjall")).unwrap();
     Logged::with_logs_of(32 << 10, engine, &dir.join("logs")).unwrap()
 }
 
-/// Each value can be told from its number; some do not fit a segment of sled's.
+/// Returns the value of write `n`. Some values are larger than a sled segment.
 fn value(n: u64) -> Bytes {
     let length = if n % 100 == 99 { 1 << 20 } else { 100 };
     Bytes::from(vec![n as u8; length])
 }
 
-/// Not a test of its own: what the child does, many writes under way at a time, until it is killed.
+/// Not a test: the child process, which writes concurrently until it is killed.
 #[test]
 fn child() {
     let Ok(words) = std::env::var(CHILD) else {
@@ -58,17 +60,17 @@ fn child() {
     let durability = words[1].parse().unwrap();
     let store = start(backend, durability, interval, Faults::default()).unwrap();
     std::thread::scope(|scope| {
-        scope.spawn(|| write_at_once_until_killed(&*store));
+        scope.spawn(|| write_inline_until_killed(&*store));
         write_until_killed(&*store);
     });
 }
 
-/// Numbers from here on are written at once.
-const AT_ONCE: u64 = 1 << 32;
+/// The first number used for inline writes.
+const FIRST_INLINE: u64 = 1 << 32;
 
-/// Beside the others, as connections do.
-fn write_at_once_until_killed(store: &dyn Store) {
-    for n in AT_ONCE.. {
+/// Writes inline, concurrently with the writer thread, as client connections do.
+fn write_inline_until_killed(store: &dyn Store) {
+    for n in FIRST_INLINE.. {
         if !store.takes_at_once() {
             return;
         }
@@ -83,9 +85,9 @@ fn write_at_once_until_killed(store: &dyn Store) {
         };
         applied.unwrap();
         let landed = store.land_at_once(life).unwrap_or_else(|| {
-            let (told, heard) = mpsc::channel();
-            store.land(life, Box::new(move |landed| told.send(landed).unwrap()));
-            heard.recv().unwrap()
+            let (sender, receiver) = mpsc::channel();
+            store.land(life, Box::new(move |landed| sender.send(landed).unwrap()));
+            receiver.recv().unwrap()
         });
         landed.unwrap();
         println!("ack {n}");
@@ -94,7 +96,7 @@ fn write_at_once_until_killed(store: &dyn Store) {
 
 fn write_until_killed(store: &dyn Store) {
     let (permits, free) = mpsc::channel();
-    (0..UNDER_WAY).for_each(|_| permits.send(()).unwrap());
+    (0..IN_FLIGHT).for_each(|_| permits.send(()).unwrap());
     for n in 0.. {
         free.recv().unwrap();
         let mut batch = Batch::default();
@@ -123,30 +125,35 @@ fn acknowledged_until_killed(kind: &str, durability: Durability, dir: &Path) -> 
         if let Some((_, number)) = line.unwrap().split_once("ack ") {
             acknowledged.push(number.parse().unwrap());
         }
-        if acknowledged.len() == ENOUGH {
+        if acknowledged.len() == ACKS_BEFORE_KILL {
             child.kill().unwrap();
         }
     }
-    assert!(!child.wait().unwrap().success(), "it was killed");
+    assert!(
+        !child.wait().unwrap().success(),
+        "the child should have been killed"
+    );
     acknowledged
 }
 
-/// Lost without it: acknowledged writes that were still in the process when it died.
 #[test]
-fn a_killed_process_loses_nothing_acknowledged() {
+fn acknowledged_writes_survive_kill() {
     for kind in [BackendKind::Sled, BackendKind::Fjall] {
         for durability in Durability::ALL {
             let dir = tempfile::tempdir().unwrap();
             let dir = dir.path().join("store");
-            // Killed twice: the second life begins with what the first one left.
+            // Kill twice, so that the second run starts from the state that the first left.
             for _ in 0..2 {
                 let acknowledged = acknowledged_until_killed(kind.as_str(), durability, &dir);
-                assert!(acknowledged.len() >= ENOUGH, "{kind} {durability}");
+                assert!(
+                    acknowledged.len() >= ACKS_BEFORE_KILL,
+                    "{kind} {durability}"
+                );
                 let store = open(kind, &dir).unwrap();
                 assert_eq!((store.set_aside, store.fresh), (None, false));
                 for n in acknowledged {
-                    let held = store.backend.get(&key(n)).unwrap();
-                    assert!(held == Some(value(n)), "{kind} {durability} lost {n}");
+                    let stored = store.backend.get(&key(n)).unwrap();
+                    assert!(stored == Some(value(n)), "{kind} {durability} lost {n}");
                 }
                 assert_eq!(store.backend.stats().damaged, 0);
             }
@@ -154,19 +161,18 @@ fn a_killed_process_loses_nothing_acknowledged() {
     }
 }
 
-/// Lost without it: writes that were on their way from a log into the engine, or those of a log whose file was another's.
 #[test]
-fn a_process_killed_between_log_and_engine_loses_nothing_acknowledged() {
+fn acknowledged_writes_survive_kill_during_wal_flush() {
     let dir = tempfile::tempdir().unwrap();
     for life in 0..8 {
         let durability = Durability::ALL[life % Durability::ALL.len()];
         let acknowledged = acknowledged_until_killed(SMALL_LOGS, durability, dir.path());
         let backend = with_small_logs(dir.path());
         for n in acknowledged {
-            let held = backend.get(&key(n)).unwrap();
-            assert!(held == Some(value(n)), "{durability} lost {n}");
+            let stored = backend.get(&key(n)).unwrap();
+            assert!(stored == Some(value(n)), "{durability} lost {n}");
         }
-        // Each life writes the same keys: what the one before left is not to be taken for it.
+        // Every run writes the same keys, so delete them to keep them from masking a loss.
         let end = key(u64::MAX);
         let dropped = backend.drop_range(&key(0), &end).unwrap();
         assert!(dropped > 0 && backend.is_empty(&key(0), &end).unwrap());

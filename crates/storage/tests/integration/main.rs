@@ -1,7 +1,7 @@
-//! Tests the storage engines: their contract, group commit, and crash recovery.
+//! Integration tests of the engines, group commit and crash recovery.
 
 mod contract;
 mod kill;
+mod open_errors;
 mod power_cut;
-mod refused;
 mod writer;

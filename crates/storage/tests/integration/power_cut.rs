@@ -1,4 +1,5 @@
-//! What an acknowledged write survives: a power cut at any moment, whatever of the unsynced pages it leaves, on each disk.
+//! Tests that synced writes survive a power failure on each disk backend, at any point and
+//! whichever unsynced pages reach the disk.
 
 mod disk;
 mod writes;
@@ -9,22 +10,22 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use disk::{Random, Synced};
 use rkv_storage::{BackendKind, Batch, Durability, Sizes, open_sized};
-use writes::{LAST, Life};
+use writes::{LAST, Workload};
 
 const DISKS: [BackendKind; 2] = [BackendKind::Sled, BackendKind::Fjall];
 
-/// What each life is cut to, tried one after the other.
+/// Number of post-failure disk states to check per run.
 const CUTS: usize = 4;
 
-fn life(kind: BackendKind, seed: u64) -> Life {
+fn workload(kind: BackendKind, seed: u64) -> Workload {
     let mut random = Random::new(seed);
-    // Every fourth writes enough for tables and new journals of fjall's in the midst of it.
+    // Every fourth seed writes enough for fjall to flush tables and rotate journals.
     let is_large = kind == BackendKind::Fjall && seed % 4 == 3;
     let (log_bytes, memtable_bytes, value_bytes) = match is_large {
         true => (4 << 20, 8 << 20, 60_000),
         false => (64 << 10, 256 << 10, 400 + random.below(4_000)),
     };
-    Life {
+    Workload {
         kind,
         durability: [Durability::Always, Durability::Batch][random.below(2) as usize],
         seed,
@@ -37,27 +38,28 @@ fn life(kind: BackendKind, seed: u64) -> Life {
     }
 }
 
-/// Opens what a cut left and compares it with all writes up to the last one that is there, which is `synced` or a later one.
-fn check(life: &Life, dir: &Path, synced: Option<u64>, case: &str) -> Option<u64> {
-    let opened = open_sized(life.kind, dir, life.sizes).unwrap();
+/// Opens the store after a power failure and checks that it contains a prefix of the writes that
+/// includes `synced`. Returns the number of the last write in that prefix.
+fn check(workload: &Workload, dir: &Path, synced: Option<u64>, case: &str) -> Option<u64> {
+    let opened = open_sized(workload.kind, dir, workload.sizes).unwrap();
     assert_eq!((&opened.set_aside, &opened.lost), (&None, &None), "{case}");
     let last = opened.backend.get(LAST).unwrap();
     let last = last.map(|last| u64::from_be_bytes((*last).try_into().unwrap()));
     assert!(last >= synced, "{case}: {last:?}, synced up to {synced:?}");
-    let held: Result<Vec<_>, _> = opened.backend.scan(&[1], &[2]).collect();
-    let expected: Vec<(Bytes, Bytes)> = life.amount(last).into_iter().collect();
+    let stored: Result<Vec<_>, _> = opened.backend.scan(&[1], &[2]).collect();
+    let expected: Vec<(Bytes, Bytes)> = workload.state_after(last).into_iter().collect();
     assert!(
-        held.unwrap() == expected,
+        stored.unwrap() == expected,
         "{case}: not the writes up to {last:?}"
     );
     assert_eq!(opened.backend.stats().damaged, 0, "{case}");
-    // It goes on from there.
+    // The recovered store must accept writes.
     let mut batch = Batch::default();
     batch.put(Bytes::from_static(&[2]), Bytes::from_static(b"later"));
     opened.backend.apply(&batch).unwrap();
     opened.backend.sync().unwrap();
     drop(opened);
-    let again = open_sized(life.kind, dir, life.sizes).unwrap();
+    let again = open_sized(workload.kind, dir, workload.sizes).unwrap();
     assert!(
         again.backend.get(&[2]).unwrap().is_some() && again.lost.is_none(),
         "{case}"
@@ -69,55 +71,53 @@ fn cut_power(kind: BackendKind, seed: u64) {
     let scratch = tempfile::tempdir().unwrap();
     let library = disk::recorder(scratch.path());
     let mut random = Random::new(seed ^ 0xc07);
-    let mut life = life(kind, seed);
-    let mut folder = scratch.path().join("0");
-    std::fs::create_dir(&folder).unwrap();
+    let mut workload = workload(kind, seed);
+    let mut dir = scratch.path().join("0");
+    std::fs::create_dir(&dir).unwrap();
     let mut from = 0;
-    for turn in 0..3 {
-        let synced = Synced(scratch.path().join(format!("{turn}.synced")));
+    for round in 0..3 {
+        let synced = Synced(scratch.path().join(format!("{round}.synced")));
         std::fs::create_dir(&synced.0).unwrap();
-        synced.all(&folder);
-        life.acknowledged = 1 + random.below(if life.value_bytes > 10_000 {
+        synced.all(&dir);
+        workload.acknowledged = 1 + random.below(if workload.value_bytes > 10_000 {
             1_200
         } else {
             1_500
         });
-        if life.durability != Durability::Always {
-            life.acknowledged = life.acknowledged / 50 + 1;
+        if workload.durability != Durability::Always {
+            workload.acknowledged = workload.acknowledged / 50 + 1;
         }
-        let told = life.live(from, &folder.join("store"), &library, &synced);
-        let next = scratch.path().join(format!("{}", turn + 1));
+        let last_synced = workload.run(from, &dir.join("store"), &library, &synced);
+        let next = scratch.path().join(format!("{}", round + 1));
         for cut in 0..CUTS {
             let left = scratch.path().join("left");
-            synced.cut(&folder, &left, &mut random);
+            synced.cut(&dir, &left, &mut random);
             if cut + 1 == CUTS {
                 disk::copy(&left, &next);
             }
-            let case = format!("{kind} seed {seed} life {turn} cut {cut}");
-            let last = check(&life, &left.join("store"), told, &case);
+            let case = format!("{kind} seed {seed} run {round} cut {cut}");
+            let last = check(&workload, &left.join("store"), last_synced, &case);
             from = last.map_or(0, |last| last + 1);
             std::fs::remove_dir_all(&left).unwrap();
         }
-        folder = next;
+        dir = next;
     }
 }
 
-/// Lost without it: acknowledged writes after a power cut.
 #[test]
-fn a_power_cut_takes_nothing_that_was_synced() {
+fn synced_writes_survive_power_cut() {
     DISKS.into_iter().for_each(|kind| cut_power(kind, 1));
 }
 
-/// The same at many more moments.
 #[test]
 #[ignore = "takes minutes"]
-fn many_power_cuts_take_nothing_that_was_synced() {
+fn synced_writes_survive_many_power_cuts() {
     for seed in 2..26 {
         DISKS.into_iter().for_each(|kind| cut_power(kind, seed));
     }
 }
 
-/// The journal of fjall's that is written to.
+/// Returns the path of fjall's active journal.
 fn newest_journal(store: &Path) -> PathBuf {
     let files = std::fs::read_dir(store.join("fjall")).unwrap();
     let number = |path: &PathBuf| {
@@ -129,33 +129,32 @@ fn newest_journal(store: &Path) -> PathBuf {
     let journals = files
         .map(|file| file.unwrap().path())
         .filter(|path| number(path).is_some());
-    journals.max_by_key(number).expect("it has one")
+    journals.max_by_key(number).expect("a journal exists")
 }
 
-/// Lost without it: one unwritten page of fjall's newest journal, and the node starts empty.
 #[test]
-fn an_unwritten_page_of_the_newest_journal_takes_nothing() {
+fn unwritten_page_in_newest_journal_loses_nothing() {
     let scratch = tempfile::tempdir().unwrap();
     let library = disk::recorder(scratch.path());
     let mut tried = 0;
     for seed in 0.. {
-        let folder = scratch.path().join(seed.to_string());
+        let dir = scratch.path().join(seed.to_string());
         let synced = Synced(scratch.path().join(format!("{seed}.synced")));
-        std::fs::create_dir(&folder).unwrap();
+        std::fs::create_dir(&dir).unwrap();
         std::fs::create_dir(&synced.0).unwrap();
-        let mut life = Life {
+        let mut workload = Workload {
             value_bytes: 16_000,
-            ..life(BackendKind::Fjall, 4 * seed)
+            ..workload(BackendKind::Fjall, 4 * seed)
         };
-        life.durability = Durability::Always;
-        life.sizes.log_bytes = 1 << 20;
-        life.acknowledged = 150 + 37 * (seed % 20);
-        let told = life.live(0, &folder.join("store"), &library, &synced);
-        let pages = synced.unwritten_pages(&newest_journal(&folder.join("store")));
-        // None where the kill came while nothing was on its way into fjall.
+        workload.durability = Durability::Always;
+        workload.sizes.log_bytes = 1 << 20;
+        workload.acknowledged = 150 + 37 * (seed % 20);
+        let last_synced = workload.run(0, &dir.join("store"), &library, &synced);
+        let pages = synced.unwritten_pages(&newest_journal(&dir.join("store")));
+        // There are no such pages if no flush to fjall was in progress at the kill.
         for page in pages.iter().step_by(pages.len() / 4 + 1) {
             let left = scratch.path().join("left");
-            disk::copy(&folder, &left);
+            disk::copy(&dir, &left);
             let journal = newest_journal(&left.join("store"));
             let journal = std::fs::OpenOptions::new()
                 .write(true)
@@ -163,9 +162,9 @@ fn an_unwritten_page_of_the_newest_journal_takes_nothing() {
                 .unwrap();
             journal.write_all_at(&[0; 4096], page * 4096).unwrap();
             check(
-                &life,
+                &workload,
                 &left.join("store"),
-                told,
+                last_synced,
                 &format!("seed {seed} page {page}"),
             );
             std::fs::remove_dir_all(&left).unwrap();
@@ -176,51 +175,56 @@ fn an_unwritten_page_of_the_newest_journal_takes_nothing() {
         }
         assert!(
             seed < 200,
-            "of 200 kills too few came while fjall's journal was written"
+            "too few of 200 kills interrupted a write to fjall's journal"
         );
     }
 }
 
-/// Lost without it: damage to what was synced passes for the work of a power cut, and the copy votes without it.
 #[test]
-fn damage_to_a_synced_page_is_told_and_costs_no_more_than_it_must() {
+fn corrupt_synced_page_is_reported_and_wal_is_still_replayed() {
     let scratch = tempfile::tempdir().unwrap();
     let library = disk::recorder(scratch.path());
-    let folder = scratch.path().join("0");
+    let dir = scratch.path().join("0");
     let synced = Synced(scratch.path().join("0.synced"));
-    std::fs::create_dir(&folder).unwrap();
+    std::fs::create_dir(&dir).unwrap();
     std::fs::create_dir(&synced.0).unwrap();
-    let mut life = life(BackendKind::Fjall, 4);
-    life.durability = Durability::Always;
-    // No table is written, so fjall's journal has everything.
-    life.sizes.memtable_bytes = 64 << 20;
-    life.acknowledged = 900;
-    let told = life.live(0, &folder.join("store"), &library, &synced);
-    let journal = newest_journal(&folder.join("store"));
+    let mut workload = workload(BackendKind::Fjall, 4);
+    workload.durability = Durability::Always;
+    // No table is flushed, so all of fjall's data is in its journal.
+    workload.sizes.memtable_bytes = 64 << 20;
+    workload.acknowledged = 900;
+    let last_synced = workload.run(0, &dir.join("store"), &library, &synced);
+    let journal = newest_journal(&dir.join("store"));
     let journal = std::fs::OpenOptions::new()
         .write(true)
         .open(journal)
         .unwrap();
     journal.write_all_at(&[0; 4096], 8 * 4096).unwrap();
-    let store = folder.join("store");
-    let opened = open_sized(life.kind, &store, life.sizes).unwrap();
-    let lost = opened.lost.expect("it is told");
-    assert!(lost.contains("the engine held log"), "{lost}");
+    let store = dir.join("store");
+    let opened = open_sized(workload.kind, &store, workload.sizes).unwrap();
+    let lost = opened.lost.expect("the loss is reported");
+    assert!(lost.contains("the engine had synced WAL segment"), "{lost}");
     assert_eq!(opened.set_aside, None);
-    // The last writes lie in the logs.
-    let last = opened.backend.get(LAST).unwrap().expect("it is there");
-    assert!(u64::from_be_bytes((*last).try_into().unwrap()) >= told.unwrap());
+    // The last writes are still in the WAL.
+    let last = opened
+        .backend
+        .get(LAST)
+        .unwrap()
+        .expect("the last write exists");
+    assert!(u64::from_be_bytes((*last).try_into().unwrap()) >= last_synced.unwrap());
     drop(opened.backend);
-    let again = open_sized(life.kind, &store, life.sizes).unwrap();
+    let again = open_sized(workload.kind, &store, workload.sizes).unwrap();
     assert_eq!(
         again.lost,
         Some(lost),
-        "until somebody has written down what follows"
+        "the loss is reported until it is acknowledged"
     );
     drop(again.backend);
     rkv_storage::loss_is_known(&store).unwrap();
     assert_eq!(
-        open_sized(life.kind, &store, life.sizes).unwrap().lost,
+        open_sized(workload.kind, &store, workload.sizes)
+            .unwrap()
+            .lost,
         None
     );
 }

@@ -1,8 +1,8 @@
-//! The states of a disk that a power cut may leave.
+//! Generates the disk states that a power failure may leave.
 //!
-//! Of each file what was there when it was synced last, and of what was written since any page of 4 KiB, in any order, and its
-//! length or not; of each folder the names that were there when it was synced last, and each change since or not. `record.c`
-//! says what was synced.
+//! A file keeps its content as of its last sync, plus any subset of the 4 KiB pages written since,
+//! with either its old or its new length. A directory keeps its entries as of its last sync, plus
+//! any subset of the changes since. `record.c` records the synced state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -12,7 +12,7 @@ use std::process::Command;
 
 const PAGE: usize = 4096;
 
-/// The same numbers for the same seed.
+/// A deterministic random number generator.
 pub(crate) struct Random(u64);
 
 impl Random {
@@ -49,7 +49,7 @@ pub(crate) fn recorder(dir: &Path) -> PathBuf {
     library
 }
 
-/// What was synced of a folder, as `record.c` keeps it.
+/// The directory in which `record.c` records the synced state.
 pub(crate) struct Synced(pub(crate) PathBuf);
 
 impl Synced {
@@ -57,17 +57,17 @@ impl Synced {
         self.0.join(inode.to_string())
     }
 
-    /// The second name of a file.
+    /// Returns the path of the recorder's hard link to the live file.
     fn now(&self, inode: u64) -> PathBuf {
         self.0.join(format!("{inode}.now"))
     }
 
-    /// All that is in `folder` has been synced.
-    pub(crate) fn all(&self, folder: &Path) {
+    /// Records everything in `dir` as synced.
+    pub(crate) fn all(&self, dir: &Path) {
         let mut listing = String::new();
-        for (name, inode) in listed(folder) {
+        for (name, inode) in listed(dir) {
             listing += &format!("{inode} {name}\n");
-            let path = folder.join(name);
+            let path = dir.join(name);
             if path.is_dir() {
                 self.all(&path);
             } else {
@@ -75,11 +75,11 @@ impl Synced {
                 fs::hard_link(&path, self.now(inode)).unwrap();
             }
         }
-        fs::write(self.content(inode_of(folder)), listing).unwrap();
+        fs::write(self.content(inode_of(dir)), listing).unwrap();
     }
 
-    fn listed(&self, folder: &Path) -> BTreeMap<String, u64> {
-        let listing = fs::read_to_string(self.content(inode_of(folder))).unwrap_or_default();
+    fn listed(&self, dir: &Path) -> BTreeMap<String, u64> {
+        let listing = fs::read_to_string(self.content(inode_of(dir))).unwrap_or_default();
         let entry = |line: &str| {
             let (inode, name) = line.split_once(' ').unwrap();
             (name.to_owned(), inode.parse().unwrap())
@@ -87,7 +87,7 @@ impl Synced {
         listing.lines().map(entry).collect()
     }
 
-    /// The pages of the file that no sync has ever seen written.
+    /// Returns the pages of `file` that have data now but were zero at its last sync.
     pub(crate) fn unwritten_pages(&self, file: &Path) -> Vec<u64> {
         let then = fs::read(self.content(inode_of(file))).unwrap_or_default();
         let now = fs::read(file).unwrap();
@@ -99,12 +99,13 @@ impl Synced {
         pages.collect()
     }
 
-    /// Makes `to` what a power cut may leave of `folder`.
-    pub(crate) fn cut(&self, folder: &Path, to: &Path, random: &mut Random) {
+    /// Creates in `to` a random state that a power failure may leave of `dir`.
+    pub(crate) fn cut(&self, dir: &Path, to: &Path, random: &mut Random) {
         fs::create_dir(to).unwrap();
-        let (then, now) = (self.listed(folder), listed(folder));
-        let held_now: BTreeMap<u64, &String> = now.iter().map(|(name, i)| (*i, name)).collect();
-        // Of the changes to this folder none, all or any have reached the disk.
+        let (then, now) = (self.listed(dir), listed(dir));
+        let current_names: BTreeMap<u64, &String> =
+            now.iter().map(|(name, i)| (*i, name)).collect();
+        // None, some or all of the changes to this directory have reached the disk.
         let percent = [0, 50, 50, 100][random.below(4) as usize];
         let inodes: BTreeSet<u64> = then.values().chain(now.values()).copied().collect();
         let done: BTreeMap<u64, bool> = inodes
@@ -115,20 +116,20 @@ impl Synced {
         for name in names {
             let (old, new) = (then.get(name), now.get(name));
             let is_here = |inode: &&u64| old == new || done[*inode];
-            // Its new place has it, or it was deleted.
+            // The file was renamed or deleted.
             let has_gone =
-                |inode: &u64| done[inode] && (held_now.contains_key(inode) || new.is_none());
+                |inode: &u64| done[inode] && (current_names.contains_key(inode) || new.is_none());
             let left = || old.filter(|inode| !has_gone(inode));
             let Some(inode) = new.filter(is_here).or_else(left) else {
                 continue;
             };
-            let lies = held_now.get(inode).map(|name| folder.join(name));
-            if lies.as_ref().is_some_and(|path| path.is_dir()) {
-                self.cut(&lies.unwrap(), &to.join(name), random);
+            let current_path = current_names.get(inode).map(|name| dir.join(name));
+            if current_path.as_ref().is_some_and(|path| path.is_dir()) {
+                self.cut(&current_path.unwrap(), &to.join(name), random);
                 continue;
             }
             let second = Some(self.now(*inode)).filter(|path| path.exists());
-            let now = second.or(lies).map(|path| fs::read(path).unwrap());
+            let now = second.or(current_path).map(|path| fs::read(path).unwrap());
             let then = fs::read(self.content(*inode)).unwrap_or_default();
             mix(&then, &now.unwrap_or_default(), &to.join(name), random);
         }
@@ -139,8 +140,8 @@ fn inode_of(path: &Path) -> u64 {
     fs::metadata(path).unwrap().ino()
 }
 
-fn listed(folder: &Path) -> BTreeMap<String, u64> {
-    let entries = fs::read_dir(folder).unwrap().map(Result::unwrap);
+fn listed(dir: &Path) -> BTreeMap<String, u64> {
+    let entries = fs::read_dir(dir).unwrap().map(Result::unwrap);
     let named = entries.map(|entry| {
         let name = entry.file_name().into_string().unwrap();
         (name, inode_of(&entry.path()))
@@ -149,11 +150,11 @@ fn listed(folder: &Path) -> BTreeMap<String, u64> {
 }
 
 fn page_of(content: &[u8], page: u64) -> [u8; PAGE] {
-    let mut held = [0; PAGE];
+    let mut data = [0; PAGE];
     let rest = content.get(page as usize * PAGE..).unwrap_or_default();
     let length = rest.len().min(PAGE);
-    held[..length].copy_from_slice(&rest[..length]);
-    held
+    data[..length].copy_from_slice(&rest[..length]);
+    data
 }
 
 fn mix(then: &[u8], now: &[u8], to: &Path, random: &mut Random) {
@@ -163,26 +164,26 @@ fn mix(then: &[u8], now: &[u8], to: &Path, random: &mut Random) {
     file.set_len(length as u64).unwrap();
     for page in 0..length.div_ceil(PAGE) as u64 {
         let (old, new) = (page_of(then, page), page_of(now, page));
-        let held = if old != new && random.percent(percent) {
+        let data = if old != new && random.percent(percent) {
             new
         } else {
             old
         };
         let at = page as usize * PAGE;
-        if held != [0; PAGE] {
+        if data != [0; PAGE] {
             let end = (length - at).min(PAGE);
-            file.write_all_at(&held[..end], at as u64).unwrap();
+            file.write_all_at(&data[..end], at as u64).unwrap();
         }
     }
 }
 
-/// Copies a file; what is zero takes no room.
+/// Copies a file, leaving holes for pages of zeros.
 fn copy_sparse(from: &Path, to: &Path) {
     let content = fs::read(from).unwrap();
     mix(&content, &content, to, &mut Random::new(0));
 }
 
-/// Copies a folder with all that is in it.
+/// Copies a directory recursively.
 pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).unwrap();
     for name in listed(from).into_keys() {

@@ -1,6 +1,7 @@
-/* Records what a power cut leaves for certain. Loaded into a process (LD_PRELOAD), it keeps under $SYNCED, named by inode, the
- * content that each file and folder had when it was synced last: of a folder a line "INODE NAME" for each entry. A file that
- * was synced also has a second name there, INODE.now, so that its inode is no other file's while this is recorded.
+/* An LD_PRELOAD library that records the data guaranteed to survive a power failure. On each sync
+ * it saves the content of the file or directory as $SYNCED/INODE. A directory is saved as one line
+ * "INODE NAME" per entry. A synced file also gets a hard link INODE.now, so that its inode number
+ * is not reused during the recording.
  *
  * sync_file_range is not recorded: it waits for neither the drive's cache nor the file's length. */
 #define _GNU_SOURCE
@@ -37,15 +38,15 @@ static void copy_file(int from, int to, off_t length) {
   if (ftruncate(to, length)) fails("record: length");
 }
 
-static void list_folder(int from, int to) {
+static void list_directory(int from, int to) {
   int again = openat(from, ".", O_RDONLY | O_DIRECTORY);
-  DIR *folder = fdopendir(again);
-  if (!folder) fails("record: folder");
+  DIR *directory = fdopendir(again);
+  if (!directory) fails("record: directory");
   struct dirent *entry;
-  while ((entry = readdir(folder)))
+  while ((entry = readdir(directory)))
     if (strcmp(entry->d_name, ".") && strcmp(entry->d_name, ".."))
       dprintf(to, "%lu %s\n", (unsigned long)entry->d_ino, entry->d_name);
-  closedir(folder);
+  closedir(directory);
 }
 
 static int record(int fd, const char *name) {
@@ -59,11 +60,11 @@ static int record(int fd, const char *name) {
   snprintf(now, sizeof now, "%s/%lu.now", synced, (unsigned long)is.st_ino);
   snprintf(own, sizeof own, "/proc/self/fd/%d", fd);
   pthread_mutex_lock(&one_at_a_time);
-  /* Before the sync: what is written during it may come too late for it. */
+  /* Copy before the sync, which may not cover concurrent writes. */
   int to = open(draft, O_WRONLY | O_CREAT | O_TRUNC, 0600);
   if (to < 0) fails("record: draft");
   if (S_ISDIR(is.st_mode)) {
-    list_folder(fd, to);
+    list_directory(fd, to);
   } else {
     int from = open(own, O_RDONLY);
     if (from < 0) fails("record: open again");

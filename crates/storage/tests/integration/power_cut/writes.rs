@@ -1,7 +1,7 @@
-//! The writes that the power cut tests make, and what they amount to.
+//! The workload of the power failure tests, and its expected state.
 //!
-//! Another process makes them, and is killed. The number of the last one stands under a key that each of them writes: so what is
-//! there after a power cut can be compared with all writes up to that one.
+//! A child process performs the writes until it is killed. Every write also stores its number under
+//! a fixed key, so the recovered state can be compared with all writes up to that number.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -19,27 +19,27 @@ use crate::power_cut::disk::{Random, Synced};
 
 const CHILD: &str = "RKV_POWER_CUT_CHILD";
 
-/// Writes that wait for their acknowledgement at a time.
-const UNDER_WAY: usize = 64;
+/// Number of writes in flight.
+const IN_FLIGHT: usize = 64;
 
-/// Where the number of the last write stands, before all others.
+/// The key that holds the number of the last write. Sorts before the other keys.
 pub(crate) const LAST: &[u8] = &[1, 0, 0, 0];
 
-/// One process that writes, and how.
+/// The parameters of one writing process.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Life {
+pub(crate) struct Workload {
     pub(crate) kind: BackendKind,
     pub(crate) durability: Durability,
     pub(crate) seed: u64,
     pub(crate) sizes: Sizes,
-    /// The longest value.
+    /// Maximum size of a value.
     pub(crate) value_bytes: u64,
-    /// It is killed after so many acknowledgements of what is synced.
+    /// Number of synced writes after which the process is killed.
     pub(crate) acknowledged: u64,
 }
 
-impl Life {
-    /// The write of this number.
+impl Workload {
+    /// Returns the batch of write `number`.
     pub(crate) fn batch(&self, number: u64) -> Batch {
         let mut random = Random::new(self.seed ^ number.rotate_left(32));
         let mut batch = Batch::default();
@@ -65,23 +65,23 @@ impl Life {
         batch
     }
 
-    /// What all writes up to this one amount to.
-    pub(crate) fn amount(&self, last: Option<u64>) -> BTreeMap<Bytes, Bytes> {
-        let mut held = BTreeMap::new();
+    /// Returns the expected state after all writes up to and including `last`.
+    pub(crate) fn state_after(&self, last: Option<u64>) -> BTreeMap<Bytes, Bytes> {
+        let mut state = BTreeMap::new();
         for number in last.map_or(0..0, |last| 0..last + 1) {
             for op in self.batch(number).ops {
                 match op {
-                    Op::Put(key, value) => held.insert(key, value),
-                    Op::Delete(key) => held.remove(&key),
+                    Op::Put(key, value) => state.insert(key, value),
+                    Op::Delete(key) => state.remove(&key),
                 };
             }
         }
-        held
+        state
     }
 
-    /// Has another process write into the store in `dir` from number `from` on, and kills it. Returns the last write of which it
-    /// was told that it is synced.
-    pub(crate) fn live(
+    /// Runs a child process that writes to the store in `dir`, starting at write `from`, and kills
+    /// it. Returns the last write that was acknowledged as synced.
+    pub(crate) fn run(
         &self,
         from: u64,
         dir: &Path,
@@ -107,25 +107,25 @@ impl Life {
             .spawn()
             .unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let (mut last, mut told) = (None, 0);
+        let (mut last, mut acks) = (None, 0);
         for line in lines {
             if let Some((_, number)) = line.unwrap().split_once("synced ") {
                 last = last.max(Some(number.parse().unwrap()));
-                told += 1;
-                if told == self.acknowledged {
+                acks += 1;
+                if acks == self.acknowledged {
                     child.kill().unwrap();
                 }
             }
         }
         assert!(
-            !child.wait().unwrap().success() && told >= self.acknowledged,
-            "it was killed"
+            !child.wait().unwrap().success() && acks >= self.acknowledged,
+            "the child should have been killed"
         );
         last
     }
 }
 
-/// Not a test of its own: what the other process does until it is killed.
+/// Not a test: the child process, which writes until it is killed.
 #[test]
 fn child() {
     let Ok(words) = std::env::var(CHILD) else {
@@ -133,7 +133,7 @@ fn child() {
     };
     let words: Vec<&str> = words.splitn(8, ' ').collect();
     let number = |at: usize| words[at].parse::<u64>().unwrap();
-    let life = Life {
+    let workload = Workload {
         kind: words[0].parse().unwrap(),
         durability: words[1].parse().unwrap(),
         seed: number(2),
@@ -144,16 +144,22 @@ fn child() {
         value_bytes: number(5),
         acknowledged: 0,
     };
-    let opened = open_sized(life.kind, Path::new(words[7]), life.sizes).unwrap();
+    let opened = open_sized(workload.kind, Path::new(words[7]), workload.sizes).unwrap();
     let interval = Duration::from_millis(20);
-    let store = start(opened.backend, life.durability, interval, Faults::default()).unwrap();
+    let store = start(
+        opened.backend,
+        workload.durability,
+        interval,
+        Faults::default(),
+    )
+    .unwrap();
     let (permits, free) = mpsc::channel();
-    (0..UNDER_WAY).for_each(|_| permits.send(()).unwrap());
+    (0..IN_FLIGHT).for_each(|_| permits.send(()).unwrap());
     for number in number(6).. {
         free.recv().unwrap();
         let permits = permits.clone();
-        let sync = life.durability != Durability::Always && number % 50 == 0;
-        let is_synced = sync || life.durability == Durability::Always;
+        let sync = workload.durability != Durability::Always && number % 50 == 0;
+        let is_synced = sync || workload.durability == Durability::Always;
         let done = Box::new(move |result: Result<(), Error>| {
             result.unwrap();
             if is_synced {
@@ -161,7 +167,7 @@ fn child() {
             }
             permits.send(()).unwrap();
         });
-        let batch = life.batch(number);
+        let batch = workload.batch(number);
         store.submit(Job { batch, sync, done });
     }
 }

@@ -1,4 +1,5 @@
-//! What does not prove damage keeps a node from starting, and nothing is touched: another version's folder, or too few files.
+//! Tests that an open error that does not prove corruption, such as a version mismatch or a low
+//! file limit, leaves the data untouched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ const CHILD: &str = "RKV_REFUSED_CHILD";
 
 const KEY: &[u8] = b"\x01key";
 
-fn made(kind: BackendKind, dir: &Path) -> PathBuf {
+fn create_store(kind: BackendKind, dir: &Path) -> PathBuf {
     let store = dir.join("store");
     let opened = open(kind, &store).unwrap();
     let mut batch = Batch::default();
@@ -33,18 +34,14 @@ fn content(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
-/// A manifest that is whole and has a format that nobody knows yet.
-fn of_a_later_format(keyspace: &Path) {
+/// Rewrites the manifest with an unknown format version and a valid checksum.
+fn set_future_format(keyspace: &Path) {
     let current = std::fs::read(keyspace.join("current")).unwrap();
     let number = u64::from_le_bytes(*current.first_chunk().unwrap());
     let path = keyspace.join(format!("v{number}"));
     let mut manifest = std::fs::read(&path).unwrap();
     let sum = |manifest: &[u8]| xxh3_128(manifest).to_le_bytes();
-    assert_eq!(
-        current[8..24],
-        sum(&manifest),
-        "this is how the checksum is kept"
-    );
+    assert_eq!(current[8..24], sum(&manifest), "unexpected checksum layout");
     assert_eq!(manifest[0], 3, "the first section is the format");
     manifest[0] = 4;
     let current = [&current[..8], &sum(&manifest), &current[24..]].concat();
@@ -52,23 +49,22 @@ fn of_a_later_format(keyspace: &Path) {
     std::fs::write(keyspace.join("current"), current).unwrap();
 }
 
-/// Lost without it: an older program starts empty on a newer one's folder.
 #[test]
-fn a_folder_of_another_version_is_refused_and_not_touched() {
+fn directory_of_another_version_is_rejected_unmodified() {
     let changes: [fn(&Path); 4] = [
         |store| std::fs::write(store.join("fjall/version"), b"FJL\x04").unwrap(),
         |store| std::fs::write(store.join("fjall/keyspaces/1/version"), b"1").unwrap(),
-        |store| of_a_later_format(&store.join("fjall/keyspaces/0")),
-        |store| of_a_later_format(&store.join("fjall/keyspaces/1")),
+        |store| set_future_format(&store.join("fjall/keyspaces/0")),
+        |store| set_future_format(&store.join("fjall/keyspaces/1")),
     ];
     for (n, change) in changes.into_iter().enumerate() {
         let dir = tempfile::tempdir().unwrap();
-        let store = made(BackendKind::Fjall, dir.path());
+        let store = create_store(BackendKind::Fjall, dir.path());
         change(&store);
         let before = content(dir.path());
         let error = open(BackendKind::Fjall, &store)
             .err()
-            .expect("it is refused");
+            .expect("the open should fail");
         assert!(matches!(error, Error::Folder { .. }), "{n}: {error:?}");
         assert!(
             error.to_string().contains("another version"),
@@ -83,7 +79,7 @@ fn a_folder_of_another_version_is_refused_and_not_touched() {
     }
 }
 
-/// Not a test of its own: opens a store with as many files as it may.
+/// Not a test: the child process, which opens a store under a file descriptor limit.
 #[test]
 fn child() {
     let Ok(words) = std::env::var(CHILD) else {
@@ -100,30 +96,31 @@ fn child() {
     }
 }
 
-/// Lost without it: a node that may open too few files starts empty.
 #[test]
-fn too_few_open_files_are_no_damage() {
+fn file_limit_is_not_treated_as_corruption() {
     for kind in [BackendKind::Sled, BackendKind::Fjall] {
         let dir = tempfile::tempdir().unwrap();
-        let store = made(kind, dir.path());
+        let store = create_store(kind, dir.path());
         let mut refused = 0;
         for files in 4..40 {
             let output = Command::new("sh")
                 .args([
                     "-c",
-                    &format!("ulimit -n {files}; exec \"$0\" --exact refused::child --nocapture"),
+                    &format!(
+                        "ulimit -n {files}; exec \"$0\" --exact open_errors::child --nocapture"
+                    ),
                 ])
                 .arg(std::env::current_exe().unwrap())
                 .env(CHILD, format!("{kind} {}", store.display()))
                 .output()
                 .unwrap();
-            let told = String::from_utf8_lossy(&output.stdout).into_owned();
+            let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
             assert!(
                 folders_set_aside(&store).is_empty(),
-                "{kind} with {files} files: {told}"
+                "{kind} with {files} files: {stdout}"
             );
-            refused += u32::from(told.contains("refused"));
-            if told.contains("it opens") {
+            refused += u32::from(stdout.contains("refused"));
+            if stdout.contains("it opens") {
                 break;
             }
         }
