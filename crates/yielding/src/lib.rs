@@ -1,126 +1,139 @@
-//! Lets other threads run before this one sleeps.
+//! Yields the CPU before a thread parks, so that requests are handled in batches.
 //!
-//! A thread that has run out of work would sleep, and the next request would wake it for itself alone. While requests come
-//! side by side, the thread yields once instead: what clients and peers send meanwhile is there when it comes back, wakes
-//! nobody, and is carried out and answered together. Where there is nobody to yield to and many clients ask by turns, it
-//! stays awake for a moment, since the next of them is about to ask. A client's thread does the same with answers.
+//! A thread that runs out of work normally parks, and the next request wakes it for that request
+//! alone. While requests arrive concurrently, the thread first yields once instead. Requests that
+//! clients and peers send in the meantime need no wake-up, and are executed and answered as a
+//! batch. If no other thread is runnable and many clients take turns, the thread spins briefly,
+//! because the next request is imminent. Client threads do the same for replies.
 //!
-//! A program that calculates on the same core keeps the processor for milliseconds after a yield, where a sleeping thread
-//! would be woken at once. So a thread measures how long its yields take, and sleeps at once for a while when they are long
-//! on average.
+//! After a yield, a CPU-bound process on the same core keeps the CPU for milliseconds, whereas a
+//! parked thread would be woken immediately. Each thread therefore measures its yields, and stops
+//! yielding for a while if they are slow on average. All statistics are per thread.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
-/// So many requests between two sleeps come side by side: one client that asks and waits never brings them, nor do moves.
-const SIDE_BY_SIDE: usize = 4;
-/// Many clients ask by turns when so many others had one since a client's last. Few have all asked by then, and would be kept
-/// waiting.
-const BY_TURNS: u64 = 16;
-/// How long a thread stays awake for them.
-const AWAKE: Duration = Duration::from_micros(30);
-/// Who is back sooner was alone on its core.
-const ALONE: Duration = Duration::from_micros(3);
-/// On average nobody is let go first who takes longer. Clients and peers that share a core take a fifth of it; a program that
-/// calculates takes a slice of the scheduler's, two to four times as long.
-const MOST: Duration = Duration::from_millis(1);
-/// One absence counts as one part in so many.
-const MEMORY: u32 = 16;
-/// How long a thread then sleeps at once.
-const REST: Duration = Duration::from_millis(100);
+/// Minimum number of requests between two parks that indicates concurrency. Neither a single
+/// synchronous client nor handoff traffic reaches it.
+const MIN_CONCURRENT_REQUESTS: usize = 4;
+/// Spin only if at least this many turns pass between two turns of the same client. With fewer
+/// clients, all have already sent their requests and spinning would delay them.
+const MIN_TURN_GAP: u64 = 16;
+/// Maximum time to spin.
+const MAX_SPIN: Duration = Duration::from_micros(30);
+/// A yield that returns within this time found no other runnable thread.
+const IDLE_YIELD: Duration = Duration::from_micros(3);
+/// Yielding is suspended if the average yield takes longer. Clients and peers on the same core take
+/// about a fifth of this. A CPU-bound process takes a scheduler time slice, two to four times as
+/// long.
+const MAX_AVERAGE_YIELD: Duration = Duration::from_millis(1);
+/// Each yield has a weight of one over this number in the moving average.
+const AVERAGE_WINDOW: u32 = 16;
+/// How long yielding stays suspended.
+const SUSPENSION: Duration = Duration::from_millis(100);
 
-thread_local!(static MANNERS: Cell<Manners> = const { Cell::new(Manners::NEW) });
+thread_local!(static STATS: Cell<YieldStats> = const { Cell::new(YieldStats::NEW) });
 
-/// What a thread knows of those beside it.
+/// A thread's request and yield statistics.
 #[derive(Debug, Clone, Copy)]
-struct Manners {
-    /// Requests, or answers, since it slept.
+struct YieldStats {
+    /// Number of requests or replies since the last park.
     requests: usize,
-    /// Turns of clients, ever.
+    /// Total number of client turns. A turn is one batch of requests from one client.
     turns: u64,
-    /// The fewest of them between two of one client, of those since it slept.
-    between: u64,
-    /// How long it was away of late, on average.
-    away: Duration,
-    /// Until then it sleeps at once.
-    rests_until: Option<Instant>,
+    /// Smallest distance between two turns of the same client, since the last park.
+    min_turn_gap: u64,
+    /// Moving average of the duration of a yield.
+    average_yield: Duration,
+    /// Yielding is suspended until this time.
+    suspended_until: Option<Instant>,
 }
 
-impl Manners {
-    const NEW: Manners = Manners {
+impl YieldStats {
+    const NEW: YieldStats = YieldStats {
         requests: 0,
         turns: 0,
-        between: u64::MAX,
-        away: Duration::ZERO,
-        rests_until: None,
+        min_turn_gap: u64::MAX,
+        average_yield: Duration::ZERO,
+        suspended_until: None,
     };
 
     fn client_has_a_turn(&mut self, last: &mut u64, requests: usize) {
         self.requests = self.requests.saturating_add(requests);
         self.turns += 1;
-        self.between = self.between.min(self.turns.saturating_sub(*last));
+        self.min_turn_gap = self.min_turn_gap.min(self.turns.saturating_sub(*last));
         *last = self.turns;
     }
 
-    /// How long others are let go first, if requests came side by side since this was asked last.
-    fn patience(&mut self) -> Option<Duration> {
+    /// Returns how long to spin, which is zero for a single yield, or `None` if the thread should
+    /// not yield. Resets the counters for the next park.
+    fn take_spin_time(&mut self) -> Option<Duration> {
         let requests = std::mem::take(&mut self.requests);
-        let between = std::mem::replace(&mut self.between, u64::MAX);
-        let is_by_turns = (BY_TURNS..u64::MAX).contains(&between);
-        let patience = if is_by_turns { AWAKE } else { Duration::ZERO };
-        (requests >= SIDE_BY_SIDE).then_some(patience)
+        let min_turn_gap = std::mem::replace(&mut self.min_turn_gap, u64::MAX);
+        let has_many_clients = (MIN_TURN_GAP..u64::MAX).contains(&min_turn_gap);
+        let spin = if has_many_clients {
+            MAX_SPIN
+        } else {
+            Duration::ZERO
+        };
+        (requests >= MIN_CONCURRENT_REQUESTS).then_some(spin)
     }
 
-    fn is_resting(&self, now: Instant) -> bool {
-        self.rests_until.is_some_and(|until| now < until)
+    fn is_suspended(&self, now: Instant) -> bool {
+        self.suspended_until.is_some_and(|until| now < until)
     }
 
-    fn was_away(&mut self, since: Instant, now: Instant) {
-        let away = now.saturating_duration_since(since);
-        self.away = (self.away * (MEMORY - 1) + away) / MEMORY;
-        self.rests_until = None;
-        if self.away > MOST {
-            // One that is short will do to go on, one that is long to rest again.
-            self.away = MOST;
-            self.rests_until = Some(now + REST);
+    fn record_yield(&mut self, since: Instant, now: Instant) {
+        let elapsed = now.saturating_duration_since(since);
+        self.average_yield = (self.average_yield * (AVERAGE_WINDOW - 1) + elapsed) / AVERAGE_WINDOW;
+        self.suspended_until = None;
+        if self.average_yield > MAX_AVERAGE_YIELD {
+            // Clamp the average, so that one fast yield resumes yielding and one slow yield
+            // suspends it again.
+            self.average_yield = MAX_AVERAGE_YIELD;
+            self.suspended_until = Some(now + SUSPENSION);
         }
     }
 }
 
-/// So many requests of peers, or of a client of theirs, or so many answers to a client came to this thread.
+/// Records that this thread received `requests` requests from peers or native clients, or that many
+/// replies if it is a client's thread.
 pub fn came(requests: usize) {
-    let mut manners = MANNERS.get();
-    manners.requests = manners.requests.saturating_add(requests);
-    MANNERS.set(manners);
+    let mut stats = STATS.get();
+    stats.requests = stats.requests.saturating_add(requests);
+    STATS.set(stats);
 }
 
-/// So many requests of a client came to this thread; `last` is the client's own, 0 at first, and says when it had its last turn.
+/// Records that this thread received a batch of `requests` requests from one client. `last` is
+/// per-client state, initially 0, that holds the number of the client's previous turn.
 pub fn client_has_a_turn(last: &mut u64, requests: usize) {
-    let mut manners = MANNERS.get();
-    manners.client_has_a_turn(last, requests);
-    MANNERS.set(manners);
+    let mut stats = STATS.get();
+    stats.client_has_a_turn(last, requests);
+    STATS.set(stats);
 }
 
-/// A thread of a runtime has nothing to do, and is about to wait for events: for tokio's `on_thread_park`.
+/// Yields before the thread parks, if recent traffic suggests that more requests will follow.
+/// Intended for tokio's `on_thread_park` hook.
 pub fn let_others_go() {
-    let mut manners = MANNERS.get();
-    if let Some(patience) = manners.patience() {
+    let mut stats = STATS.get();
+    if let Some(spin) = stats.take_spin_time() {
         let began = Instant::now();
-        if !manners.is_resting(began) {
-            let now = go_last(began, patience);
-            manners.was_away(began, now);
+        if !stats.is_suspended(began) {
+            let now = yield_or_spin(began, spin);
+            stats.record_yield(began, now);
         }
     }
-    MANNERS.set(manners);
+    STATS.set(stats);
 }
 
-/// Lets others go first, once; while there are none, for as long as `patience`. Says when it is over.
-fn go_last(began: Instant, patience: Duration) -> Instant {
+/// Yields once, and keeps yielding for up to `spin` while no other thread is runnable. Returns the
+/// time at which it finished.
+fn yield_or_spin(began: Instant, spin: Duration) -> Instant {
     let mut before = began;
     loop {
         std::thread::yield_now();
         let now = Instant::now();
-        if now - before > ALONE || now - began >= patience {
+        if now - before > IDLE_YIELD || now - began >= spin {
             return now;
         }
         before = now;
@@ -134,86 +147,92 @@ mod tests {
     const SHORT: Duration = Duration::from_micros(200);
     const LONG: Duration = Duration::from_millis(4);
 
-    /// Lost without it: a lone request that waits behind a program that calculates.
     #[test]
-    fn only_requests_side_by_side_let_others_go() {
-        let mut manners = Manners::NEW;
-        for requests in [0, 1, SIDE_BY_SIDE - 1] {
-            manners.requests = requests;
-            assert_eq!(manners.patience(), None, "{requests}");
+    fn yields_only_after_concurrent_requests() {
+        let mut stats = YieldStats::NEW;
+        for requests in [0, 1, MIN_CONCURRENT_REQUESTS - 1] {
+            stats.requests = requests;
+            assert_eq!(stats.take_spin_time(), None, "{requests}");
         }
-        manners.requests = SIDE_BY_SIDE;
-        assert_eq!(manners.patience(), Some(Duration::ZERO));
-        assert_eq!(manners.patience(), None, "those are of before the sleep");
+        stats.requests = MIN_CONCURRENT_REQUESTS;
+        assert_eq!(stats.take_spin_time(), Some(Duration::ZERO));
+        assert_eq!(stats.take_spin_time(), None, "a park resets the count");
     }
 
-    /// Lost without it: a thread that stays awake while its few clients wait for it to see that they have asked.
     #[test]
-    fn a_thread_stays_awake_only_for_many_clients_that_ask_by_turns() {
-        let patience = |clients: usize, turns: usize| {
-            let mut manners = Manners::NEW;
+    fn spins_only_for_many_clients_taking_turns() {
+        let spin = |clients: usize, turns: usize| {
+            let mut stats = YieldStats::NEW;
             let mut last = vec![0; clients];
             for turn in 0..turns {
-                manners.client_has_a_turn(&mut last[turn % clients], 1);
+                stats.client_has_a_turn(&mut last[turn % clients], 1);
             }
-            // What is asked after the sleep counts, by whoever asked before it.
-            manners.patience();
-            for turn in turns..turns + SIDE_BY_SIDE {
-                manners.client_has_a_turn(&mut last[turn % clients], 1);
+            // Park once, so that only turns of clients with a previous turn are measured.
+            stats.take_spin_time();
+            for turn in turns..turns + MIN_CONCURRENT_REQUESTS {
+                stats.client_has_a_turn(&mut last[turn % clients], 1);
             }
-            manners.patience()
+            stats.take_spin_time()
         };
-        assert_eq!(patience(50, 500), Some(AWAKE));
-        assert_eq!(patience(8, 500), Some(Duration::ZERO));
-        assert_eq!(patience(1, 500), Some(Duration::ZERO), "it pipelines");
+        assert_eq!(spin(50, 500), Some(MAX_SPIN));
+        assert_eq!(spin(8, 500), Some(Duration::ZERO));
+        assert_eq!(spin(1, 500), Some(Duration::ZERO), "one pipelining client");
 
-        let mut manners = Manners::NEW;
-        manners.requests = SIDE_BY_SIDE;
-        assert_eq!(manners.patience(), Some(Duration::ZERO), "of peers alone");
+        let mut stats = YieldStats::NEW;
+        stats.requests = MIN_CONCURRENT_REQUESTS;
+        assert_eq!(
+            stats.take_spin_time(),
+            Some(Duration::ZERO),
+            "peer requests only"
+        );
     }
 
-    /// Lost without it: every sleep costs a slice of the scheduler's while something calculates beside the node.
     #[test]
-    fn who_is_kept_away_for_long_rests_and_tries_again() {
-        let mut manners = Manners::NEW;
+    fn slow_yields_suspend_yielding_temporarily() {
+        let mut stats = YieldStats::NEW;
         let mut now = Instant::now();
         for _ in 0..100 {
-            manners.was_away(now, now + SHORT);
-            assert!(!manners.is_resting(now + SHORT), "peers take their turns");
+            stats.record_yield(now, now + SHORT);
+            assert!(!stats.is_suspended(now + SHORT), "fast yields continue");
         }
-        manners.was_away(now, now + LONG);
-        assert!(!manners.is_resting(now + LONG), "once is nothing");
+        stats.record_yield(now, now + LONG);
+        assert!(
+            !stats.is_suspended(now + LONG),
+            "one slow yield is tolerated"
+        );
         let mut long = 1;
-        while !manners.is_resting(now) {
-            manners.was_away(now, now + LONG);
+        while !stats.is_suspended(now) {
+            stats.record_yield(now, now + LONG);
             now += LONG;
             long += 1;
         }
-        assert!(long <= 5, "{long} slices were lost first");
+        assert!(long <= 5, "suspended after {long} slow yields");
 
-        now += REST;
-        assert!(!manners.is_resting(now), "it tries again");
-        manners.was_away(now, now + LONG);
+        now += SUSPENSION;
+        assert!(!stats.is_suspended(now), "yielding resumes");
+        stats.record_yield(now, now + LONG);
         now += LONG;
-        assert!(manners.is_resting(now), "and rests at once");
+        assert!(stats.is_suspended(now), "one slow yield suspends it again");
 
-        now += REST;
-        manners.was_away(now, now + SHORT);
-        assert!(!manners.is_resting(now + SHORT));
-        manners.was_away(now, now + SHORT);
-        assert!(!manners.is_resting(now + SHORT), "as it was before");
+        now += SUSPENSION;
+        stats.record_yield(now, now + SHORT);
+        assert!(!stats.is_suspended(now + SHORT));
+        stats.record_yield(now, now + SHORT);
+        assert!(
+            !stats.is_suspended(now + SHORT),
+            "fast yields continue again"
+        );
     }
 
-    /// Lost without it: what is counted on one thread makes another let others go, or is never counted.
     #[test]
-    fn a_thread_counts_its_own_requests() {
+    fn request_counts_are_per_thread() {
         came(3);
         came(4);
-        assert_eq!(MANNERS.get().requests, 7);
-        std::thread::spawn(|| assert_eq!(MANNERS.get().requests, 0))
+        assert_eq!(STATS.get().requests, 7);
+        std::thread::spawn(|| assert_eq!(STATS.get().requests, 0))
             .join()
             .unwrap();
         let_others_go();
-        assert_eq!(MANNERS.get().requests, 0);
+        assert_eq!(STATS.get().requests, 0);
     }
 }
