@@ -1,7 +1,7 @@
-//! Wakes a worker when its next operation is due.
+//! A high-resolution timer that wakes a worker when its next operation is due.
 //!
-//! The kernel's timer is exact to a few microseconds; tokio's counts in milliseconds, which would show in every latency of
-//! an open loop.
+//! The kernel's timer is accurate to a few microseconds. tokio's has millisecond resolution, which
+//! would inflate every latency in an open loop.
 
 use std::io;
 use std::time::Instant;
@@ -17,11 +17,11 @@ mod kernel {
 
     use super::{Instant, io};
 
-    /// Wakes one worker.
+    /// The timer of one worker.
     #[derive(Debug)]
     pub(crate) struct Alarm(AsyncFd<Timer>);
 
-    /// What tokio waits for wants to be called a descriptor in both ways.
+    /// A wrapper that implements both `AsFd` and `AsRawFd`, as `AsyncFd` needs.
     #[derive(Debug)]
     struct Timer(TimerFd);
 
@@ -38,14 +38,14 @@ mod kernel {
     }
 
     impl Alarm {
-        // What takes its place is unsafe, for descriptors that change; this one is owned and stays.
+        // The replacement is unsafe because a descriptor might change. This one is owned and fixed.
         #[expect(deprecated)]
         pub(crate) fn new() -> io::Result<Alarm> {
             let timer = TimerFd::new(ClockId::CLOCK_MONOTONIC, TimerFlags::TFD_NONBLOCK)?;
             Ok(Alarm(AsyncFd::new(Timer(timer))?))
         }
 
-        /// Returns at `due`, at once if that is past.
+        /// Waits until `due`. Returns immediately if it is in the past.
         pub(crate) async fn wait(&self, due: Instant) -> io::Result<()> {
             let left = due.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -70,7 +70,7 @@ mod kernel {
 mod kernel {
     use super::{Instant, io};
 
-    /// Wakes one worker, to the millisecond.
+    /// The timer of one worker, with millisecond resolution.
     #[derive(Debug)]
     pub(crate) struct Alarm;
 
@@ -79,7 +79,7 @@ mod kernel {
             Ok(Alarm)
         }
 
-        /// Returns at `due`, at once if that is past.
+        /// Waits until `due`. Returns immediately if it is in the past.
         pub(crate) async fn wait(&self, due: Instant) -> io::Result<()> {
             tokio::time::sleep_until(due.into()).await;
             Ok(())
@@ -95,9 +95,8 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: an open loop begins operations before they are due, or stands still for ever.
     #[tokio::test]
-    async fn it_rings_when_due() {
+    async fn never_wakes_before_due_time() {
         let alarm = Alarm::new().unwrap();
         for micros in [0, 300, 50, 2000] {
             let due = Instant::now() + Duration::from_micros(micros);

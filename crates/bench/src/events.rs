@@ -1,7 +1,8 @@
-//! Reads the events that others append to a file during a run.
+//! Collects the events that other processes append to a file during a run.
 //!
-//! Whoever kills a node or begins a handoff appends a line; it ends up in `events.csv`, beside the figures. A line is
-//! `timestamp,unit,label` as there, or a label alone, which gets the time at which it was seen.
+//! A script that kills a node or starts a handoff appends a line, which is copied to `events.csv`.
+//! A line is either `timestamp,unit,label`, or only a label, which gets the time at which it was
+//! read.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -12,13 +13,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::files::{EVENTS, put};
 
-/// How often the file is looked at: how late a label's time may be.
-const LOOK: Duration = Duration::from_millis(50);
-/// How much of the file is read at most.
-const FILE_MOST: u64 = 1 << 20;
+/// Interval between reads of the file, and thus the maximum error of a label's timestamp.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum number of bytes to read from the file.
+const MAX_FILE_BYTES: u64 = 1 << 20;
 const HEADER: &str = "timestamp,unit,label";
 
-/// Copies events while a run goes.
+/// Copies events in the background during a run.
 #[derive(Debug)]
 pub(crate) struct Events {
     finish: Sender<()>,
@@ -26,78 +27,80 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    /// Begins to copy from `file` into `folder`.
-    pub(crate) fn watch(file: &Path, folder: &Path) -> io::Result<Events> {
-        let mut copy = Copy {
+    /// Starts copying events from `file` to `events.csv` in `dir`.
+    pub(crate) fn watch(file: &Path, dir: &Path) -> io::Result<Events> {
+        let mut copier = Copier {
             file: file.to_owned(),
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             seen: 0,
             text: format!("{HEADER}\n"),
-            was_there: false,
+            existed: false,
         };
-        copy.write()?;
+        copier.write()?;
         let (finish, finished) = channel();
         let thread = std::thread::Builder::new().name("bench-events".to_owned());
         let thread = thread.spawn(move || {
             loop {
-                let is_last =
-                    !matches!(finished.recv_timeout(LOOK), Err(RecvTimeoutError::Timeout));
-                copy.look(now_micros(), is_last)?;
+                let is_last = !matches!(
+                    finished.recv_timeout(POLL_INTERVAL),
+                    Err(RecvTimeoutError::Timeout)
+                );
+                copier.poll(now_micros(), is_last)?;
                 if is_last {
-                    return Ok(copy.was_there);
+                    return Ok(copier.existed);
                 }
             }
         })?;
         Ok(Events { finish, thread })
     }
 
-    /// Copies once more, and tells whether there was a file at all.
+    /// Copies the remaining events and stops. Returns whether the file ever existed.
     pub(crate) fn finish(self) -> io::Result<bool> {
-        // Who has ended already has an error to tell.
+        // If the thread has already exited, the join returns its error.
         let _ = self.finish.send(());
         let ended = self.thread.join();
         ended.unwrap_or_else(|_| Err(io::Error::other("the thread that copies events panicked")))
     }
 }
 
-struct Copy {
+struct Copier {
     file: PathBuf,
-    folder: PathBuf,
-    /// Bytes of the file that have been copied.
+    dir: PathBuf,
+    /// Number of bytes already copied.
     seen: usize,
-    /// What `events.csv` holds.
+    /// The contents of `events.csv`.
     text: String,
-    was_there: bool,
+    existed: bool,
 }
 
-impl Copy {
-    fn look(&mut self, now_micros: u128, is_last: bool) -> io::Result<()> {
-        // What is not there yet may come.
+impl Copier {
+    fn poll(&mut self, now_micros: u128, is_last: bool) -> io::Result<()> {
+        // The file may be created later.
         let Ok(file) = File::open(&self.file) else {
             return Ok(());
         };
-        self.was_there = true;
+        self.existed = true;
         let mut bytes = Vec::new();
-        file.take(FILE_MOST).read_to_end(&mut bytes)?;
+        file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
         let new = bytes.get(self.seen..).unwrap_or_default();
-        // The last line may still be being written.
-        let whole = match new.iter().rposition(|byte| *byte == b'\n') {
+        // The last line may be incomplete.
+        let complete = match new.iter().rposition(|byte| *byte == b'\n') {
             _ if is_last => new.len(),
             Some(end) => end + 1,
             None => 0,
         };
-        if whole == 0 {
+        if complete == 0 {
             return Ok(());
         }
-        for line in String::from_utf8_lossy(&new[..whole]).lines() {
+        for line in String::from_utf8_lossy(&new[..complete]).lines() {
             self.text.push_str(&row(line.trim(), now_micros));
         }
-        self.seen += whole;
+        self.seen += complete;
         self.write()
     }
 
     fn write(&self) -> io::Result<()> {
-        put(&self.folder, EVENTS, self.text.as_bytes())
+        put(&self.dir, EVENTS, self.text.as_bytes())
     }
 }
 
@@ -127,32 +130,31 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: a kill is not marked in the plot, or marked twice, or half a line is.
     #[test]
-    fn events_are_copied_once_each() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("told");
-        let mut copy = Copy {
+    fn each_complete_line_is_copied_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("input");
+        let mut copier = Copier {
             file: file.clone(),
-            folder: folder.path().to_owned(),
+            dir: dir.path().to_owned(),
             seen: 0,
             text: format!("{HEADER}\n"),
-            was_there: false,
+            existed: false,
         };
         let append = |text: &str| {
             let file = OpenOptions::new().create(true).append(true).open(&file);
             file.unwrap().write_all(text.as_bytes()).unwrap();
         };
-        copy.look(1, false).unwrap();
-        assert!(!copy.was_there);
+        copier.poll(1, false).unwrap();
+        assert!(!copier.existed);
         append("timestamp,unit,label\n5,microsecond,handoff, all of it\nnode2 ki");
-        copy.look(7, false).unwrap();
+        copier.poll(7, false).unwrap();
         append("lled\n\nback, \"whole\"\n");
-        copy.look(8, false).unwrap();
+        copier.poll(8, false).unwrap();
         append("end");
-        copy.look(9, false).unwrap();
-        copy.look(10, true).unwrap();
-        let copied = read_to_string(folder.path().join(EVENTS)).unwrap();
+        copier.poll(9, false).unwrap();
+        copier.poll(10, true).unwrap();
+        let copied = read_to_string(dir.path().join(EVENTS)).unwrap();
         assert_eq!(
             copied,
             "timestamp,unit,label\n5,microsecond,handoff, all of it\n8,microsecond,node2 killed\n\
@@ -160,17 +162,16 @@ mod tests {
         );
     }
 
-    /// Lost without it: what was told in the last moment of a run is missing, or a path that is wrong goes unnoticed.
     #[test]
-    fn the_end_is_looked_at_too() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("told");
-        let events = Events::watch(&file, folder.path()).unwrap();
+    fn finish_copies_last_events_and_reports_missing_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("input");
+        let events = Events::watch(&file, dir.path()).unwrap();
         std::fs::write(&file, "7,microsecond,the end\n").unwrap();
         assert!(events.finish().unwrap());
-        let copied = read_to_string(folder.path().join(EVENTS)).unwrap();
+        let copied = read_to_string(dir.path().join(EVENTS)).unwrap();
         assert!(copied.ends_with("\n7,microsecond,the end\n"), "{copied}");
-        let events = Events::watch(&folder.path().join("absent"), folder.path()).unwrap();
+        let events = Events::watch(&dir.path().join("absent"), dir.path()).unwrap();
         assert!(!events.finish().unwrap());
     }
 }

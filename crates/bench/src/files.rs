@@ -9,26 +9,26 @@ use hdrhistogram::Histogram;
 use crate::mix::Operation;
 use crate::summary::Latencies;
 
-/// Rows of `<op>_single.csv` at most.
-pub(crate) const SINGLE_ROWS: u64 = 1_000_000;
-/// Points of a percentile curve on each halving of what is left to 100.
+/// Maximum number of rows in `<op>_single.csv`.
+pub(crate) const MAX_SINGLE_ROWS: u64 = 1_000_000;
+/// Number of points on a percentile curve each time the distance to 100 % halves.
 const POINTS_PER_HALVING: u32 = 10;
 
 pub(crate) const SUMMARY: &str = "summary.json";
 pub(crate) const EVENTS: &str = "events.csv";
 
-/// Makes the folder, and removes what an earlier run left there under the names of ours.
-pub(crate) fn prepare(folder: &Path) -> io::Result<()> {
-    create_dir_all(folder).map_err(|error| named(folder, &error))?;
+/// Creates the directory and deletes the result files of an earlier run.
+pub(crate) fn prepare(dir: &Path) -> io::Result<()> {
+    create_dir_all(dir).map_err(|error| with_path(dir, &error))?;
     let of_operations = Operation::ALL.into_iter().flat_map(|operation| {
         let [single, latencies, curve] = names(operation);
         [single, latencies, curve]
     });
     for name in of_operations.chain([SUMMARY.to_owned(), EVENTS.to_owned()]) {
-        let path = folder.join(name);
+        let path = dir.join(name);
         match remove_file(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(named(&path, &error));
+                return Err(with_path(&path, &error));
             }
             _ => {}
         }
@@ -36,14 +36,14 @@ pub(crate) fn prepare(folder: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Writes a whole file of the folder.
-pub(crate) fn put(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
-    let path = folder.join(name);
-    write(&path, content).map_err(|error| named(&path, &error))
+/// Writes the file `name` in `dir`.
+pub(crate) fn put(dir: &Path, name: &str, content: &[u8]) -> io::Result<()> {
+    let path = dir.join(name);
+    write(&path, content).map_err(|error| with_path(&path, &error))
 }
 
-/// An error that says where.
-fn named(path: &Path, error: &io::Error) -> io::Error {
+/// Adds `path` to the error message.
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
@@ -55,7 +55,7 @@ fn names(operation: Operation) -> [String; 3] {
     ]
 }
 
-/// The files of one operation.
+/// The result files of one operation type.
 #[derive(Debug)]
 pub(crate) struct OperationFiles {
     single: Lines,
@@ -65,13 +65,13 @@ pub(crate) struct OperationFiles {
 }
 
 impl OperationFiles {
-    pub(crate) fn create(folder: &Path, operation: Operation) -> io::Result<OperationFiles> {
+    pub(crate) fn create(dir: &Path, operation: Operation) -> io::Result<OperationFiles> {
         let [single, latencies, curve] = names(operation);
         let mut files = OperationFiles {
-            single: Lines::create(folder.join(single))?,
+            single: Lines::create(dir.join(single))?,
             rows: 0,
-            latencies: Lines::create(folder.join(latencies))?,
-            curve: folder.join(curve),
+            latencies: Lines::create(dir.join(latencies))?,
+            curve: dir.join(curve),
         };
         files.single.line("timestamp,unit,microseconds")?;
         let header = "elapsed,window,n,min,mean,median,95th,99th,99_9th,max,errors";
@@ -79,9 +79,9 @@ impl OperationFiles {
         Ok(files)
     }
 
-    /// One operation that ended at this Unix time, if there is room for more.
+    /// Appends one operation's end time and latency, unless the row limit has been reached.
     pub(crate) fn single(&mut self, unix_micros: u64, latency_micros: u64) -> io::Result<()> {
-        if self.rows == SINGLE_ROWS {
+        if self.rows == MAX_SINGLE_ROWS {
             return Ok(());
         }
         self.rows += 1;
@@ -94,7 +94,7 @@ impl OperationFiles {
         ])
     }
 
-    /// One second: `elapsed` to its end, `window` its length.
+    /// Appends the row for one second. `elapsed` is its end and `window` its length, in seconds.
     pub(crate) fn window(
         &mut self,
         elapsed: f64,
@@ -111,7 +111,7 @@ impl OperationFiles {
         self.latencies.flush()
     }
 
-    /// The whole run's percentile curve; and nothing stays in this process.
+    /// Writes the percentile curve of the whole run and flushes all files.
     pub(crate) fn close(mut self, latencies: &Histogram<u64>) -> io::Result<()> {
         let mut curve = Lines::create(self.curve.clone())?;
         curve.line("percentile,microseconds")?;
@@ -126,7 +126,7 @@ impl OperationFiles {
     }
 }
 
-/// A text file that is written from its beginning; its errors say which file.
+/// A buffered text file whose errors include its path.
 #[derive(Debug)]
 struct Lines {
     path: PathBuf,
@@ -135,7 +135,7 @@ struct Lines {
 
 impl Lines {
     fn create(path: PathBuf) -> io::Result<Lines> {
-        let file = File::create(&path).map_err(|error| named(&path, &error))?;
+        let file = File::create(&path).map_err(|error| with_path(&path, &error))?;
         let file = BufWriter::with_capacity(64 << 10, file);
         Ok(Lines { path, file })
     }
@@ -149,11 +149,13 @@ impl Lines {
             .iter()
             .map(|part| self.file.write_all(part.as_bytes()));
         let written = written.try_for_each(|part| part);
-        written.map_err(|error| named(&self.path, &error))
+        written.map_err(|error| with_path(&self.path, &error))
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.file.flush().map_err(|error| named(&self.path, &error))
+        self.file
+            .flush()
+            .map_err(|error| with_path(&self.path, &error))
     }
 }
 
@@ -163,42 +165,40 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: a run's folder keeps another run's operations, or loses what is not ours.
     #[test]
-    fn only_our_files_are_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path().join("deep/results");
-        prepare(&folder).unwrap();
+    fn prepare_deletes_only_result_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path().join("deep/results");
+        prepare(&dir).unwrap();
         for name in ["read_single.csv", "summary.json", "notes.csv"] {
-            put(&folder, name, b"x").unwrap();
+            put(&dir, name, b"x").unwrap();
         }
-        prepare(&folder).unwrap();
-        assert!(!folder.join("read_single.csv").exists());
-        assert!(!folder.join("summary.json").exists());
-        assert_eq!(read_to_string(folder.join("notes.csv")).unwrap(), "x");
-        put(&folder, "file", b"").unwrap();
-        let error = prepare(&folder.join("file")).unwrap_err().to_string();
+        prepare(&dir).unwrap();
+        assert!(!dir.join("read_single.csv").exists());
+        assert!(!dir.join("summary.json").exists());
+        assert_eq!(read_to_string(dir.join("notes.csv")).unwrap(), "x");
+        put(&dir, "file", b"").unwrap();
+        let error = prepare(&dir.join("file")).unwrap_err().to_string();
         assert!(error.contains("results/file"), "{error}");
     }
 
-    /// Lost without it: the files are not what scripts read, or grow with the run.
     #[test]
-    fn files_have_their_columns() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut files = OperationFiles::create(folder.path(), Operation::Put).unwrap();
+    fn files_have_documented_columns_and_row_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = OperationFiles::create(dir.path(), Operation::Put).unwrap();
         let mut latencies = Histogram::new(3).unwrap();
         for micros in 1..=1000 {
             latencies.record(micros * 1000).unwrap();
         }
         files.single(1_700_000_000_000_001, 42).unwrap();
-        files.rows = SINGLE_ROWS;
+        files.rows = MAX_SINGLE_ROWS;
         files.single(1_700_000_000_000_002, 43).unwrap();
         files.window(1.0, 1.0, &latencies, 3).unwrap();
         files
             .window(1.5, 0.5, &Histogram::new(3).unwrap(), 0)
             .unwrap();
         files.close(&latencies).unwrap();
-        let read = |name: &str| read_to_string(folder.path().join(name)).unwrap();
+        let read = |name: &str| read_to_string(dir.path().join(name)).unwrap();
         assert_eq!(
             read("put_single.csv"),
             "timestamp,unit,microseconds\n1700000000000001,microsecond,42\n"

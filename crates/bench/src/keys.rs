@@ -1,7 +1,7 @@
 //! Chooses the keys of a run.
 //!
-//! Keys are numbers below N, written `key:000000000042`: 16 bytes, as redis-benchmark writes them. Popular keys are the low
-//! numbers; neighbours lie in different slots anyway.
+//! Keys are numbers below N, formatted as in redis-benchmark: `key:000000000042`, 16 bytes. The
+//! popular keys are the low numbers, which hash to different slots anyway.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -11,29 +11,30 @@ use rand::distr::Distribution;
 use rand::{Rng, RngExt};
 use rand_distr::Zipf;
 
-/// How unequal popularity is: YCSB's constant.
+/// The skew of the Zipfian distribution, as in YCSB.
 const ZIPF_EXPONENT: f64 = 0.99;
-/// Most keys of a run: numbers that new keys are given still have room in [`Key`].
-const KEYS_MOST: u64 = 100_000_000_000;
+/// Maximum number of keys. Leaves enough digits in [`Key`] for newly inserted keys.
+const MAX_KEYS: u64 = 100_000_000_000;
 
-/// Which keys operations take, and of how many.
+/// The key distribution and the number of keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keys {
-    /// `uniform_int:N`: each as likely as the next.
+    /// `uniform_int:N`: all keys are equally likely.
     Uniform(u64),
-    /// `sequential`, `sequential:N`: one after the other, and again from the first.
+    /// `sequential`, `sequential:N`: in order, wrapping around.
     Sequential(u64),
-    /// `zipfian`, `zipfian:N`: few are taken often, most seldom.
+    /// `zipfian`, `zipfian:N`: a few keys are hot.
     Zipfian(u64),
-    /// `latest`, `latest:N`: puts and inserts write new keys beyond the first N, reads prefer the newest of these.
+    /// `latest`, `latest:N`: puts and inserts create keys beyond the first N, and reads favour the
+    /// newest.
     Latest(u64),
 }
 
 impl Keys {
-    /// How many keys there are unless told otherwise.
+    /// The default number of keys.
     pub const USUAL: u64 = 100_000;
 
-    /// How many there are (at first).
+    /// Returns the initial number of keys.
     pub fn count(self) -> u64 {
         match self {
             Keys::Uniform(n) | Keys::Sequential(n) | Keys::Zipfian(n) | Keys::Latest(n) => n,
@@ -50,7 +51,8 @@ impl Keys {
     }
 }
 
-/// `uniform_int:100000`, `sequential`, `zipfian:1000`, `latest`; without a number there are [`Keys::USUAL`].
+/// Parses, for example, `uniform_int:100000`, `sequential` or `zipfian:1000`. The number defaults
+/// to [`Keys::USUAL`].
 impl FromStr for Keys {
     type Err = String;
 
@@ -66,7 +68,7 @@ impl FromStr for Keys {
             "latest" => Keys::Latest,
             _ => {
                 return Err(format!(
-                    "keys are uniform_int, sequential, zipfian or latest, each with a number such as uniform_int:100000, \
+                    "keys must be uniform_int, sequential, zipfian or latest, with an optional count as in uniform_int:100000, \
                      not {text:?}"
                 ));
             }
@@ -75,9 +77,9 @@ impl FromStr for Keys {
             None => Some(Keys::USUAL),
             Some(count) => count.parse().ok(),
         };
-        let count = count.filter(|count| (1..=KEYS_MOST).contains(count));
+        let count = count.filter(|count| (1..=MAX_KEYS).contains(count));
         count.map(keys).ok_or_else(|| {
-            format!("{text:?}: the number of keys is a whole number from 1 to {KEYS_MOST}")
+            format!("{text:?}: the number of keys must be a whole number from 1 to {MAX_KEYS}")
         })
     }
 }
@@ -88,7 +90,7 @@ impl fmt::Display for Keys {
     }
 }
 
-/// A key as it is sent.
+/// A key as sent to the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Key([u8; 16]);
 
@@ -107,37 +109,38 @@ impl Key {
     }
 }
 
-/// Where one worker stands among all of them.
+/// A worker's index and the number of workers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct WorkerId {
     pub(crate) worker: u64,
     pub(crate) workers: u64,
 }
 
-/// One worker's choice of keys.
+/// The key generator of one worker.
 #[derive(Debug)]
 pub(crate) struct KeyChooser {
     keys: Keys,
-    place: Place,
+    id: WorkerId,
     zipf: Option<Zipf<f64>>,
-    /// Keys taken in order.
+    /// Number of sequential keys chosen so far.
     taken: u64,
-    /// New keys that this worker has begun to write, and how many of them surely are there to be read.
+    /// Number of new keys that this worker has started to write, and how many of those writes are
+    /// known to have completed.
     fresh: u64,
     readable: u64,
-    /// When the others were begun, in operations of this worker.
+    /// For each new key that is not yet readable, the index of the operation that writes it.
     begun: VecDeque<u64>,
 }
 
 impl KeyChooser {
-    pub(crate) fn new(keys: Keys, place: Place) -> KeyChooser {
+    pub(crate) fn new(keys: Keys, id: WorkerId) -> KeyChooser {
         let zipf = || {
             let zipf = Zipf::new(keys.count() as f64, ZIPF_EXPONENT);
-            zipf.expect("a number of keys from 1 on and a positive exponent")
+            zipf.expect("the key count and the exponent are positive")
         };
         KeyChooser {
             keys,
-            place,
+            id,
             zipf: matches!(keys, Keys::Zipfian(_) | Keys::Latest(_)).then(zipf),
             taken: 0,
             fresh: 0,
@@ -146,27 +149,28 @@ impl KeyChooser {
         }
     }
 
-    /// An operation begins, the `operation`th of this worker; at most `together` of it are under way at once.
+    /// Records the start of the worker's operation number `operation`.
     ///
-    /// So whatever was begun that many operations ago has ended. This does not look at what really has: the same seed is to
-    /// take the same keys however long each takes.
-    pub(crate) fn advance(&mut self, operation: u64, together: u64) {
+    /// At most `max_in_flight` operations are in flight, so any that started that many operations
+    /// ago has completed. Actual completions are ignored, so that a seed yields the same keys
+    /// whatever the latencies are.
+    pub(crate) fn advance(&mut self, operation: u64, max_in_flight: u64) {
         while self
             .begun
             .front()
-            .is_some_and(|begun| begun + together <= operation)
+            .is_some_and(|begun| begun + max_in_flight <= operation)
         {
             self.begun.pop_front();
             self.readable += 1;
         }
     }
 
-    /// A key to read or to write again.
+    /// Returns an existing key to read or update.
     pub(crate) fn known(&mut self, rng: &mut impl Rng) -> u64 {
         match self.keys {
             Keys::Uniform(n) => rng.random_range(0..n),
             Keys::Sequential(n) => {
-                let number = self.place.worker + self.taken * self.place.workers;
+                let number = self.id.worker + self.taken * self.id.workers;
                 self.taken += 1;
                 number % n
             }
@@ -178,7 +182,7 @@ impl KeyChooser {
         }
     }
 
-    /// A key for a put: under `latest` a new one.
+    /// Returns the key for a put, which is a new key under `latest`.
     pub(crate) fn put(&mut self, operation: u64, rng: &mut impl Rng) -> u64 {
         match self.keys {
             Keys::Latest(_) => self.fresh(operation),
@@ -186,7 +190,7 @@ impl KeyChooser {
         }
     }
 
-    /// A key that nobody has written, for the `operation`th operation.
+    /// Returns a key that has never been written, for operation number `operation`.
     pub(crate) fn fresh(&mut self, operation: u64) -> u64 {
         let number = self.number_of_fresh(self.fresh);
         self.fresh += 1;
@@ -194,9 +198,9 @@ impl KeyChooser {
         number
     }
 
-    /// The key near `number` that only this worker puts: each worker has every `workers`th.
+    /// Returns the key near `number` that only this worker puts. Keys are assigned round-robin.
     pub(crate) fn owned(&self, number: u64) -> u64 {
-        let (n, Place { worker, workers }) = (self.keys.count(), self.place);
+        let (n, WorkerId { worker, workers }) = (self.keys.count(), self.id);
         if number >= n {
             return number;
         }
@@ -205,12 +209,12 @@ impl KeyChooser {
     }
 
     fn number_of_fresh(&self, index: u64) -> u64 {
-        self.keys.count() + self.place.worker + index * self.place.workers
+        self.keys.count() + self.id.worker + index * self.id.workers
     }
 
-    /// From 0 on, the most popular first.
+    /// Samples a popularity rank; 0 is the most popular.
     fn rank(&self, rng: &mut impl Rng) -> u64 {
-        let zipf = self.zipf.as_ref().expect("made for keys that have ranks");
+        let zipf = self.zipf.as_ref().expect("the distribution has ranks");
         (zipf.sample(rng) as u64).clamp(1, self.keys.count()) - 1
     }
 }
@@ -224,15 +228,14 @@ mod tests {
 
     use super::*;
 
-    const ALONE: Place = Place {
+    const ALONE: WorkerId = WorkerId {
         worker: 0,
         workers: 1,
     };
 
-    /// Lost without it: a typing error would measure other keys than were meant.
     #[test]
-    fn keys_are_read() {
-        for (text, meant) in [
+    fn parses_key_distributions() {
+        for (text, expected) in [
             ("uniform_int:10", Keys::Uniform(10)),
             ("uniform_int", Keys::Uniform(100_000)),
             ("sequential", Keys::Sequential(100_000)),
@@ -240,12 +243,12 @@ mod tests {
             ("latest", Keys::Latest(100_000)),
         ] {
             let keys: Keys = text.parse().unwrap();
-            assert_eq!(keys, meant);
+            assert_eq!(keys, expected);
             assert_eq!(keys.to_string().parse(), Ok(keys));
         }
         for (wrong, why) in [
-            ("", "keys are"),
-            ("pareto", "keys are"),
+            ("", "keys must be"),
+            ("pareto", "keys must be"),
             ("uniform_int:0", "whole number from 1"),
             ("uniform_int:x", "whole number from 1"),
             ("zipfian:100000000001", "whole number from 1"),
@@ -256,26 +259,24 @@ mod tests {
         assert_eq!(Key::of(42).as_bytes(), b"key:000000000042");
     }
 
-    /// Lost without it: popularity would be as flat as uniform's, or a rank fall outside of the keys.
     #[test]
-    fn few_keys_are_popular_under_zipfian() {
+    fn zipfian_favours_first_key_and_stays_in_range() {
         let mut rng = ChaCha8Rng::seed_from_u64(3);
         let mut keys = KeyChooser::new(Keys::Zipfian(1000), ALONE);
-        let drawn: Vec<u64> = (0..20_000).map(|_| keys.known(&mut rng)).collect();
-        assert!(drawn.iter().all(|number| *number < 1000));
-        // 1 / (1 + 1/2^0.99 + ... + 1/1000^0.99) of all are the first.
-        let first = drawn.iter().filter(|number| **number == 0).count();
+        let chosen: Vec<u64> = (0..20_000).map(|_| keys.known(&mut rng)).collect();
+        assert!(chosen.iter().all(|number| *number < 1000));
+        // The first key's share is 1 / (1 + 1/2^0.99 + ... + 1/1000^0.99).
+        let first = chosen.iter().filter(|number| **number == 0).count();
         assert!((2300..2900).contains(&first), "{first}");
         let one = KeyChooser::new(Keys::Zipfian(1), ALONE).known(&mut rng);
         assert_eq!(one, 0);
     }
 
-    /// Lost without it: two workers put one key and each calls the other's value wrong; or a key lies outside.
     #[test]
-    fn each_worker_owns_keys_of_its_own() {
+    fn workers_own_disjoint_keys() {
         let owned = |worker| -> BTreeSet<u64> {
-            let place = Place { worker, workers: 3 };
-            let chooser = KeyChooser::new(Keys::Uniform(100), place);
+            let id = WorkerId { worker, workers: 3 };
+            let chooser = KeyChooser::new(Keys::Uniform(100), id);
             (0..100).map(|number| chooser.owned(number)).collect()
         };
         let all: Vec<BTreeSet<u64>> = (0..3).map(owned).collect();
@@ -284,13 +285,12 @@ mod tests {
         assert!(all.iter().flatten().all(|number| *number < 100));
     }
 
-    /// Lost without it: a read asks for a key whose insert is still under way and calls it lost.
     #[test]
-    fn the_latest_are_read_once_they_are_there() {
+    fn latest_reads_only_completed_inserts() {
         let mut rng = ChaCha8Rng::seed_from_u64(5);
         let mut keys = KeyChooser::new(
             Keys::Latest(10),
-            Place {
+            WorkerId {
                 worker: 1,
                 workers: 2,
             },
@@ -304,12 +304,11 @@ mod tests {
         assert_eq!(keys.put(9, &mut rng), 15);
     }
 
-    /// Lost without it: a sequence would leave keys out.
     #[test]
-    fn a_sequence_comes_round() {
+    fn sequential_wraps_around() {
         let mut rng = ChaCha8Rng::seed_from_u64(5);
         let mut keys = KeyChooser::new(Keys::Sequential(3), ALONE);
-        let drawn: Vec<u64> = (0..5).map(|_| keys.known(&mut rng)).collect();
-        assert_eq!(drawn, [0, 1, 2, 0, 1]);
+        let chosen: Vec<u64> = (0..5).map(|_| keys.known(&mut rng)).collect();
+        assert_eq!(chosen, [0, 1, 2, 0, 1]);
     }
 }

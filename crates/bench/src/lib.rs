@@ -1,22 +1,26 @@
-//! Puts load on a cluster and measures it: `rkv bench` without its command line.
+//! The load generator behind `rkv bench`.
 //!
-//! A run is a [`Plan`]; [`run`](run::run) carries it out and returns a [`Summary`]. **Invariant:** every operation that was
-//! begun is counted once, as a latency or as an error, and every one that was due and never begun is reported. What is done
-//! depends on the seed alone, never on the clock; when it is done depends on the mode alone.
+//! A [`Plan`] describes a run. [`run`](run::run) executes it and returns a [`Summary`].
 //!
-//! In reading order:
+//! **Invariant:** every operation that was started is counted once, as a latency or as an error,
+//! and every operation that was due but never started is reported. The sequence of operations
+//! depends only on the seed, never on the clock. Their timing depends only on the mode.
 //!
-//! - [`plan`] the settings of a run
-//! - [`mix`] operations · [`keys`] · [`values`] · [`seed`] randomness; `script` puts them together to a worker's next
-//!   operation, `own_puts` is what it remembers
-//! - `pace` when an operation is due, as soon as the last has ended (closed loop) or by the clock (open loop); `alarm`
-//!   wakes who waits for that
-//! - `driver` how an operation reaches the target
-//! - `worker` one worker; `load` the keys that must be there first
-//! - `report` what a worker reports; `ledger` evaluates all reports on a thread of its own; `files`, `progress` and
-//!   `events` show it
-//! - [`summary`] the figures of a run, `ratio` of two targets, `machine` on which they ran
-//! - [`mod@run`] all of it, in order
+//! Modules, in reading order:
+//!
+//! - [`plan`]: the settings of a run.
+//! - [`mix`], [`keys`], [`values`], [`seed`]: operation types, keys, values and random numbers.
+//! - `script`: combines these into a worker's next operation.
+//! - `own_puts`: remembers a worker's writes, to verify its reads.
+//! - `schedule`: when an operation is due, in a closed or an open loop.
+//! - `alarm`: the high-resolution timer for open loops.
+//! - `driver`: sends operations to the target.
+//! - `worker`: the loop of one worker.
+//! - `load`: preloads keys.
+//! - `report`, `ledger`: the workers' measurements, and their aggregation on a separate thread.
+//! - `files`, `progress`, `events`: result files, progress output and external events.
+//! - [`summary`], `ratio`, `machine`: the results, the comparison of two targets, and the host.
+//! - [`mod@run`]: executes a run from start to finish.
 
 mod alarm;
 mod driver;
@@ -28,12 +32,12 @@ mod load;
 mod machine;
 pub mod mix;
 mod own_puts;
-mod pace;
 pub mod plan;
 mod progress;
 mod ratio;
 mod report;
 pub mod run;
+mod schedule;
 mod script;
 pub mod seed;
 pub mod summary;

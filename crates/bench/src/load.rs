@@ -1,4 +1,4 @@
-//! Loads the keys that a run needs before it begins.
+//! Preloads the keys that a run needs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,18 +13,18 @@ use crate::keys::Key;
 use crate::plan::{BenchError, Driver, Plan};
 use crate::values::Pool;
 
-/// Tasks that load at least: a run of one worker need not wait for one to load.
-const LOADERS_LEAST: usize = 16;
-/// SETs in one write.
+/// Minimum number of loader tasks, so that loading is fast even for a run with one worker.
+const MIN_LOADERS: usize = 16;
+/// Number of SET commands per write.
 const REDIS_BATCH: u64 = 64;
-/// How often a put is tried.
-const TRIES: usize = 5;
+/// Maximum attempts per put.
+const MAX_ATTEMPTS: usize = 5;
 
-/// Writes every key that the plan's operations presume, each with a value of its own.
+/// Writes a random value to every key that the plan's operations expect to exist.
 pub(crate) async fn load(plan: &Plan, target: &Target, pool: &Pool) -> Result<(), BenchError> {
     let next = Arc::new(AtomicU64::new(0));
     let mut loaders = JoinSet::new();
-    for number in 0..plan.workers.max(LOADERS_LEAST) {
+    for number in 0..plan.workers.max(MIN_LOADERS) {
         let loader = Loader {
             plan: plan.clone(),
             connection: target.connection(number).await?,
@@ -35,12 +35,10 @@ pub(crate) async fn load(plan: &Plan, target: &Target, pool: &Pool) -> Result<()
         loaders.spawn(loader.run());
     }
     while let Some(ended) = loaders.join_next().await {
-        let loaded = ended.map_err(|error| BenchError::Failed(format!("loading: {error}")))?;
+        let loaded =
+            ended.map_err(|error| BenchError::Failed(format!("loader task failed: {error}")))?;
         loaded.map_err(|failed| {
-            BenchError::Failed(format!(
-                "cannot load the keys that are to be read: {}",
-                failed.message
-            ))
+            BenchError::Failed(format!("failed to preload keys: {}", failed.message))
         })?;
     }
     Ok(())
@@ -57,41 +55,41 @@ struct Loader {
 impl Loader {
     async fn run(mut self) -> Result<(), Failed> {
         let count = self.plan.keys.count();
-        let together = match self.plan.driver {
+        let batch_size = match self.plan.driver {
             Driver::Redis => REDIS_BATCH,
             Driver::Native | Driver::Quorum | Driver::Strong => 1,
         };
         loop {
-            let first = self.next.fetch_add(together, Ordering::Relaxed);
+            let first = self.next.fetch_add(batch_size, Ordering::Relaxed);
             if first >= count {
                 return Ok(());
             }
-            let numbers = first..(first + together).min(count);
+            let numbers = first..(first + batch_size).min(count);
             let calls: Vec<Call> = numbers.map(|number| self.call(number)).collect();
             self.put(&calls).await?;
         }
     }
 
     fn call(&mut self, number: u64) -> Call {
-        let piece = self.plan.values.draw(&mut self.rng);
+        let value_ref = self.plan.values.sample(&mut self.rng);
         Call {
             key: Key::of(number),
-            put: Some(self.pool.value(piece)),
+            put: Some(self.pool.value(value_ref)),
         }
     }
 
-    /// Again and again: to load a key twice does no harm.
+    /// Writes `calls`, retrying on failure. Loading a key twice is harmless.
     async fn put(&mut self, calls: &[Call]) -> Result<(), Failed> {
-        let mut tried = 1;
+        let mut attempt = 1;
         loop {
-            let within: Duration = self.plan.timeout * 2;
-            let put = timeout(within, put_once(&mut self.connection, calls)).await;
-            let put = put.unwrap_or_else(|_| Err(Failed::new("timeout", "no answer in time")));
+            let limit: Duration = self.plan.timeout * 2;
+            let put = timeout(limit, put_once(&mut self.connection, calls)).await;
+            let put = put.unwrap_or_else(|_| Err(Failed::new("timeout", "request timed out")));
             match put {
-                Err(_) if tried < TRIES => self.connection.give_up(),
+                Err(_) if attempt < MAX_ATTEMPTS => self.connection.abandon(),
                 ended => return ended,
             }
-            tried += 1;
+            attempt += 1;
         }
     }
 }
@@ -100,8 +98,8 @@ async fn put_once(connection: &mut Connection, calls: &[Call]) -> Result<(), Fai
     connection.send(calls).await?;
     let mut put = Ok(());
     for call in calls {
-        let answer = connection.answer(call).await;
-        put = put.and(answer.map(drop));
+        let reply = connection.reply(call).await;
+        put = put.and(reply.map(drop));
     }
     put
 }

@@ -1,25 +1,25 @@
-//! Describes the machine of a run.
+//! Describes the host that runs the benchmark.
 
 use std::fs::read_to_string;
 
 use serde::Serialize;
 
-/// A machine, as far as its system tells.
+/// The host's hardware and kernel, as far as the operating system reports them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Machine {
-    /// Threads that run at once.
+    /// Number of available hardware threads.
     pub cores: usize,
-    /// Main memory.
+    /// Total RAM in bytes.
     pub memory_bytes: Option<u64>,
-    /// The system's kernel.
+    /// The kernel release.
     pub kernel: Option<String>,
-    /// The processor's name.
+    /// The CPU model.
     pub cpu: Option<String>,
 }
 
 impl Machine {
-    /// This one.
-    pub(crate) fn this() -> Machine {
+    /// Describes the current host.
+    pub(crate) fn detect() -> Machine {
         let read = |path| read_to_string(path).ok();
         let field = |text: &str, name| {
             let mut lines = text.lines();
@@ -41,10 +41,9 @@ impl Machine {
 mod tests {
     use super::*;
 
-    /// Lost without it: figures nobody can compare, for want of the machine they were taken on.
     #[test]
-    fn this_machine_is_known() {
-        let machine = Machine::this();
+    fn detects_current_host() {
+        let machine = Machine::detect();
         assert!(machine.cores > 0);
         if cfg!(target_os = "linux") {
             assert!(machine.memory_bytes.is_some_and(|bytes| bytes > 1 << 20));

@@ -1,4 +1,4 @@
-//! The operations of a run, and the share of each.
+//! The operation types of a run and their weights.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,18 +7,18 @@ use rand::{Rng, RngExt};
 
 use crate::keys::Keys;
 
-/// What is measured as one operation.
+/// A type of measured operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
     /// Writes a key.
     Put,
-    /// Reads a key, there or not.
+    /// Reads a key that may not exist.
     Get,
-    /// Reads a key that the same worker has put; the value has to be the one it put.
+    /// Reads a key that the same worker has put, and verifies the value.
     GetOwnPuts,
-    /// Reads a key that has been loaded: it has to be there.
+    /// Reads a preloaded key, which must exist.
     Read,
-    /// Writes a key that has been loaded.
+    /// Writes a preloaded key.
     Update,
     /// Writes a new key.
     Insert,
@@ -27,7 +27,7 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// All of them, in the order in which they are shown.
+    /// All operation types, in display order.
     pub const ALL: [Operation; 7] = [
         Operation::Put,
         Operation::Get,
@@ -38,7 +38,7 @@ impl Operation {
         Operation::ReadModifyWrite,
     ];
 
-    /// Its name in flags, files and documents.
+    /// Returns the name used in flags and result files.
     pub fn name(self) -> &'static str {
         match self {
             Operation::Put => "put",
@@ -51,7 +51,7 @@ impl Operation {
         }
     }
 
-    /// Whether it only reads.
+    /// Returns whether the operation only reads.
     pub(crate) fn is_read(self) -> bool {
         matches!(
             self,
@@ -59,7 +59,7 @@ impl Operation {
         )
     }
 
-    /// Whether its key has to be there already.
+    /// Returns whether the operation requires preloaded keys.
     pub(crate) fn needs_loading(self) -> bool {
         matches!(
             self,
@@ -82,13 +82,13 @@ impl FromStr for Operation {
         all.find(|operation| operation.name() == text)
             .ok_or_else(|| {
                 let names = Operation::ALL.map(Operation::name).join(", ");
-                format!("there is no operation {text:?}; there are {names}")
+                format!("unknown operation {text:?}; expected one of {names}")
             })
     }
 }
 
-/// The largest weight of one operation.
-const WEIGHT_MOST: u32 = 1_000_000;
+/// Maximum weight of an operation.
+const MAX_WEIGHT: u32 = 1_000_000;
 
 /// Operations and their weights.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,18 +104,18 @@ impl Mix {
         Mix { weights, total }
     }
 
-    /// The operations, in the order in which they are shown.
+    /// Returns the operation types, in display order.
     pub fn operations(&self) -> impl Iterator<Item = Operation> + '_ {
         self.weights.iter().map(|(operation, _)| *operation)
     }
 
-    /// Whether `operation` is one of them.
+    /// Returns whether the mix includes `operation`.
     pub fn has(&self, operation: Operation) -> bool {
         self.operations().any(|it| it == operation)
     }
 
-    /// One of them, by weight.
-    pub(crate) fn draw(&self, rng: &mut impl Rng) -> Operation {
+    /// Picks an operation type at random, by weight.
+    pub(crate) fn sample(&self, rng: &mut impl Rng) -> Operation {
         let mut at = rng.random_range(0..self.total);
         for &(operation, weight) in &self.weights {
             if at < weight {
@@ -123,11 +123,11 @@ impl Mix {
             }
             at -= weight;
         }
-        unreachable!("a number below the total lies within one of the weights")
+        unreachable!("the weights add up to the total")
     }
 }
 
-/// `get-own-puts:3,put:10,get:2`; an operation without a number has weight 1.
+/// Parses, for example, `get-own-puts:3,put:10,get:2`. The default weight is 1.
 impl FromStr for Mix {
     type Err = String;
 
@@ -137,22 +137,20 @@ impl FromStr for Mix {
             let (name, weight) = part.split_once(':').unwrap_or((part, "1"));
             let operation: Operation = name.trim().parse()?;
             let weight = weight.trim().parse().ok();
-            let weight = weight.filter(|weight| (1..=WEIGHT_MOST).contains(weight));
+            let weight = weight.filter(|weight| (1..=MAX_WEIGHT).contains(weight));
             let weight = weight.ok_or_else(|| {
                 format!(
-                    "{part:?}: a weight is a whole number from 1 to {WEIGHT_MOST}, as in put:10"
+                    "{part:?}: a weight must be a whole number from 1 to {MAX_WEIGHT}, as in put:10"
                 )
             })?;
             if weights.iter().any(|(known, _)| *known == operation) {
-                return Err(format!(
-                    "{operation} stands there twice; give it one weight"
-                ));
+                return Err(format!("{operation} is listed twice; give it one weight"));
             }
             weights.push((operation, weight));
         }
         let mix = Mix::new(weights);
         if mix.has(Operation::GetOwnPuts) && !mix.has(Operation::Put) {
-            return Err("get-own-puts reads what was put: add put:1".to_owned());
+            return Err("get-own-puts requires puts: add put:1".to_owned());
         }
         Ok(mix)
     }
@@ -168,23 +166,23 @@ impl fmt::Display for Mix {
     }
 }
 
-/// The mixes of YCSB (Cooper et al., SoCC 2010), save E, which scans.
+/// The YCSB workloads (Cooper et al., SoCC 2010), except for E, which needs range scans.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Workload {
-    /// Half reads, half updates.
+    /// 50 % reads, 50 % updates.
     A,
-    /// 95 reads, 5 updates.
+    /// 95 % reads, 5 % updates.
     B,
-    /// Reads.
+    /// 100 % reads.
     C,
-    /// 95 reads of the latest, 5 inserts.
+    /// 95 % reads of the latest keys, 5 % inserts.
     D,
-    /// Half reads, half read-modify-writes.
+    /// 50 % reads, 50 % read-modify-writes.
     F,
 }
 
 impl Workload {
-    /// Its operations.
+    /// Returns the workload's operation mix.
     pub fn mix(self) -> Mix {
         use Operation::{Insert, Read, ReadModifyWrite, Update};
         Mix::new(match self {
@@ -196,7 +194,7 @@ impl Workload {
         })
     }
 
-    /// The keys it takes unless told otherwise.
+    /// Returns the workload's default key distribution.
     pub fn keys(self) -> Keys {
         match self {
             Workload::D => Keys::Latest(Keys::USUAL),
@@ -216,10 +214,10 @@ impl FromStr for Workload {
             "d" => Ok(Workload::D),
             "f" => Ok(Workload::F),
             "e" => {
-                Err("workload e scans ranges, which rkv has not; there are a, b, c, d, f".into())
+                Err("workload e needs range scans, which rkv does not support; use one of a, b, c, d, f".into())
             }
             _ => Err(format!(
-                "there is no workload {text:?}; there are a, b, c, d, f"
+                "unknown workload {text:?}; expected one of a, b, c, d, f"
             )),
         }
     }
@@ -232,44 +230,46 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: a typing error would measure another mix than the one that was meant.
     #[test]
-    fn mixes_are_read() {
+    fn parses_mixes_and_workloads() {
         let mix: Mix = "get-own-puts:3,put:10,get:2".parse().unwrap();
         assert_eq!(mix.to_string(), "put:10,get:2,get-own-puts:3");
         assert_eq!("put".parse::<Mix>().unwrap().to_string(), "put:1");
         for (wrong, why) in [
-            ("", "there are put, get"),
-            ("putt:1", "there are put, get"),
-            ("put:0", "a weight is"),
-            ("put:-1", "a weight is"),
-            ("put:1000001", "a weight is"),
+            ("", "one of put, get"),
+            ("putt:1", "one of put, get"),
+            ("put:0", "a weight must be"),
+            ("put:-1", "a weight must be"),
+            ("put:1000001", "a weight must be"),
             ("put:1,put:2", "twice"),
             ("get-own-puts:3,get:1", "add put:1"),
         ] {
             let error = wrong.parse::<Mix>().unwrap_err();
             assert!(error.contains(why), "{wrong}: {error}");
         }
-        for (wrong, why) in [("e", "scans"), ("x", "there are a, b"), ("", "there are")] {
+        for (wrong, why) in [
+            ("e", "scans"),
+            ("x", "one of a, b"),
+            ("", "unknown workload"),
+        ] {
             let error = wrong.parse::<Workload>().unwrap_err();
             assert!(error.contains(why), "{wrong}: {error}");
         }
     }
 
-    /// Lost without it: weights would be decoration.
     #[test]
-    fn operations_come_by_their_weights() {
-        const DRAWN: u32 = 15_000;
+    fn operations_are_sampled_by_weight() {
+        const SAMPLES: u32 = 15_000;
         let mix: Mix = "get-own-puts:3,put:10,get:2".parse().unwrap();
         let mut rng = ChaCha8Rng::seed_from_u64(7);
         let mut counts = [0u32; Operation::ALL.len()];
-        for _ in 0..DRAWN {
-            counts[mix.draw(&mut rng) as usize] += 1;
+        for _ in 0..SAMPLES {
+            counts[mix.sample(&mut rng) as usize] += 1;
         }
         for (operation, weight) in &mix.weights {
-            let (count, meant) = (counts[*operation as usize], DRAWN * weight / 15);
-            let off = count.abs_diff(meant);
-            assert!(off < meant / 10, "{operation}: {count} of {DRAWN}");
+            let (count, expected) = (counts[*operation as usize], SAMPLES * weight / 15);
+            let off = count.abs_diff(expected);
+            assert!(off < expected / 10, "{operation}: {count} of {SAMPLES}");
         }
     }
 }

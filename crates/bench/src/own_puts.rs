@@ -1,65 +1,66 @@
-//! Remembers what a worker has put, to check what it reads.
+//! Remembers the values that a worker has put, to verify its reads.
 
 use std::collections::HashMap;
 
 use rand::{Rng, RngExt};
 
-use crate::values::Piece;
+use crate::values::ValueRef;
 
-/// Most keys that all workers together remember; beyond, a new one takes the place of any.
-const REMEMBERED_MOST: usize = 1 << 20;
-/// What each worker may remember however many there are.
-const REMEMBERED_LEAST: usize = 16;
+/// Maximum number of keys that all workers remember in total. Beyond it, a new key evicts a random
+/// one.
+const MAX_REMEMBERED: usize = 1 << 20;
+/// Minimum capacity per worker, however many workers there are.
+const MIN_REMEMBERED: usize = 16;
 
-/// What one worker remembers of its puts.
+/// The puts that one worker remembers.
 #[derive(Debug)]
 pub(crate) struct OwnPuts {
-    most: usize,
+    capacity: usize,
     numbers: Vec<u64>,
-    /// None: nobody knows, its last put was not acknowledged.
-    held: HashMap<u64, Option<Piece>>,
+    /// The expected value of each key; `None` if its last put was not acknowledged.
+    expected: HashMap<u64, Option<ValueRef>>,
 }
 
 impl OwnPuts {
     pub(crate) fn new(workers: usize) -> OwnPuts {
         OwnPuts {
-            most: (REMEMBERED_MOST / workers).max(REMEMBERED_LEAST),
+            capacity: (MAX_REMEMBERED / workers).max(MIN_REMEMBERED),
             numbers: Vec::new(),
-            held: HashMap::new(),
+            expected: HashMap::new(),
         }
     }
 
-    /// A put of this key is about to be sent.
+    /// Records that a put of this key is about to be sent.
     pub(crate) fn begin(&mut self, number: u64, rng: &mut impl Rng) {
-        if self.held.contains_key(&number) {
+        if self.expected.contains_key(&number) {
             return;
         }
-        self.held.insert(number, None);
-        if self.numbers.len() < self.most {
+        self.expected.insert(number, None);
+        if self.numbers.len() < self.capacity {
             self.numbers.push(number);
             return;
         }
-        let place = rng.random_range(0..self.most);
-        let forgotten = std::mem::replace(&mut self.numbers[place], number);
-        self.held.remove(&forgotten);
+        let index = rng.random_range(0..self.capacity);
+        let forgotten = std::mem::replace(&mut self.numbers[index], number);
+        self.expected.remove(&forgotten);
     }
 
-    /// What the last put of this key that was answered left there; none: it failed.
-    pub(crate) fn end(&mut self, number: u64, held: Option<Piece>) {
-        if let Some(known) = self.held.get_mut(&number) {
-            *known = held;
+    /// Records the outcome of a put: its value, or `None` if it failed.
+    pub(crate) fn end(&mut self, number: u64, expected: Option<ValueRef>) {
+        if let Some(known) = self.expected.get_mut(&number) {
+            *known = expected;
         }
     }
 
-    /// One of the keys.
+    /// Returns a random remembered key.
     pub(crate) fn any(&self, rng: &mut impl Rng) -> Option<u64> {
         let len = self.numbers.len();
         (len > 0).then(|| self.numbers[rng.random_range(0..len)])
     }
 
-    /// What this key must hold, if that is known.
-    pub(crate) fn held(&self, number: u64) -> Option<Piece> {
-        self.held.get(&number).copied().flatten()
+    /// Returns the value that the key must have, if known.
+    pub(crate) fn expected(&self, number: u64) -> Option<ValueRef> {
+        self.expected.get(&number).copied().flatten()
     }
 }
 
@@ -71,22 +72,21 @@ mod tests {
     use super::*;
     use crate::values::Values;
 
-    /// Lost without it: memory grows with the run, or a key that was forgotten is still expected to hold something.
     #[test]
-    fn memory_is_bounded_and_what_failed_is_unknown() {
+    fn memory_is_bounded_and_failed_put_clears_expected_value() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
-        let piece = Values::Fixed(9).draw(&mut rng);
-        let mut own = OwnPuts::new(REMEMBERED_MOST);
+        let value_ref = Values::Fixed(9).sample(&mut rng);
+        let mut own = OwnPuts::new(MAX_REMEMBERED);
         assert_eq!(own.any(&mut rng), None);
         for number in 0..100 {
             own.begin(number, &mut rng);
-            own.end(number, Some(piece));
+            own.end(number, Some(value_ref));
         }
-        assert_eq!(own.numbers.len(), REMEMBERED_LEAST);
-        assert_eq!(own.held.len(), REMEMBERED_LEAST);
+        assert_eq!(own.numbers.len(), MIN_REMEMBERED);
+        assert_eq!(own.expected.len(), MIN_REMEMBERED);
         let number = own.any(&mut rng).unwrap();
-        assert_eq!(own.held(number), Some(piece));
+        assert_eq!(own.expected(number), Some(value_ref));
         own.end(number, None);
-        assert_eq!(own.held(number), None);
+        assert_eq!(own.expected(number), None);
     }
 }

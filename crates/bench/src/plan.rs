@@ -10,46 +10,46 @@ use crate::mix::{Mix, Operation};
 use crate::seed::Seed;
 use crate::values::Values;
 
-/// Most workers of a run.
+/// Maximum number of workers.
 pub const WORKERS_MOST: usize = 10_000;
-/// Most commands of one worker that are under way together.
+/// Maximum number of in-flight commands per worker.
 pub const PIPELINE_MOST: usize = 10_000;
-/// Most operations a second that may be offered.
+/// Maximum offered rate, in operations per second.
 pub const RATE_MOST: u64 = 100_000_000;
-/// Most rounds of a comparison.
+/// Maximum number of rounds in a comparison.
 pub const ROUNDS_MOST: u32 = 1000;
-/// The longest times that may be asked for: a year, whose nanoseconds have room everywhere.
-const TIME_MOST: Duration = Duration::from_secs(365 * 24 * 3600);
+/// Maximum for every duration setting: one year, which cannot overflow in nanoseconds.
+const MAX_DURATION: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// Why there is no run, or none to the end.
+/// The reason why a run could not start or finish.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BenchError {
-    /// What was asked cannot be: to be asked otherwise.
+    /// The settings are invalid.
     #[error("{0}")]
     Usage(String),
-    /// The target does not answer: is it there, and is the address right?
+    /// The target does not respond. It may be down, or the address may be wrong.
     #[error("{0}")]
     Unreachable(String),
-    /// This machine, its disk say, or a target that answers and will not.
+    /// A local failure, such as a disk error, or a rejection by the target.
     #[error("{0}")]
     Failed(String),
 }
 
-/// How an operation reaches the target.
+/// The protocol and API used to reach the target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Driver {
     /// The Rust client's `put` and `get`.
     Native,
-    /// Its `put_quorum` and `get_quorum`.
+    /// The Rust client's `put_quorum` and `get_quorum`.
     Quorum,
-    /// Its `put` and `get` on the keyspace `strong`.
+    /// The Rust client's `put` and `get` on the keyspace `strong`.
     Strong,
     /// SET and GET over the Redis protocol.
     Redis,
 }
 
 impl Driver {
-    /// All of them.
+    /// All drivers.
     pub const ALL: [Driver; 4] = [
         Driver::Native,
         Driver::Redis,
@@ -57,7 +57,7 @@ impl Driver {
         Driver::Strong,
     ];
 
-    /// Its name.
+    /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
             Driver::Native => "native",
@@ -67,7 +67,7 @@ impl Driver {
         }
     }
 
-    /// Where a node listens for it unless configured otherwise.
+    /// Returns the default address of the listener that this driver connects to.
     pub fn usual_target(self) -> &'static str {
         match self {
             Driver::Native | Driver::Quorum | Driver::Strong => "127.0.0.1:7379",
@@ -87,21 +87,23 @@ impl FromStr for Driver {
 
     fn from_str(text: &str) -> Result<Driver, String> {
         let mut all = Driver::ALL.into_iter();
-        all.find(|driver| driver.name() == text)
-            .ok_or_else(|| format!("a driver is native, redis, quorum or strong, not {text:?}"))
+        all.find(|driver| driver.name() == text).ok_or_else(|| {
+            format!("the driver must be native, redis, quorum or strong, not {text:?}")
+        })
     }
 }
 
-/// When operations begin.
+/// How operations are scheduled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// Closed loop: each worker begins the next when the last has ended.
+    /// Closed loop: each worker starts an operation when its previous one completes.
     Max,
-    /// Open loop: so many a second, whether the last have ended or not. A latency begins when its operation was due.
+    /// Open loop: this many operations per second, regardless of completions. Latency counts from
+    /// an operation's due time.
     Rate(u64),
 }
 
-/// `max` or `rate:N`.
+/// Parses `max` or `rate:N`.
 impl FromStr for Mode {
     type Err = String;
 
@@ -114,7 +116,7 @@ impl FromStr for Mode {
             .and_then(|rate| rate.parse().ok());
         let rate = rate.filter(|rate| (1..=RATE_MOST).contains(rate));
         rate.map(Mode::Rate).ok_or_else(|| {
-            format!("a mode is max, or rate:N with N operations a second from 1 to {RATE_MOST}, not {text:?}")
+            format!("the mode must be max, or rate:N with N operations per second from 1 to {RATE_MOST}, not {text:?}")
         })
     }
 }
@@ -128,76 +130,77 @@ impl fmt::Display for Mode {
     }
 }
 
-/// How much is recorded.
+/// The length of the recorded part of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
-    /// As long as this.
+    /// A fixed duration.
     Duration(Duration),
-    /// So many operations.
+    /// A fixed number of operations.
     Count(u64),
 }
 
-/// What the driver `quorum` asks for.
+/// The quorum parameters of the `quorum` driver.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quorum {
-    /// Copies of a key.
+    /// Number of replicas per key.
     pub n: u32,
-    /// Answers that a read waits for.
+    /// Number of replies that a read waits for.
     pub r: u32,
-    /// Copies that a write waits for.
+    /// Number of acknowledgements that a write waits for.
     pub w: u32,
 }
 
-/// A run.
+/// The settings of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// How operations reach the target.
+    /// The protocol and API to use.
     pub driver: Driver,
-    /// `host:port` of peer listeners (native, quorum, strong) or Redis listeners, among which workers are spread.
+    /// `host:port` of the peer listeners (native, quorum, strong) or Redis listeners. Workers are
+    /// spread across them.
     pub targets: Vec<String>,
-    /// A second target of the same kind, in alternate rounds.
+    /// A second target of the same kind, measured in alternating rounds.
     pub against: Option<String>,
-    /// How many rounds each target has; one without a second.
+    /// Number of rounds per target. Must be 1 without a second target.
     pub rounds: u32,
-    /// When operations begin.
+    /// Closed or open loop.
     pub mode: Mode,
-    /// Tasks, each with its own connection (redis) and one batch under way.
+    /// Number of worker tasks. Each has one batch in flight and, with `redis`, its own connection.
     pub workers: usize,
-    /// Threads that carry them.
+    /// Number of threads that run the workers.
     pub threads: usize,
-    /// How much is recorded of each target, all rounds together.
+    /// How much to record per target, summed over all rounds.
     pub extent: Extent,
-    /// How long each round goes on before anything is recorded.
+    /// The unrecorded period at the start of each round.
     pub warmup: Duration,
-    /// What is done.
+    /// The operation types and their weights.
     pub mix: Mix,
-    /// On which keys.
+    /// The key distribution.
     pub keys: Keys,
-    /// With which values.
+    /// The value sizes.
     pub values: Values,
-    /// Commands of a worker that are sent in one write.
+    /// Number of commands that a worker sends in one write.
     pub pipeline: usize,
-    /// Where all chance comes from.
+    /// The seed for all random choices.
     pub seed: Seed,
-    /// For [`Driver::Quorum`].
+    /// The parameters for [`Driver::Quorum`].
     pub quorum: Quorum,
-    /// How long an operation may take before it is an error.
+    /// The timeout per operation.
     pub timeout: Duration,
-    /// What the target wants to hear: `cluster.client_secret`, or the Redis password.
+    /// The target's `cluster.client_secret`, or the Redis password.
     pub secret: Option<String>,
-    /// End at the first error.
+    /// Whether to stop at the first error.
     pub shutdown_on_error: bool,
-    /// Where the files go.
+    /// The directory for the result files.
     pub test_dir: PathBuf,
-    /// Where others write what happens meanwhile.
+    /// A file to which other processes append events during the run.
     pub events: Option<PathBuf>,
     /// The command line, for the summary.
     pub command: Vec<String>,
-    /// No progress on stderr.
+    /// Whether to suppress the progress output on stderr.
     pub quiet: bool,
 }
 
-/// The default run, of a second.
+/// The default settings, with a duration of one second.
 impl Default for Plan {
     fn default() -> Plan {
         Plan {
@@ -230,18 +233,18 @@ impl Default for Plan {
 }
 
 impl Plan {
-    /// Whether all parts of it go together; else what to do about it.
+    /// Validates the settings. Fails with [`BenchError::Usage`] and a remedy if they are invalid.
     pub fn check(&self) -> Result<(), BenchError> {
-        let wrong = self.wrong();
+        let wrong = self.first_error();
         wrong.map_or(Ok(()), |wrong| Err(BenchError::Usage(wrong)))
     }
 
-    fn wrong(&self) -> Option<String> {
-        let number = |name: &str, value: u64, most: u64| {
-            let is_wrong = !(1..=most).contains(&value);
-            is_wrong.then(|| format!("--{name} is from 1 to {most}, not {value}"))
+    fn first_error(&self) -> Option<String> {
+        let number = |name: &str, value: u64, max: u64| {
+            let is_wrong = !(1..=max).contains(&value);
+            is_wrong.then(|| format!("--{name} must be from 1 to {max}, not {value}"))
         };
-        // One target has nothing to alternate with.
+        // Rounds alternate between two targets, so a single target has only one.
         let rounds = match self.against {
             Some(_) => ROUNDS_MOST,
             None => 1,
@@ -256,40 +259,40 @@ impl Plan {
             })
             .or_else(|| number("pipeline", self.pipeline as u64, PIPELINE_MOST as u64))
             .or_else(|| number("rounds", u64::from(self.rounds), u64::from(rounds)))
-            .or_else(|| self.wrong_times())
-            .or_else(|| self.wrong_driver())
-            .or_else(|| self.wrong_keys())
+            .or_else(|| self.times_error())
+            .or_else(|| self.driver_error())
+            .or_else(|| self.keys_error())
     }
 
-    fn wrong_times(&self) -> Option<String> {
-        let (least, what) = match self.extent {
+    fn times_error(&self) -> Option<String> {
+        let (is_enough, what) = match self.extent {
             Extent::Duration(duration) => (
                 duration / self.rounds >= Duration::from_millis(1),
-                "--duration: at least 1ms a round",
+                "--duration must be at least 1ms per round",
             ),
             Extent::Count(count) => (
                 count >= u64::from(self.rounds),
-                "--count: at least one operation a round",
+                "--count must be at least one operation per round",
             ),
         };
-        if !least {
+        if !is_enough {
             return Some(what.to_owned());
         }
         let duration = match self.extent {
             Extent::Duration(duration) => duration,
             Extent::Count(_) => Duration::ZERO,
         };
-        if duration.max(self.warmup).max(self.timeout) > TIME_MOST {
-            return Some("--duration, --warmup and --timeout are at most 365 days".to_owned());
+        if duration.max(self.warmup).max(self.timeout) > MAX_DURATION {
+            return Some("--duration, --warmup and --timeout must be at most 365 days".to_owned());
         }
-        let is_none = self.timeout < Duration::from_millis(1);
-        is_none.then(|| "--timeout is at least 1ms".to_owned())
+        let is_too_short = self.timeout < Duration::from_millis(1);
+        is_too_short.then(|| "--timeout must be at least 1ms".to_owned())
     }
 
-    fn wrong_driver(&self) -> Option<String> {
+    fn driver_error(&self) -> Option<String> {
         let Quorum { n, r, w } = self.quorum;
         if self.targets.is_empty() {
-            return Some("--target wants at least one host:port".to_owned());
+            return Some("--target needs at least one host:port".to_owned());
         }
         let addresses = self.targets.iter().chain(&self.against);
         for address in addresses {
@@ -297,40 +300,40 @@ impl Plan {
                 .rsplit_once(':')
                 .map(|(_, port)| port.parse::<u16>());
             if !matches!(port, Some(Ok(_))) {
-                return Some(format!("a target is host:port, not {address:?}"));
+                return Some(format!("a target must be host:port, not {address:?}"));
             }
         }
         if self.driver != Driver::Redis && self.pipeline > 1 {
             return Some(format!(
-                "--pipeline is for --driver redis; the driver {} sends together what its workers ask for: raise --workers",
+                "--pipeline requires --driver redis; the {} driver batches requests across workers, so raise --workers instead",
                 self.driver
             ));
         }
         if !(1..=n).contains(&r) || !(1..=n).contains(&w) {
             return Some(format!(
-                "--r and --w are from 1 to --n, not r {r} and w {w} of n {n}"
+                "--r and --w must be from 1 to --n, but r is {r}, w is {w} and n is {n}"
             ));
         }
         None
     }
 
-    fn wrong_keys(&self) -> Option<String> {
+    fn keys_error(&self) -> Option<String> {
         let reads_own = self.mix.has(Operation::GetOwnPuts);
         let is_few = self.keys.count() < self.workers as u64;
         (reads_own && is_few).then(|| {
             format!(
-                "get-own-puts wants a key for each worker at least: --keys {} are too few for {} workers",
+                "get-own-puts needs at least one key per worker: --keys {} gives too few for {} workers",
                 self.keys, self.workers
             )
         })
     }
 
-    /// Whether keys have to be written before the run.
-    pub(crate) fn loads(&self) -> bool {
+    /// Returns whether keys must be preloaded.
+    pub(crate) fn needs_preload(&self) -> bool {
         self.mix.operations().any(Operation::needs_loading)
     }
 
-    /// What is recorded in one round, counted from 0.
+    /// Returns the share of the extent for `round`, counted from 0.
     pub(crate) fn extent_of(&self, round: u32) -> Extent {
         match self.extent {
             Extent::Duration(duration) => Extent::Duration(duration / self.rounds),
@@ -346,24 +349,26 @@ impl Plan {
 mod tests {
     use super::*;
 
-    /// Lost without it: a flag that cannot be meant would be measured as something else.
     #[test]
-    fn what_does_not_go_together_is_told() {
+    fn invalid_settings_are_rejected_with_reason() {
         type Change = fn(&mut Plan);
         assert_eq!(Plan::default().check(), Ok(()));
         let cases: [(Change, &str); 13] = [
-            (|plan| plan.workers = 0, "--workers is from 1"),
-            (|plan| plan.workers = 10_001, "--workers is from 1 to 10000"),
-            (|plan| plan.threads = 0, "--threads is from 1"),
-            (|plan| plan.pipeline = 0, "--pipeline is from 1"),
+            (|plan| plan.workers = 0, "--workers must be from 1"),
+            (
+                |plan| plan.workers = 10_001,
+                "--workers must be from 1 to 10000",
+            ),
+            (|plan| plan.threads = 0, "--threads must be from 1"),
+            (|plan| plan.pipeline = 0, "--pipeline must be from 1"),
             (|plan| plan.pipeline = 2, "--driver redis"),
-            (|plan| plan.rounds = 0, "--rounds is from 1"),
+            (|plan| plan.rounds = 0, "--rounds must be from 1"),
             (
                 |plan| plan.extent = Extent::Duration(Duration::ZERO),
                 "--duration",
             ),
             (|plan| plan.extent = Extent::Count(0), "--count"),
-            (|plan| plan.warmup = TIME_MOST * 2, "365 days"),
+            (|plan| plan.warmup = MAX_DURATION * 2, "365 days"),
             (|plan| plan.timeout = Duration::ZERO, "--timeout"),
             (|plan| plan.targets = vec!["localhost".into()], "host:port"),
             (|plan| plan.quorum.r = 4, "from 1 to --n"),
@@ -372,17 +377,16 @@ mod tests {
         for (i, (change, why)) in cases.into_iter().enumerate() {
             let mut plan = Plan::default();
             change(&mut plan);
-            let told = plan.check();
-            let Err(BenchError::Usage(told)) = told else {
-                panic!("{i}: {told:?}");
+            let outcome = plan.check();
+            let Err(BenchError::Usage(outcome)) = outcome else {
+                panic!("{i}: {outcome:?}");
             };
-            assert!(told.contains(why), "{i}: {told}");
+            assert!(outcome.contains(why), "{i}: {outcome}");
         }
     }
 
-    /// Lost without it: a rate that is none would be the highest there is.
     #[test]
-    fn modes_and_drivers_are_read() {
+    fn parses_modes_and_drivers() {
         assert_eq!("max".parse(), Ok(Mode::Max));
         assert_eq!("rate:500".parse(), Ok(Mode::Rate(500)));
         for wrong in ["", "rate", "rate:", "rate:0", "rate:-5", "rate:1e3", "500"] {
@@ -396,9 +400,8 @@ mod tests {
         assert!(error.contains("native, redis, quorum or strong"), "{error}");
     }
 
-    /// Lost without it: rounds would do more or fewer operations than was asked.
     #[test]
-    fn rounds_share_what_was_asked() {
+    fn count_is_divided_among_rounds() {
         let plan = Plan {
             against: Some("127.0.0.1:1".to_owned()),
             rounds: 3,

@@ -1,6 +1,6 @@
-//! Shows progress during a run.
+//! Prints progress to stderr once per second.
 //!
-//! On stderr, each second: one line that is drawn again on a terminal, a line each elsewhere.
+//! On a terminal, one line is redrawn. Otherwise each second gets its own line.
 
 use std::fmt::Write as _;
 use std::io::{IsTerminal, Write, stderr};
@@ -10,17 +10,17 @@ use terminal_size::terminal_size_of;
 
 use crate::mix::Operation;
 
-/// How wide a terminal is that does not tell.
-const USUAL_WIDTH: u16 = 80;
+/// The width to assume if the terminal does not report one.
+const DEFAULT_WIDTH: u16 = 80;
 
-/// Where progress goes.
+/// The progress output.
 #[derive(Debug)]
 pub(crate) struct Progress {
     is_quiet: bool,
     is_terminal: bool,
-    /// Whether a line stands there that the next takes the place of.
+    /// Whether a line is displayed that the next one will overwrite.
     is_drawn: bool,
-    /// Which target and round, when there is more than one.
+    /// The current target and round, if there are several.
     pub(crate) label: String,
 }
 
@@ -34,13 +34,13 @@ impl Progress {
         }
     }
 
-    /// Something that is not of one second.
+    /// Prints a message on its own line.
     pub(crate) fn note(&mut self, text: &str) {
         self.end_line();
         self.print(&format!("{text}\n"));
     }
 
-    /// A second is over.
+    /// Prints the statistics of a completed second.
     pub(crate) fn window<'a>(
         &mut self,
         elapsed: f64,
@@ -51,20 +51,20 @@ impl Progress {
         let text = line(&self.label, elapsed, window, operations, errors);
         if self.is_terminal {
             self.is_drawn = true;
-            // A line that wraps cannot be drawn anew.
-            let width = terminal_size_of(stderr()).map_or(USUAL_WIDTH, |(width, _)| width.0);
+            // A line that wraps cannot be redrawn.
+            let width = terminal_size_of(stderr()).map_or(DEFAULT_WIDTH, |(width, _)| width.0);
             let text: String = text
                 .chars()
                 .take(usize::from(width.saturating_sub(1)))
                 .collect();
-            // To the line's begin, the text, and away with what was longer before.
+            // Return to the start of the line, print the text and erase the rest.
             self.print(&format!("\r{text}\x1b[K"));
         } else {
             self.print(&format!("{text}\n"));
         }
     }
 
-    /// What comes next begins on a line of its own.
+    /// Terminates the redrawn line, if there is one.
     pub(crate) fn end_line(&mut self) {
         if std::mem::take(&mut self.is_drawn) {
             self.print("\n");
@@ -74,7 +74,7 @@ impl Progress {
     fn print(&self, text: &str) {
         if !self.is_quiet {
             let mut out = stderr().lock();
-            // Nobody left to tell is no reason to fail.
+            // A closed stderr must not fail the run.
             let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
         }
     }
@@ -87,26 +87,26 @@ fn line<'a>(
     operations: impl Iterator<Item = (Operation, &'a Histogram<u64>)>,
     errors: u64,
 ) -> String {
-    let (mut told, mut all) = (String::new(), 0);
+    let (mut details, mut all) = (String::new(), 0);
     for (operation, latencies) in operations {
         all += latencies.len();
-        let at = |quantile| short(latencies.value_at_quantile(quantile));
-        // A String takes all that is written to it.
+        let at = |quantile| format_latency(latencies.value_at_quantile(quantile));
+        // Writing to a `String` cannot fail.
         let _ = match latencies.is_empty() {
-            true => write!(told, "  {operation} -"),
-            false => write!(told, "  {operation} p50 {} p99 {}", at(0.5), at(0.99)),
+            true => write!(details, "  {operation} -"),
+            false => write!(details, "  {operation} p50 {} p99 {}", at(0.5), at(0.99)),
         };
     }
     let rate = all as f64 / window;
-    let mut line = format!("{label}{elapsed:6.1}s {rate:>8.0}/s{told}");
+    let mut line = format!("{label}{elapsed:6.1}s {rate:>8.0}/s{details}");
     if errors > 0 {
         let _ = write!(line, "  errors {errors}");
     }
     line
 }
 
-/// Nanoseconds in three digits or so.
-pub(crate) fn short(nanos: u64) -> String {
+/// Formats nanoseconds with about three significant digits.
+pub(crate) fn format_latency(nanos: u64) -> String {
     let nanos = nanos as f64;
     match nanos {
         _ if nanos < 999_500.0 => format!("{:.0}us", nanos / 1e3),
@@ -120,9 +120,8 @@ pub(crate) fn short(nanos: u64) -> String {
 mod tests {
     use super::*;
 
-    /// Lost without it: the line that people watch would mislead by a thousand.
     #[test]
-    fn a_second_is_told() {
+    fn formats_progress_line_and_units() {
         let mut latencies = Histogram::new(3).unwrap();
         for _ in 0..500 {
             latencies.record(412_000).unwrap();
@@ -134,14 +133,14 @@ mod tests {
             text,
             "a 1/5   12.5s     1000/s  put p50 412us p99 412us  get -  errors 2"
         );
-        for (nanos, meant) in [
+        for (nanos, expected) in [
             (400, "0us"),
             (999_499, "999us"),
             (1_200_000, "1.20ms"),
             (250_000_000, "250ms"),
             (5_000_000_000, "5.00s"),
         ] {
-            assert_eq!(short(nanos), meant);
+            assert_eq!(format_latency(nanos), expected);
         }
     }
 }

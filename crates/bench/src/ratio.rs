@@ -1,24 +1,26 @@
-//! Compares two targets, with the spread over all rounds.
+//! Compares two targets over all rounds.
 
 use serde::Serialize;
 
-/// The target's figure over the other's: above 1 the target is better. Each round gives one.
+/// The ratio between the target's result and the second target's, computed per round. Above 1, the
+/// target is better.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Ratio {
-    /// What is compared: `throughput`, or in an open loop, where that is given, `median latency`.
+    /// The compared metric: `throughput`, or `median latency` in an open loop, where throughput is
+    /// fixed.
     pub of: &'static str,
-    /// The middle of all rounds.
+    /// The median over all rounds.
     pub median: f64,
-    /// Of the worst round.
+    /// The ratio in the worst round.
     pub lowest: f64,
-    /// Of the best.
+    /// The ratio in the best round.
     pub highest: f64,
-    /// How many rounds both had something to show in.
+    /// Number of rounds with a finite ratio.
     pub rounds: usize,
 }
 
 impl Ratio {
-    /// Of each round's ratio; none without a round.
+    /// Summarizes the per-round `ratios`. Returns `None` if none is finite.
     pub(crate) fn new(of: &'static str, mut ratios: Vec<f64>) -> Option<Ratio> {
         ratios.retain(|ratio| ratio.is_finite());
         ratios.sort_by(f64::total_cmp);
@@ -42,9 +44,8 @@ impl Ratio {
 mod tests {
     use super::*;
 
-    /// Lost without it: one lucky round would decide a comparison.
     #[test]
-    fn the_middle_round_decides() {
+    fn median_resists_outliers_and_ignores_non_finite_ratios() {
         let of = |ratios: &[f64]| {
             let ratio = Ratio::new("throughput", ratios.to_vec())?;
             Some((ratio.lowest, ratio.median, ratio.highest, ratio.rounds))

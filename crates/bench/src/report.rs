@@ -1,7 +1,8 @@
-//! The reports of a worker.
+//! Reports from the workers to the ledger.
 //!
-//! Each completed operation is a few bytes in a list of the worker's own; a list that is full, or a second old, goes to the
-//! [`ledger`](crate::ledger). No histogram and no lock is on the path of an operation.
+//! Each worker appends completed operations to its own list, and sends the list to the
+//! [`ledger`](crate::ledger) periodically or when it is full. Recording an operation involves no
+//! histogram and no lock.
 
 use std::time::Instant;
 
@@ -10,12 +11,13 @@ use tokio::sync::mpsc::Sender;
 use crate::driver::Failed;
 use crate::mix::Operation;
 
-/// Operations in one report at most.
-const REPORT_MOST: usize = 1024;
-/// Reports that wait for the ledger at most. Then workers wait too: rather that than figures that are lost.
-pub(crate) const REPORTS_WAITING: usize = 1024;
+/// Maximum number of operations per report.
+const MAX_REPORT_LEN: usize = 1024;
+/// Maximum number of reports queued for the ledger. Beyond it, workers wait instead of dropping
+/// measurements.
+pub(crate) const MAX_QUEUED_REPORTS: usize = 1024;
 
-/// An operation that succeeded. Times are nanoseconds, moments counted from when recording began.
+/// A successful operation. Times are in nanoseconds; `ended` counts from the start of recording.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sample {
     pub(crate) operation: Operation,
@@ -23,34 +25,34 @@ pub(crate) struct Sample {
     pub(crate) latency: u64,
 }
 
-/// An operation that did not.
+/// A failed operation.
 #[derive(Debug, Clone)]
-pub(crate) struct Mishap {
+pub(crate) struct Failure {
     pub(crate) operation: Operation,
     pub(crate) ended: u64,
     pub(crate) failed: Failed,
 }
 
-/// What one worker has done since its last report.
+/// The operations that one worker has completed since its last report.
 #[derive(Debug)]
 pub(crate) struct Report {
     pub(crate) worker: usize,
     pub(crate) samples: Vec<Sample>,
-    pub(crate) mishaps: Vec<Mishap>,
-    /// All that ended before this moment has been told.
+    pub(crate) failures: Vec<Failure>,
+    /// All operations that completed before this time have been reported.
     pub(crate) until: u64,
-    /// The worker has ended.
+    /// Whether the worker has finished.
     pub(crate) is_last: bool,
 }
 
-/// One worker's list.
+/// Buffers one worker's measurements.
 #[derive(Debug)]
 pub(crate) struct Reporter {
     worker: usize,
     record_from: Instant,
     ledger: Sender<Report>,
     samples: Vec<Sample>,
-    mishaps: Vec<Mishap>,
+    failures: Vec<Failure>,
 }
 
 impl Reporter {
@@ -60,26 +62,26 @@ impl Reporter {
             record_from,
             ledger,
             samples: Vec::new(),
-            mishaps: Vec::new(),
+            failures: Vec::new(),
         }
     }
 
-    /// An operation that was due at `from` ended at `now`.
-    pub(crate) fn note(
+    /// Records an operation that was due at `from` and completed at `now`.
+    pub(crate) fn record(
         &mut self,
         operation: Operation,
         from: Instant,
         now: Instant,
         result: Result<(), Failed>,
     ) {
-        let ended = self.moment(now);
+        let ended = self.nanos_since_start(now);
         match result {
             Ok(()) => self.samples.push(Sample {
                 operation,
                 ended,
                 latency: now.saturating_duration_since(from).as_nanos() as u64,
             }),
-            Err(failed) => self.mishaps.push(Mishap {
+            Err(failed) => self.failures.push(Failure {
                 operation,
                 ended,
                 failed,
@@ -87,33 +89,33 @@ impl Reporter {
         }
     }
 
-    /// Whether it is to be told before more is noted.
+    /// Returns whether the buffer must be flushed before more is recorded.
     pub(crate) fn is_full(&self) -> bool {
-        self.samples.len() + self.mishaps.len() >= REPORT_MOST
+        self.samples.len() + self.failures.len() >= MAX_REPORT_LEN
     }
 
-    /// Tells it. An error: nobody listens any more.
-    pub(crate) async fn tell(&mut self, now: Instant, is_last: bool) -> Result<(), Unheard> {
-        let room = match self.is_full() {
-            true => REPORT_MOST,
+    /// Sends the buffered measurements. Fails if the ledger has stopped.
+    pub(crate) async fn flush(&mut self, now: Instant, is_last: bool) -> Result<(), LedgerClosed> {
+        let capacity = match self.is_full() {
+            true => MAX_REPORT_LEN,
             false => self.samples.len(),
         };
-        let samples = std::mem::replace(&mut self.samples, Vec::with_capacity(room));
+        let samples = std::mem::replace(&mut self.samples, Vec::with_capacity(capacity));
         let report = Report {
             worker: self.worker,
             samples,
-            mishaps: std::mem::take(&mut self.mishaps),
-            until: self.moment(now),
+            failures: std::mem::take(&mut self.failures),
+            until: self.nanos_since_start(now),
             is_last,
         };
-        self.ledger.send(report).await.map_err(|_| Unheard)
+        self.ledger.send(report).await.map_err(|_| LedgerClosed)
     }
 
-    fn moment(&self, now: Instant) -> u64 {
+    fn nanos_since_start(&self, now: Instant) -> u64 {
         now.saturating_duration_since(self.record_from).as_nanos() as u64
     }
 }
 
-/// The ledger has ended: it says why.
+/// The ledger has stopped. It reports the cause itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Unheard;
+pub(crate) struct LedgerClosed;

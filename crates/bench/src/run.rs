@@ -1,4 +1,4 @@
-//! Carries out a run, from the first connection to the last file.
+//! Executes a run, from connecting to writing the result files.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,17 +18,17 @@ use crate::ledger::{Ledger, RoundFigures, RoundStart};
 use crate::load::load;
 use crate::machine::Machine;
 use crate::mix::Operation;
-use crate::pace::Pace;
 use crate::plan::{BenchError, Driver, Extent, Mode, Plan, Quorum};
 use crate::progress::Progress;
 use crate::ratio::Ratio;
-use crate::report::{REPORTS_WAITING, Reporter};
+use crate::report::{MAX_QUEUED_REPORTS, Reporter};
+use crate::schedule::Schedule;
 use crate::script::Script;
 use crate::summary::{Against, Figures, Summary, Versions};
 use crate::values::Pool;
 use crate::worker::Worker;
 
-/// Where the files of the second target go, within the folder.
+/// The subdirectory for the second target's files.
 const AGAINST: &str = "against";
 
 impl From<io::Error> for BenchError {
@@ -37,19 +37,19 @@ impl From<io::Error> for BenchError {
     }
 }
 
-/// A run that has come to its end.
+/// The outcome of a run.
 #[derive(Debug, Clone)]
 pub struct Finished {
-    /// What came of it.
+    /// The results.
     pub summary: Summary,
-    /// Whether it ended because of an error, as it was told to.
+    /// Whether the run stopped at an error because of [`Plan::shutdown_on_error`].
     pub shut_down: bool,
 }
 
-/// Carries out `plan` on this thread and on threads of its own, and writes its files.
+/// Executes `plan` and writes its result files.
 ///
-/// Not for a thread that carries tasks of a runtime: there, use `spawn_blocking`. SIGINT and SIGTERM end the run early;
-/// its files are written all the same.
+/// Blocks and starts its own runtime, so async callers must use `spawn_blocking`. SIGINT and
+/// SIGTERM stop the run early; the files are still written.
 pub fn run(plan: &Plan) -> Result<Finished, BenchError> {
     plan.check()?;
     files::prepare(&plan.test_dir)?;
@@ -63,26 +63,26 @@ pub fn run(plan: &Plan) -> Result<Finished, BenchError> {
         .enable_all()
         .build()?;
     let mut bench = Bench::open(plan, &runtime)?;
-    let carried_out = bench.carry_out();
+    let executed = bench.execute();
     if let Some(events) = events
         && !events.finish()?
     {
         let file = plan.events.as_deref().unwrap_or(Path::new(""));
-        let text = format!("no events: {} was never there", file.display());
+        let text = format!("no events: {} was never created", file.display());
         bench.progress.note(&text);
     }
-    let finished = carried_out.and_then(|()| bench.close());
-    // A connection that does not end is not waited for.
+    let finished = executed.and_then(|()| bench.close());
+    // Do not wait for connections that hang.
     runtime.shutdown_background();
     finished
 }
 
-/// One target and what is known of it.
+/// A target and its results.
 struct Side {
     name: String,
     target: Target,
     ledger: Ledger,
-    /// When its first round's recording began.
+    /// When recording started in its first round.
     recorded_from: Option<Instant>,
     rounds: Vec<Vec<RoundFigures>>,
     not_begun: u64,
@@ -93,12 +93,12 @@ impl Side {
         plan: &Plan,
         runtime: &Runtime,
         addresses: &[String],
-        folder: &Path,
+        dir: &Path,
     ) -> Result<Side, BenchError> {
         Ok(Side {
             name: addresses.join(","),
             target: runtime.block_on(Target::open(plan, addresses))?,
-            ledger: Ledger::open(folder, &plan.mix)?,
+            ledger: Ledger::open(dir, &plan.mix)?,
             recorded_from: None,
             rounds: Vec::new(),
             not_begun: 0,
@@ -130,10 +130,10 @@ impl<'a> Bench<'a> {
         let other = match &plan.against {
             None => None,
             Some(address) => {
-                let folder: PathBuf = plan.test_dir.join(AGAINST);
-                files::prepare(&folder)?;
+                let dir: PathBuf = plan.test_dir.join(AGAINST);
+                files::prepare(&dir)?;
                 let addresses = [address.clone()];
-                Some(Side::open(plan, runtime, &addresses, &folder)?)
+                Some(Side::open(plan, runtime, &addresses, &dir)?)
             }
         };
         Ok(Bench {
@@ -142,20 +142,20 @@ impl<'a> Bench<'a> {
             pool: Pool::new(plan.values, &mut plan.seed.rng(u32::MAX, u32::MAX)),
             side,
             other,
-            stop: listen(runtime)?,
+            stop: watch_signals(runtime)?,
             progress: Progress::new(plan.quiet),
             started: SystemTime::now(),
             shut_down: false,
         })
     }
 
-    fn carry_out(&mut self) -> Result<(), BenchError> {
-        if self.plan.loads() {
+    fn execute(&mut self) -> Result<(), BenchError> {
+        if self.plan.needs_preload() {
             self.load()?;
         }
         self.started = SystemTime::now() + self.plan.warmup;
         for round in 0..self.plan.rounds {
-            // There and back again: whatever drifts meanwhile drifts for both.
+            // Alternate the order, so that any drift affects both targets equally.
             let order = match round % 2 {
                 0 => [true, false],
                 _ => [false, true],
@@ -191,7 +191,7 @@ impl<'a> Bench<'a> {
                     _ = stop.wait_for(|stop| *stop) => None,
                 }
             });
-            let interrupted = || BenchError::Failed("interrupted while keys were loaded".into());
+            let interrupted = || BenchError::Failed("interrupted while loading keys".into());
             loaded.ok_or_else(interrupted)??;
         }
         Ok(())
@@ -222,22 +222,22 @@ impl<'a> Bench<'a> {
         }
         let (begin, begin_unix) = (Instant::now(), SystemTime::now());
         let extent = plan.extent_of(round);
-        let pace = Arc::new(Pace::new(begin, plan.warmup, extent, plan.mode));
-        let record_from = pace.record_from();
-        let (tell, told) = mpsc::channel(REPORTS_WAITING);
+        let schedule = Arc::new(Schedule::new(begin, plan.warmup, extent, plan.mode));
+        let record_from = schedule.record_from();
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_REPORTS);
         let mut workers = JoinSet::new();
         {
-            let _within = self.runtime.enter();
+            let _runtime_guard = self.runtime.enter();
             for (number, connection) in connections.into_iter().enumerate() {
                 let script = Script::new(plan, round, number as u32);
-                let reporter = Reporter::new(number, record_from, tell.clone());
-                let (pace, pool) = (pace.clone(), self.pool.clone());
-                let worker = Worker::new(plan, pace, script, pool, connection, reporter)?;
+                let reporter = Reporter::new(number, record_from, sender.clone());
+                let (schedule, pool) = (schedule.clone(), self.pool.clone());
+                let worker = Worker::new(plan, schedule, script, pool, connection, reporter)?;
                 workers.spawn(worker.work());
             }
         }
-        drop(tell);
-        let (mut stop, stopped) = (self.stop.clone(), pace.clone());
+        drop(sender);
+        let (mut stop, stopped) = (self.stop.clone(), schedule.clone());
         let stopper = self.runtime.spawn(async move {
             if stop.wait_for(|stop| *stop).await.is_ok() {
                 stopped.stop(Instant::now());
@@ -253,8 +253,8 @@ impl<'a> Bench<'a> {
                 Extent::Count(_) => None,
             },
         };
-        let figures = side.ledger.round(start, told, &mut self.progress);
-        side.not_begun += pace.not_begun(Instant::now());
+        let figures = side.ledger.round(start, receiver, &mut self.progress);
+        side.not_begun += schedule.not_begun(Instant::now());
         stopper.abort();
         let ended = self.runtime.block_on(workers.join_all());
         side.rounds.push(figures?);
@@ -286,7 +286,7 @@ impl<'a> Bench<'a> {
                 rkv: env!("CARGO_PKG_VERSION"),
                 target: version,
             },
-            machine: Machine::this(),
+            machine: Machine::detect(),
             started: micros(self.started) / 1000,
             mode: plan.mode.to_string(),
             offered_per_s: match plan.mode {
@@ -309,27 +309,27 @@ impl<'a> Bench<'a> {
     }
 }
 
-/// By operation, from the rounds that both had.
+/// Returns the ratio for each operation type, over the rounds that both targets ran.
 fn ratios(plan: &Plan, side: &Side, other: &Side) -> BTreeMap<&'static str, Ratio> {
     let ratio = |ours: &RoundFigures, theirs: &RoundFigures| match plan.mode {
         Mode::Max => ours.per_s / theirs.per_s,
-        // All that was offered is done by both, unless one breaks down: they differ in how long it takes.
+        // Both targets serve the offered rate unless overloaded, so compare latency instead.
         Mode::Rate(_) => theirs.median / ours.median,
     };
     let of = match plan.mode {
         Mode::Max => "throughput",
         Mode::Rate(_) => "median latency",
     };
-    let of_operation = |(place, operation): (usize, Operation)| {
+    let of_operation = |(index, operation): (usize, Operation)| {
         let rounds = side.rounds.iter().zip(&other.rounds);
-        let ratios = rounds.map(|(ours, theirs)| ratio(&ours[place], &theirs[place]));
+        let ratios = rounds.map(|(ours, theirs)| ratio(&ours[index], &theirs[index]));
         Some((operation.name(), Ratio::new(of, ratios.collect())?))
     };
     let operations = plan.mix.operations().enumerate();
     operations.filter_map(of_operation).collect()
 }
 
-/// What was asked for, defaults included.
+/// Returns the effective settings, including defaults.
 fn settings(plan: &Plan) -> BTreeMap<&'static str, String> {
     let extent = match plan.extent {
         Extent::Duration(duration) => ("duration", format!("{duration:?}")),
@@ -355,22 +355,22 @@ fn settings(plan: &Plan) -> BTreeMap<&'static str, String> {
     all.into_iter().chain(quorum).collect()
 }
 
-/// Becomes true when somebody wants the run to end.
-fn listen(runtime: &Runtime) -> io::Result<watch::Receiver<bool>> {
-    let _within = runtime.enter();
+/// Returns a channel that becomes true on SIGINT or SIGTERM.
+fn watch_signals(runtime: &Runtime) -> io::Result<watch::Receiver<bool>> {
+    let _runtime_guard = runtime.enter();
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let (tell, told) = watch::channel(false);
+    let (sender, receiver) = watch::channel(false);
     runtime.spawn(async move {
         tokio::select! {
             _ = interrupt.recv() => {}
             _ = terminate.recv() => {}
         }
-        let _ = tell.send(true);
-        // Nobody is told that there is no more to hear.
+        let _ = sender.send(true);
+        // Keep the sender alive, so that receivers never see a closed channel.
         std::future::pending::<()>().await;
     });
-    Ok(told)
+    Ok(receiver)
 }
 
 fn micros(time: SystemTime) -> u64 {

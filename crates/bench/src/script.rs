@@ -1,42 +1,42 @@
-//! Chooses the next operation of a worker.
+//! Generates a worker's operations.
 //!
-//! It depends on the seed and the number of operations before, never on the clock or on an answer: the same seed gives the
-//! same operations.
+//! The sequence depends only on the seed, never on the clock or on replies, so that a run can be
+//! repeated.
 
 use rand_chacha::ChaCha8Rng;
 
-use crate::keys::{KeyChooser, Place};
+use crate::keys::{KeyChooser, WorkerId};
 use crate::mix::{Mix, Operation};
 use crate::own_puts::OwnPuts;
 use crate::plan::Plan;
-use crate::values::{Piece, Values};
+use crate::values::{ValueRef, Values};
 
 /// One operation on one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Action {
     pub(crate) operation: Operation,
     pub(crate) number: u64,
-    /// What it writes, if it writes.
-    pub(crate) value: Option<Piece>,
+    /// The value to write, if any.
+    pub(crate) value: Option<ValueRef>,
 }
 
-/// The endless list of what one worker does.
+/// The infinite sequence of one worker's operations.
 #[derive(Debug)]
 pub(crate) struct Script {
     rng: ChaCha8Rng,
     mix: Mix,
     keys: KeyChooser,
     values: Values,
-    /// Only where own puts are read.
+    /// Present only if the mix includes `get-own-puts`.
     own: Option<OwnPuts>,
-    /// How many of a worker's operations are under way at most.
-    together: u64,
+    /// Maximum number of in-flight operations of this worker.
+    max_in_flight: u64,
     begun: u64,
 }
 
 impl Script {
     pub(crate) fn new(plan: &Plan, round: u32, worker: u32) -> Script {
-        let place = Place {
+        let id = WorkerId {
             worker: u64::from(worker),
             workers: plan.workers as u64,
         };
@@ -44,47 +44,47 @@ impl Script {
         Script {
             rng: plan.seed.rng(round, worker),
             mix: plan.mix.clone(),
-            keys: KeyChooser::new(plan.keys, place),
+            keys: KeyChooser::new(plan.keys, id),
             values: plan.values,
             own: reads_own.then(|| OwnPuts::new(plan.workers)),
-            together: plan.pipeline as u64,
+            max_in_flight: plan.pipeline as u64,
             begun: 0,
         }
     }
 
-    /// What is next.
+    /// Returns the next operation.
     pub(crate) fn next(&mut self) -> Action {
         let begun = self.begun;
         self.begun += 1;
-        self.keys.advance(begun, self.together);
-        let drawn = self.mix.draw(&mut self.rng);
-        let (operation, number) = match drawn {
+        self.keys.advance(begun, self.max_in_flight);
+        let sampled = self.mix.sample(&mut self.rng);
+        let (operation, number) = match sampled {
             Operation::GetOwnPuts => match self.own_put() {
-                Some(number) => (drawn, number),
-                // There is nothing of its own to read yet.
+                Some(number) => (sampled, number),
+                // The worker has not put anything yet.
                 None => (Operation::Put, self.put()),
             },
-            Operation::Put => (drawn, self.put()),
-            Operation::Insert => (drawn, self.keys.fresh(begun)),
-            _ => (drawn, self.keys.known(&mut self.rng)),
+            Operation::Put => (sampled, self.put()),
+            Operation::Insert => (sampled, self.keys.fresh(begun)),
+            _ => (sampled, self.keys.known(&mut self.rng)),
         };
         Action {
             operation,
             number,
-            value: (!operation.is_read()).then(|| self.values.draw(&mut self.rng)),
+            value: (!operation.is_read()).then(|| self.values.sample(&mut self.rng)),
         }
     }
 
-    /// How a put ended: its value if it was acknowledged.
-    pub(crate) fn put_ended(&mut self, number: u64, held: Option<Piece>) {
+    /// Records the outcome of a put: its value if it was acknowledged, otherwise `None`.
+    pub(crate) fn put_ended(&mut self, number: u64, expected: Option<ValueRef>) {
         if let Some(own) = &mut self.own {
-            own.end(number, held);
+            own.end(number, expected);
         }
     }
 
-    /// What a key that this worker has put must hold, if that is known.
-    pub(crate) fn held(&self, number: u64) -> Option<Piece> {
-        self.own.as_ref().and_then(|own| own.held(number))
+    /// Returns the expected value of a key that this worker has put, if known.
+    pub(crate) fn expected(&self, number: u64) -> Option<ValueRef> {
+        self.own.as_ref().and_then(|own| own.expected(number))
     }
 
     fn own_put(&mut self) -> Option<u64> {
@@ -113,9 +113,8 @@ mod tests {
         (0..500).map(|_| script.next()).collect()
     }
 
-    /// Lost without it: a run cannot be repeated, so neither can what it found.
     #[test]
-    fn the_same_seed_gives_the_same_operations() {
+    fn same_seed_gives_same_operations() {
         let plan = Plan::default();
         let first = actions(&plan, 0);
         assert_eq!(first, actions(&plan, 0));
@@ -123,7 +122,7 @@ mod tests {
         let mut other = plan.clone();
         other.seed = "1,4,4".parse().unwrap();
         assert_ne!(first, actions(&other, 0));
-        // Answers do not change what comes next.
+        // Replies do not affect the sequence.
         let mut script = Script::new(&plan, 0, 0);
         for action in &first {
             assert_eq!(script.next(), *action);
@@ -131,9 +130,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: an own put would be read that never was, or a read would write.
     #[test]
-    fn own_puts_are_puts_of_this_worker() {
+    fn get_own_puts_reads_only_this_workers_puts() {
         let plan = Plan {
             workers: 3,
             keys: Keys::Uniform(50),
@@ -156,9 +154,8 @@ mod tests {
         assert!(other.all(|action| !put.contains(&action.number)));
     }
 
-    /// Lost without it: workload D would insert the same key again and again.
     #[test]
-    fn inserts_are_new_keys() {
+    fn inserts_use_new_keys() {
         let plan = Plan {
             mix: Workload::D.mix(),
             keys: Keys::Latest(100),

@@ -6,18 +6,18 @@ use std::str::FromStr;
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
-/// Most numbers of a seed: as many as the generator has room for.
-const NUMBERS_MOST: usize = 4;
+/// Maximum number of integers in a seed, given the generator's 256-bit key.
+const MAX_NUMBERS: usize = 4;
 
-/// What all random choices of a run come from.
+/// The seed for all random choices of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seed {
-    numbers: [u64; NUMBERS_MOST],
+    numbers: [u64; MAX_NUMBERS],
     given: usize,
 }
 
 impl Seed {
-    /// The chance of one worker in one round: a stream of its own, the same wherever and whenever it is drawn.
+    /// Returns the independent, deterministic random stream of one worker in one round.
     pub(crate) fn rng(&self, round: u32, worker: u32) -> ChaCha8Rng {
         let mut rng = ChaCha8Rng::from_seed(self.bytes());
         rng.set_stream((u64::from(round) << 32) | u64::from(worker));
@@ -26,26 +26,26 @@ impl Seed {
 
     fn bytes(&self) -> [u8; 32] {
         let mut bytes = [0; 32];
-        for (place, number) in bytes.chunks_exact_mut(8).zip(self.numbers) {
-            place.copy_from_slice(&number.to_le_bytes());
+        for (slot, number) in bytes.chunks_exact_mut(8).zip(self.numbers) {
+            slot.copy_from_slice(&number.to_le_bytes());
         }
         bytes
     }
 }
 
-/// `1,4,3`: one to four whole numbers.
+/// Parses one to four comma-separated integers, such as `1,4,3`.
 impl FromStr for Seed {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Seed, String> {
         let wrong = || {
-            format!("a seed is one to {NUMBERS_MOST} whole numbers, as in 1,4,3, and not {text:?}")
+            format!("a seed must be one to {MAX_NUMBERS} whole numbers, as in 1,4,3, not {text:?}")
         };
-        let mut numbers = [0; NUMBERS_MOST];
+        let mut numbers = [0; MAX_NUMBERS];
         let mut given = 0;
         for part in text.split(',') {
-            let place = numbers.get_mut(given).ok_or_else(wrong)?;
-            *place = part.trim().parse().map_err(|_| wrong())?;
+            let slot = numbers.get_mut(given).ok_or_else(wrong)?;
+            *slot = part.trim().parse().map_err(|_| wrong())?;
             given += 1;
         }
         Ok(Seed { numbers, given })
@@ -65,18 +65,17 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: two workers would do the same, or a seed that was given would count for nothing.
     #[test]
-    fn seeds_differ_where_they_should() {
-        let drawn = |text: &str, round, worker| -> u64 {
+    fn streams_differ_by_seed_round_and_worker() {
+        let sample = |text: &str, round, worker| -> u64 {
             text.parse::<Seed>().unwrap().rng(round, worker).random()
         };
-        let first = drawn("1,4,3", 0, 0);
-        assert_eq!(first, drawn("1,4,3", 0, 0));
+        let first = sample("1,4,3", 0, 0);
+        assert_eq!(first, sample("1,4,3", 0, 0));
         for other in [
-            drawn("1,4,4", 0, 0),
-            drawn("1,4,3", 0, 1),
-            drawn("1,4,3", 1, 0),
+            sample("1,4,4", 0, 0),
+            sample("1,4,3", 0, 1),
+            sample("1,4,3", 1, 0),
         ] {
             assert_ne!(first, other);
         }

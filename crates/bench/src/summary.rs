@@ -1,4 +1,4 @@
-//! The figures of a run, as in `summary.json`.
+//! The results of a run, as written to `summary.json`.
 
 use std::collections::BTreeMap;
 
@@ -8,118 +8,118 @@ use serde::Serialize;
 use crate::machine::Machine;
 use crate::ratio::Ratio;
 
-/// A run's figures. More fields may be added.
+/// The results of a run. More fields may be added.
 #[derive(Debug, Clone, Serialize)]
 pub struct Summary {
     /// The command line.
     pub command: Vec<String>,
-    /// What was measured, with what.
+    /// The versions of this program and of the target.
     pub versions: Versions,
-    /// On what.
+    /// The host that ran the benchmark.
     pub machine: Machine,
     /// When recording began, in Unix milliseconds.
     pub started: u64,
     /// `max` or `rate:N`.
     pub mode: String,
-    /// Operations a second that were offered; none in a closed loop.
+    /// The offered rate in operations per second; `None` in a closed loop.
     pub offered_per_s: Option<u64>,
-    /// All that was asked for and is not in the command, spelled out.
+    /// The effective settings, including defaults.
     pub settings: BTreeMap<&'static str, String>,
-    /// The target's figures.
+    /// The target's results.
     #[serde(flatten)]
     pub figures: Figures,
-    /// Those of the second target.
+    /// The second target's results.
     pub against: Option<Against>,
-    /// How they compare, by operation.
+    /// The comparison of the two targets, by operation type.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ratios: Option<BTreeMap<&'static str, Ratio>>,
-    /// Whether it was interrupted, or ended at an error.
+    /// Whether the run was interrupted or stopped at an error.
     pub ended_early: bool,
 }
 
-/// What was measured, with what.
+/// The versions of this program and of the target.
 #[derive(Debug, Clone, Serialize)]
 pub struct Versions {
-    /// This program's.
+    /// The version of this program.
     pub rkv: &'static str,
-    /// The target's, if it tells.
+    /// The version of the target, if it reports one.
     pub target: Option<String>,
 }
 
-/// The second target.
+/// The second target of a comparison.
 #[derive(Debug, Clone, Serialize)]
 pub struct Against {
     /// Its address.
     pub target: String,
-    /// Its version, if it tells.
+    /// Its version, if it reports one.
     pub version: Option<String>,
-    /// Its figures.
+    /// Its results.
     #[serde(flatten)]
     pub figures: Figures,
 }
 
-/// What came of one target.
+/// The results of one target.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Figures {
-    /// How long was recorded, all rounds together.
+    /// The recorded time in seconds, summed over all rounds.
     pub seconds: f64,
-    /// Each operation's.
+    /// The results by operation type.
     pub operations: BTreeMap<&'static str, OperationFigures>,
-    /// Operations a second that succeeded.
+    /// Successful operations per second.
     pub throughput_per_s: f64,
-    /// How many failed, by kind.
+    /// Number of errors, by kind.
     pub errors: BTreeMap<String, u64>,
-    /// What the first of each kind said.
+    /// The message of the first error of each kind.
     pub error_messages: BTreeMap<String, String>,
-    /// Operations of an open loop that were due and never began.
+    /// Number of operations of an open loop that were due but never started.
     pub not_begun: u64,
 }
 
 impl Figures {
-    /// How many operations failed.
+    /// Returns the number of failed operations.
     pub fn failed(&self) -> u64 {
         self.errors.values().sum()
     }
 }
 
-/// What came of one operation. Latencies are of those that succeeded, in microseconds.
+/// The results of one operation type.
 #[derive(Debug, Clone, Serialize)]
 pub struct OperationFigures {
-    /// How many succeeded.
+    /// Number of successful operations.
     pub n: u64,
-    /// How many failed.
+    /// Number of failed operations.
     pub errors: u64,
-    /// How many succeeded a second.
+    /// Successful operations per second.
     pub throughput_per_s: f64,
-    /// How long they took.
+    /// The latencies of the successful operations.
     #[serde(flatten)]
     pub latencies: Latencies,
 }
 
-/// What is told of latencies, in microseconds.
+/// Latency statistics, in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Default, Serialize)]
 pub struct Latencies {
-    /// The shortest.
+    /// The minimum.
     pub min: f64,
-    /// The average.
+    /// The mean.
     pub mean: f64,
-    /// Half are not longer.
+    /// The 50th percentile.
     pub median: f64,
-    /// 95 of 100 are not longer.
+    /// The 95th percentile.
     #[serde(rename = "95th")]
     pub p95: f64,
-    /// 99 of 100 are not longer.
+    /// The 99th percentile.
     #[serde(rename = "99th")]
     pub p99: f64,
-    /// 999 of 1000 are not longer.
+    /// The 99.9th percentile.
     #[serde(rename = "99_9th")]
     pub p99_9: f64,
-    /// The longest.
+    /// The maximum.
     pub max: f64,
 }
 
 impl Latencies {
-    /// Of a histogram of nanoseconds; zeros when it is empty.
+    /// Computes the statistics of a histogram of nanoseconds. All are zero if it is empty.
     pub(crate) fn of(histogram: &Histogram<u64>) -> Latencies {
         if histogram.is_empty() {
             return Latencies::default();
@@ -137,7 +137,7 @@ impl Latencies {
         }
     }
 
-    /// In the order of the files.
+    /// Returns the statistics in the column order of the result files.
     pub(crate) fn columns(self) -> [f64; 7] {
         let Latencies {
             min,

@@ -1,7 +1,8 @@
 //! Generates the values of a run.
 //!
-//! All values are slices of one pool of random bytes, so a value costs no copy and is remembered by its place. They do not
-//! compress, and two of them are equal only by a chance of one in a million.
+//! All values are slices of one pool of random bytes, so a value needs no copy and is identified by
+//! its offset and length. Values are incompressible, and two are equal with a probability of about
+//! one in a million.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,21 +10,22 @@ use std::str::FromStr;
 use bytes::Bytes;
 use rand::{Rng, RngExt};
 
-/// The longest value: the limit of the wire. A node's `limits.value_bytes` may be lower; it says so.
+/// Maximum value size in bytes: the limit of the wire protocol. A node with a lower
+/// `limits.value_bytes` rejects larger values with an error.
 pub const VALUE_MOST: u32 = 64 << 20;
-/// Places in the pool where a value may begin.
-const BEGINNINGS: u32 = 1 << 20;
+/// Number of offsets in the pool at which a value may start.
+const OFFSETS: u32 = 1 << 20;
 
-/// How long values are.
+/// The distribution of value sizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Values {
-    /// `fixed_bin:100`: as many bytes each.
+    /// `fixed_bin:100`: a fixed size in bytes.
     Fixed(u32),
-    /// `uniform:A:B`: from A to B bytes, each length as likely as the next.
+    /// `uniform:A:B`: uniformly distributed from A to B bytes.
     Uniform(u32, u32),
 }
 
-/// `fixed_bin:100` or `uniform:10:1000`.
+/// Parses, for example, `fixed_bin:100` or `uniform:10:1000`.
 impl FromStr for Values {
     type Err = String;
 
@@ -33,7 +35,9 @@ impl FromStr for Values {
             length
                 .filter(|length| *length <= VALUE_MOST)
                 .ok_or_else(|| {
-                    format!("a length is a whole number of bytes up to {VALUE_MOST}, not {text:?}")
+                    format!(
+                        "a length must be a whole number of bytes up to {VALUE_MOST}, not {text:?}"
+                    )
                 })
         };
         let parts: Vec<&str> = text.split(':').collect();
@@ -43,13 +47,13 @@ impl FromStr for Values {
                 let (from, to) = (length(from)?, length(to)?);
                 if from > to {
                     return Err(format!(
-                        "uniform:{to}:{from} is meant? The smaller comes first"
+                        "the minimum comes first: did you mean uniform:{to}:{from}?"
                     ));
                 }
                 Ok(Values::Uniform(from, to))
             }
             _ => Err(format!(
-                "values are fixed_bin:100 (bytes) or uniform:10:1000 (from, to), not {text:?}"
+                "values must be fixed_bin:100 (bytes) or uniform:10:1000 (from, to), not {text:?}"
             )),
         }
     }
@@ -65,14 +69,14 @@ impl fmt::Display for Values {
 }
 
 impl Values {
-    /// The place of a value.
-    pub(crate) fn draw(self, rng: &mut impl Rng) -> Piece {
+    /// Picks a random value.
+    pub(crate) fn sample(self, rng: &mut impl Rng) -> ValueRef {
         let length = match self {
             Values::Fixed(length) => length,
             Values::Uniform(from, to) => rng.random_range(from..=to),
         };
-        Piece {
-            begin: rng.random_range(0..BEGINNINGS),
+        ValueRef {
+            offset: rng.random_range(0..OFFSETS),
             length,
         }
     }
@@ -85,27 +89,27 @@ impl Values {
     }
 }
 
-/// Where a value lies in the pool.
+/// The location of a value in the pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Piece {
-    begin: u32,
+pub(crate) struct ValueRef {
+    offset: u32,
     length: u32,
 }
 
-/// The bytes that all values of a run are pieces of.
+/// The random bytes from which all values must be sliced.
 #[derive(Debug, Clone)]
 pub(crate) struct Pool(Bytes);
 
 impl Pool {
     pub(crate) fn new(values: Values, rng: &mut impl Rng) -> Pool {
-        let mut bytes = vec![0; BEGINNINGS as usize + values.longest() as usize];
+        let mut bytes = vec![0; OFFSETS as usize + values.longest() as usize];
         rng.fill_bytes(&mut bytes);
         Pool(bytes.into())
     }
 
-    pub(crate) fn value(&self, piece: Piece) -> Bytes {
-        let begin = piece.begin as usize;
-        self.0.slice(begin..begin + piece.length as usize)
+    pub(crate) fn value(&self, value_ref: ValueRef) -> Bytes {
+        let offset = value_ref.offset as usize;
+        self.0.slice(offset..offset + value_ref.length as usize)
     }
 }
 
@@ -116,9 +120,8 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: values of another length than was asked for would be measured, or the last of the pool panic.
     #[test]
-    fn values_are_as_long_as_asked() {
+    fn values_have_requested_sizes() {
         let mut rng = ChaCha8Rng::seed_from_u64(1);
         for (text, from, to) in [
             ("fixed_bin:100", 100, 100),
@@ -129,24 +132,24 @@ mod tests {
             assert_eq!(values.to_string(), text);
             let pool = Pool::new(values, &mut rng);
             let lengths: Vec<usize> = (0..1000)
-                .map(|_| pool.value(values.draw(&mut rng)).len())
+                .map(|_| pool.value(values.sample(&mut rng)).len())
                 .collect();
             assert_eq!(lengths.iter().min(), Some(&from), "{text}");
             assert_eq!(lengths.iter().max(), Some(&to), "{text}");
-            let last = Piece {
-                begin: BEGINNINGS - 1,
+            let last = ValueRef {
+                offset: OFFSETS - 1,
                 length: values.longest(),
             };
             assert_eq!(pool.value(last).len(), to);
         }
         for (wrong, why) in [
-            ("", "values are"),
-            ("fixed_bin", "values are"),
-            ("fixed_bin:many", "a length is"),
-            ("fixed_bin:-1", "a length is"),
-            ("fixed_bin:67108865", "a length is"),
-            ("uniform:9:5", "uniform:5:9 is meant?"),
-            ("uniform:9", "values are"),
+            ("", "values must be"),
+            ("fixed_bin", "values must be"),
+            ("fixed_bin:many", "a length must be"),
+            ("fixed_bin:-1", "a length must be"),
+            ("fixed_bin:67108865", "a length must be"),
+            ("uniform:9:5", "did you mean uniform:5:9?"),
+            ("uniform:9", "values must be"),
         ] {
             let error = wrong.parse::<Values>().unwrap_err();
             assert!(error.contains(why), "{wrong}: {error}");

@@ -1,4 +1,4 @@
-//! One worker: sends operations, waits for the answers in order, and records them.
+//! A worker, which sends operations, awaits their replies in order and records them.
 
 use std::io;
 use std::pin::pin;
@@ -9,45 +9,45 @@ use tokio::select;
 use tokio::time::{Interval, MissedTickBehavior, interval_at};
 
 use crate::alarm::Alarm;
-use crate::driver::{Answer, Call, Connection, Failed};
+use crate::driver::{Call, Connection, Failed, Response};
 use crate::keys::Key;
 use crate::mix::Operation;
-use crate::pace::{Pace, Turn};
 use crate::plan::Plan;
-use crate::report::{Reporter, Unheard};
+use crate::report::{LedgerClosed, Reporter};
+use crate::schedule::{Schedule, Turn};
 use crate::script::{Action, Script};
 use crate::values::Pool;
 
-/// How often a worker looks up from what it waits for: to tell what it has, and to end what takes too long.
-const LOOK_UP: Duration = Duration::from_millis(250);
+/// Interval at which a waiting worker flushes its report and checks for timeouts.
+const TICK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One worker of one round.
 pub(crate) struct Worker {
-    pace: Arc<Pace>,
+    schedule: Arc<Schedule>,
     script: Script,
     pool: Pool,
     connection: Connection,
     reporter: Reporter,
-    look_up: Interval,
-    /// Only where operations are due by the clock.
+    ticker: Interval,
+    /// Present only in an open loop.
     alarm: Option<Alarm>,
     timeout: Duration,
-    together: usize,
+    pipeline: usize,
     ends_at_error: bool,
     batch: Vec<Task>,
-    /// What is asked now, and for which of the batch.
+    /// The current requests, and the index in `batch` of each.
     calls: Vec<Call>,
-    asked: Vec<usize>,
+    call_tasks: Vec<usize>,
 }
 
-/// An operation that is under way.
+/// An operation in flight.
 struct Task {
     turn: Turn,
     action: Action,
     is_ended: bool,
 }
 
-/// Operations are one request, or a read and then a write.
+/// The phase of an operation. Only a read-modify-write has a second one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     First,
@@ -55,59 +55,59 @@ enum Step {
 }
 
 impl Worker {
-    /// A worker that begins with what `script` says.
+    /// Creates a worker that executes `script`.
     pub(crate) fn new(
         plan: &Plan,
-        pace: Arc<Pace>,
+        schedule: Arc<Schedule>,
         script: Script,
         pool: Pool,
         connection: Connection,
         reporter: Reporter,
     ) -> io::Result<Worker> {
-        // In step with the seconds of the record, so that a second is told when it is over.
-        let mut look_up = interval_at(pace.record_from().into(), LOOK_UP);
-        look_up.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let alarm = pace.is_open().then(Alarm::new).transpose()?;
+        // Align the ticks with the recorded seconds, so that each second is reported as it ends.
+        let mut ticker = interval_at(schedule.record_from().into(), TICK_INTERVAL);
+        ticker.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let alarm = schedule.is_open().then(Alarm::new).transpose()?;
         Ok(Worker {
-            pace,
+            schedule,
             script,
             pool,
             connection,
             reporter,
-            look_up,
+            ticker,
             alarm,
             timeout: plan.timeout,
-            together: plan.pipeline,
+            pipeline: plan.pipeline,
             ends_at_error: plan.shutdown_on_error,
             batch: Vec::new(),
             calls: Vec::new(),
-            asked: Vec::new(),
+            call_tasks: Vec::new(),
         })
     }
 
-    /// Until the round is over.
+    /// Runs until the round is over.
     pub(crate) async fn work(mut self) -> io::Result<()> {
         let worked = self.take_turns().await;
-        // When nobody listens, the ledger says why.
-        let _ = self.reporter.tell(Instant::now(), true).await;
+        // If the ledger has stopped, it reports the cause.
+        let _ = self.reporter.flush(Instant::now(), true).await;
         worked
     }
 
     async fn take_turns(&mut self) -> io::Result<()> {
-        while let Some(turn) = self.pace.next(Instant::now()) {
-            if !self.is_due(turn).await? {
+        while let Some(turn) = self.schedule.next(Instant::now()) {
+            if !self.wait_until_due(turn).await? {
                 break;
             }
-            self.begin_together_with(turn);
-            if self.carry_out().await.is_err() {
+            self.start_batch(turn);
+            if self.execute_batch().await.is_err() {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Waits for it; false when the round is over before.
-    async fn is_due(&mut self, turn: Turn) -> io::Result<bool> {
+    /// Waits until `turn` is due. Returns `false` if the round ends first.
+    async fn wait_until_due(&mut self, turn: Turn) -> io::Result<bool> {
         let Some(alarm) = &self.alarm else {
             return Ok(true);
         };
@@ -115,14 +115,14 @@ impl Worker {
         loop {
             select! {
                 biased;
-                rung = &mut due => {
-                    rung?;
-                    return Ok(!self.pace.is_over(Instant::now()));
+                woken = &mut due => {
+                    woken?;
+                    return Ok(!self.schedule.is_over(Instant::now()));
                 }
-                _ = self.look_up.tick() => {
+                _ = self.ticker.tick() => {
                     let now = Instant::now();
-                    let told = self.reporter.tell(now, false).await;
-                    if told.is_err() || self.pace.is_over(now) {
+                    let flushed = self.reporter.flush(now, false).await;
+                    if flushed.is_err() || self.schedule.is_over(now) {
                         return Ok(false);
                     }
                 }
@@ -130,7 +130,7 @@ impl Worker {
         }
     }
 
-    fn begin_together_with(&mut self, first: Turn) {
+    fn start_batch(&mut self, first: Turn) {
         self.batch.clear();
         let now = Instant::now();
         let mut next = Some(first);
@@ -140,80 +140,82 @@ impl Worker {
                 action: self.script.next(),
                 is_ended: false,
             });
-            let is_more = self.batch.len() < self.together;
-            next = is_more.then(|| self.pace.another(now)).flatten();
+            let is_more = self.batch.len() < self.pipeline;
+            next = is_more.then(|| self.schedule.another(now)).flatten();
         }
         let recorded = self.batch.iter().filter(|task| task.turn.is_recorded);
-        self.pace.begin(recorded.count() as u64);
+        self.schedule.begin(recorded.count() as u64);
     }
 
-    async fn carry_out(&mut self) -> Result<(), Unheard> {
-        self.ask(Step::First).await?;
+    async fn execute_batch(&mut self) -> Result<(), LedgerClosed> {
+        self.execute_step(Step::First).await?;
         if self.batch.iter().any(|task| !task.is_ended) {
-            self.ask(Step::WriteBack).await?;
+            self.execute_step(Step::WriteBack).await?;
         }
         Ok(())
     }
 
-    async fn ask(&mut self, step: Step) -> Result<(), Unheard> {
+    async fn execute_step(&mut self, step: Step) -> Result<(), LedgerClosed> {
         self.calls.clear();
-        self.asked.clear();
+        self.call_tasks.clear();
         for (i, task) in self.batch.iter().enumerate() {
             if !task.is_ended {
-                self.asked.push(i);
+                self.call_tasks.push(i);
                 self.calls.push(call(&task.action, step, &self.pool));
             }
         }
         let until = Instant::now() + self.timeout;
         let sending = self.connection.send(&self.calls);
-        let sent = watched(&mut self.look_up, &mut self.reporter, until, sending).await?;
+        let sent = with_ticks(&mut self.ticker, &mut self.reporter, until, sending).await?;
         let mut broken = sent.err();
-        for place in 0..self.asked.len() {
+        for index in 0..self.call_tasks.len() {
             let result = match &broken {
                 Some(failed) => Err(failed.clone()),
                 None => {
-                    let answer = self.connection.answer(&self.calls[place]);
-                    watched(&mut self.look_up, &mut self.reporter, until, answer).await?
+                    let reply = self.connection.reply(&self.calls[index]);
+                    with_ticks(&mut self.ticker, &mut self.reporter, until, reply).await?
                 }
             };
             if let Err(failed) = &result
                 && failed.kind == TIMEOUT
                 && broken.is_none()
             {
-                self.connection.give_up();
+                self.connection.abandon();
                 broken = Some(failed.clone());
             }
-            self.answered(self.asked[place], step, result);
+            self.handle_reply(self.call_tasks[index], step, result);
             if self.reporter.is_full() {
-                self.reporter.tell(Instant::now(), false).await?;
+                self.reporter.flush(Instant::now(), false).await?;
             }
         }
         Ok(())
     }
 
-    fn answered(&mut self, i: usize, step: Step, result: Result<Answer, Failed>) {
+    fn handle_reply(&mut self, i: usize, step: Step, result: Result<Response, Failed>) {
         let action = self.batch[i].action;
         if action.operation == Operation::Put {
-            let held = action.value.filter(|_| result.is_ok());
-            self.script.put_ended(action.number, held);
+            let expected = action.value.filter(|_| result.is_ok());
+            self.script.put_ended(action.number, expected);
         }
         let ended = match (action.operation, result) {
             (_, Err(failed)) => Err(failed),
-            (Operation::ReadModifyWrite, Ok(Answer::Got(Some(_)))) if step == Step::First => return,
-            (Operation::Read | Operation::ReadModifyWrite, Ok(Answer::Got(None))) => Err(
-                Failed::new("not_found", "a key that was loaded is not there"),
-            ),
-            (Operation::GetOwnPuts, Ok(Answer::Got(got))) => {
-                let meant = self.script.held(action.number);
-                let meant = meant.map(|piece| self.pool.value(piece));
-                match (meant, got) {
-                    (Some(meant), Some(got)) if meant != got => Err(Failed::new(
+            (Operation::ReadModifyWrite, Ok(Response::Got(Some(_)))) if step == Step::First => {
+                return;
+            }
+            (Operation::Read | Operation::ReadModifyWrite, Ok(Response::Got(None))) => {
+                Err(Failed::new("not_found", "a preloaded key is missing"))
+            }
+            (Operation::GetOwnPuts, Ok(Response::Got(got))) => {
+                let expected = self.script.expected(action.number);
+                let expected = expected.map(|value_ref| self.pool.value(value_ref));
+                match (expected, got) {
+                    (Some(expected), Some(got)) if expected != got => Err(Failed::new(
                         "wrong_value",
-                        "a key holds another value than the worker put there last",
+                        "a key's value differs from the worker's last put",
                     )),
                     (Some(_), None) => Err(Failed::new(
                         "not_found",
-                        "a key that the worker put is not there",
+                        "a key that the worker put is missing",
                     )),
                     _ => Ok(()),
                 }
@@ -230,45 +232,45 @@ impl Worker {
         let ends_all = self.ends_at_error && result.is_err();
         if task.turn.is_recorded || ends_all {
             self.reporter
-                .note(task.action.operation, task.turn.from, now, result);
+                .record(task.action.operation, task.turn.from, now, result);
         }
         if ends_all {
-            self.pace.stop(now);
+            self.schedule.stop(now);
         }
     }
 }
 
 const TIMEOUT: &str = "timeout";
 
-/// Waits for it until about `until`, and tells meanwhile what there is to tell.
-async fn watched<T>(
-    look_up: &mut Interval,
+/// Awaits `future` until about `until`, flushing reports periodically in the meantime.
+async fn with_ticks<T>(
+    ticker: &mut Interval,
     reporter: &mut Reporter,
     until: Instant,
-    what: impl Future<Output = Result<T, Failed>>,
-) -> Result<Result<T, Failed>, Unheard> {
-    let mut what = pin!(what);
+    future: impl Future<Output = Result<T, Failed>>,
+) -> Result<Result<T, Failed>, LedgerClosed> {
+    let mut future = pin!(future);
     loop {
         select! {
             biased;
-            result = &mut what => return Ok(result),
-            _ = look_up.tick() => {
+            result = &mut future => return Ok(result),
+            _ = ticker.tick() => {
                 let now = Instant::now();
-                reporter.tell(now, false).await?;
+                reporter.flush(now, false).await?;
                 if now > until {
-                    return Ok(Err(Failed::new(TIMEOUT, "no answer in time")));
+                    return Ok(Err(Failed::new(TIMEOUT, "request timed out")));
                 }
             }
         }
     }
 }
 
-/// The request that a step of it is.
+/// Returns the request for one step of `action`.
 fn call(action: &Action, step: Step, pool: &Pool) -> Call {
     let is_read = action.operation == Operation::ReadModifyWrite && step == Step::First;
     let value = action.value.filter(|_| !is_read);
     Call {
         key: Key::of(action.number),
-        put: value.map(|piece| pool.value(piece)),
+        put: value.map(|value_ref| pool.value(value_ref)),
     }
 }

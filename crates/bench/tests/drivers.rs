@@ -1,4 +1,4 @@
-//! Whole runs through each driver, with the files that they write.
+//! Tests complete runs with each driver, including their result files.
 
 mod redis;
 
@@ -6,7 +6,7 @@ use std::fs::{read_to_string, write};
 use std::path::Path;
 use std::time::Duration;
 
-use redis::{Manner, RedisServer};
+use redis::{Behaviour, RedisServer};
 use rkv_bench::keys::Keys;
 use rkv_bench::mix::Workload;
 use rkv_bench::{BenchError, Driver, Extent, Finished, Mode, Plan};
@@ -14,16 +14,16 @@ use rkv_client::TestCluster;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// Operations of a run.
+/// Number of operations per run.
 const COUNT: u64 = 500;
 
-fn plan(driver: Driver, targets: Vec<String>, folder: &TempDir) -> Plan {
+fn plan(driver: Driver, targets: Vec<String>, dir: &TempDir) -> Plan {
     Plan {
         driver,
         targets,
         extent: Extent::Count(COUNT),
         keys: Keys::Uniform(50),
-        test_dir: folder.path().join("results"),
+        test_dir: dir.path().join("results"),
         command: vec!["rkv".to_owned(), "bench".to_owned()],
         ..Plan::default()
     }
@@ -39,32 +39,32 @@ async fn run(plan: &Plan) -> Result<Finished, BenchError> {
     running.await.unwrap()
 }
 
-/// The lines of a file below its header, which is to be this.
-fn rows(folder: &Path, name: &str, header: &str) -> Vec<Vec<String>> {
-    let text = read_to_string(folder.join(name)).unwrap();
+/// Checks a CSV file's header and returns its rows.
+fn rows(dir: &Path, name: &str, header: &str) -> Vec<Vec<String>> {
+    let text = read_to_string(dir.join(name)).unwrap();
     let mut lines = text.lines();
     assert_eq!(lines.next(), Some(header), "{name}");
     let split = |line: &str| line.split(',').map(str::to_owned).collect();
     lines.map(split).collect()
 }
 
-fn summary(folder: &Path) -> Value {
-    serde_json::from_str(&read_to_string(folder.join("summary.json")).unwrap()).unwrap()
+fn summary(dir: &Path) -> Value {
+    serde_json::from_str(&read_to_string(dir.join("summary.json")).unwrap()).unwrap()
 }
 
 const SINGLE: &str = "timestamp,unit,microseconds";
 const LATENCIES: &str = "elapsed,window,n,min,mean,median,95th,99th,99_9th,max,errors";
 
-/// Every file of the folder holds what the summary says, which is `count` operations in all.
-fn check_files(folder: &Path, operations: &[&str], count: u64) {
-    let summary = summary(folder);
+/// Checks that the result files agree with the summary and cover `count` operations in total.
+fn check_files(dir: &Path, operations: &[&str], count: u64) {
+    let summary = summary(dir);
     let mut counted = 0;
     for operation in operations {
         let figures = &summary["operations"][operation];
         let n = figures["n"].as_u64().unwrap();
         assert!(n > 0, "{operation}: {summary}");
         counted += n;
-        let single = rows(folder, &format!("{operation}_single.csv"), SINGLE);
+        let single = rows(dir, &format!("{operation}_single.csv"), SINGLE);
         assert_eq!(single.len() as u64, n, "{operation}");
         let started = summary["started"].as_u64().unwrap();
         for row in &single {
@@ -73,14 +73,14 @@ fn check_files(folder: &Path, operations: &[&str], count: u64) {
             assert_eq!(row[1], "microsecond");
             assert!(row[2].parse::<u64>().is_ok(), "{row:?}");
         }
-        let windows = rows(folder, &format!("{operation}_latencies.csv"), LATENCIES);
+        let windows = rows(dir, &format!("{operation}_latencies.csv"), LATENCIES);
         let in_windows: u64 = windows
             .iter()
             .map(|row| row[2].parse::<u64>().unwrap())
             .sum();
         assert_eq!(in_windows, n, "{operation}");
         let curve = rows(
-            folder,
+            dir,
             &format!("{operation}.hgrm.csv"),
             "percentile,microseconds",
         );
@@ -106,45 +106,43 @@ fn check_files(folder: &Path, operations: &[&str], count: u64) {
     assert!(summary["seconds"].as_f64() > Some(0.0));
 }
 
-/// Lost without it: the Rust client's drivers do not reach a cluster, or their files are not what was promised.
 #[tokio::test]
-async fn the_rust_clients_drivers() {
+async fn native_drivers_run_against_cluster() {
     let cluster = TestCluster::start(3).await.unwrap();
     for driver in [Driver::Native, Driver::Quorum, Driver::Strong] {
-        let folder = temporary();
+        let dir = temporary();
         let plan = Plan {
             workers: 4,
-            ..plan(driver, cluster.seeds(), &folder)
+            ..plan(driver, cluster.seeds(), &dir)
         };
         let finished = run(&plan).await.unwrap();
         assert!(!finished.shut_down && !finished.summary.ended_early);
         check_files(&plan.test_dir, &["put", "get", "get-own-puts"], COUNT);
     }
-    let folder = temporary();
+    let dir = temporary();
     let plan = Plan {
         mix: Workload::F.mix(),
         keys: Keys::Zipfian(100),
-        ..plan(Driver::Native, cluster.seeds(), &folder)
+        ..plan(Driver::Native, cluster.seeds(), &dir)
     };
     run(&plan).await.unwrap();
     check_files(&plan.test_dir, &["read", "read-modify-write"], COUNT);
 }
 
-/// Lost without it: pipelined commands are counted wrongly, or a run against a Redis server is.
 #[tokio::test]
-async fn the_redis_driver_with_a_pipeline() {
-    let server = RedisServer::start(Manner::Sound).await;
+async fn redis_driver_counts_pipelined_commands() {
+    let server = RedisServer::start(Behaviour::Correct).await;
     for (pipeline, workload) in [
         (1, None),
         (7, None),
         (7, Some(Workload::D)),
         (3, Some(Workload::F)),
     ] {
-        let folder = temporary();
+        let dir = temporary();
         let mut plan = Plan {
             workers: 3,
             pipeline,
-            ..plan(Driver::Redis, vec![server.address()], &folder)
+            ..plan(Driver::Redis, vec![server.address()], &dir)
         };
         let operations: &[&str] = match workload {
             None => &["put", "get", "get-own-puts"],
@@ -161,30 +159,28 @@ async fn the_redis_driver_with_a_pipeline() {
     }
 }
 
-/// Lost without it: a run cannot be repeated, command for command.
 #[tokio::test]
-async fn one_worker_does_the_same_again() {
-    let mut told = Vec::new();
+async fn single_worker_run_is_reproducible() {
+    let mut runs = Vec::new();
     for _ in 0..2 {
-        let server = RedisServer::start(Manner::Sound).await;
-        let folder = temporary();
+        let server = RedisServer::start(Behaviour::Correct).await;
+        let dir = temporary();
         let plan = Plan {
             workers: 1,
-            ..plan(Driver::Redis, vec![server.address()], &folder)
+            ..plan(Driver::Redis, vec![server.address()], &dir)
         };
         run(&plan).await.unwrap();
-        told.push(server.requests());
+        runs.push(server.requests());
     }
-    assert_eq!(told[0].len() as u64, COUNT + 1, "and INFO");
-    assert!(told[0] == told[1], "the requests differ");
+    assert_eq!(runs[0].len() as u64, COUNT + 1, "the operations plus INFO");
+    assert!(runs[0] == runs[1], "the requests differ");
 }
 
-/// Lost without it: a store that returns another value than was put is measured and not found out.
 #[tokio::test]
-async fn a_wrong_value_is_found() {
-    let server = RedisServer::start(Manner::Forgetful).await;
-    let folder = temporary();
-    let plan = plan(Driver::Redis, vec![server.address()], &folder);
+async fn wrong_value_is_detected() {
+    let server = RedisServer::start(Behaviour::IgnoresOverwrites).await;
+    let dir = temporary();
+    let plan = plan(Driver::Redis, vec![server.address()], &dir);
     let finished = run(&plan).await.unwrap();
     let figures = &finished.summary.figures;
     assert!(figures.errors["wrong_value"] > 0, "{figures:?}");
@@ -199,15 +195,14 @@ async fn a_wrong_value_is_found() {
     assert_eq!(all, COUNT);
 }
 
-/// Lost without it: a run goes on past the error at which it was to end, or ends without its files.
 #[tokio::test]
-async fn the_first_error_ends_it_if_so_asked() {
-    let server = RedisServer::start(Manner::Busy).await;
-    let folder = temporary();
+async fn shutdown_on_error_stops_run_and_writes_files() {
+    let server = RedisServer::start(Behaviour::Busy).await;
+    let dir = temporary();
     let plan = Plan {
         shutdown_on_error: true,
         extent: Extent::Duration(Duration::from_secs(600)),
-        ..plan(Driver::Redis, vec![server.address()], &folder)
+        ..plan(Driver::Redis, vec![server.address()], &dir)
     };
     let finished = run(&plan).await.unwrap();
     assert!(finished.shut_down && finished.summary.ended_early);
@@ -217,17 +212,16 @@ async fn the_first_error_ends_it_if_so_asked() {
     rows(&plan.test_dir, "put_single.csv", SINGLE);
 }
 
-/// Lost without it: an open loop forgets what it offered.
 #[tokio::test]
-async fn an_open_loop_accounts_for_all_it_offered() {
+async fn open_loop_accounts_for_all_offered_operations() {
     const RATE: u64 = 2000;
-    let server = RedisServer::start(Manner::Sound).await;
-    let folder = temporary();
+    let server = RedisServer::start(Behaviour::Correct).await;
+    let dir = temporary();
     let plan = Plan {
         mode: Mode::Rate(RATE),
         extent: Extent::Duration(Duration::from_millis(500)),
         warmup: Duration::from_millis(50),
-        ..plan(Driver::Redis, vec![server.address()], &folder)
+        ..plan(Driver::Redis, vec![server.address()], &dir)
     };
     let finished = run(&plan).await.unwrap();
     let figures = &finished.summary.figures;
@@ -237,21 +231,20 @@ async fn an_open_loop_accounts_for_all_it_offered() {
     check_files(&plan.test_dir, &["put", "get", "get-own-puts"], n);
 }
 
-/// Lost without it: two targets are not compared, or one of them does not leave its files.
 #[tokio::test]
-async fn two_targets_in_turns() {
+async fn two_targets_are_compared_in_rounds() {
     let (ours, theirs) = (
-        RedisServer::start(Manner::Sound).await,
-        RedisServer::start(Manner::Sound).await,
+        RedisServer::start(Behaviour::Correct).await,
+        RedisServer::start(Behaviour::Correct).await,
     );
-    let folder = temporary();
-    let events = folder.path().join("told");
+    let dir = temporary();
+    let events = dir.path().join("input");
     write(&events, "7,microsecond,begun\n").unwrap();
     let plan = Plan {
         against: Some(theirs.address()),
         rounds: 3,
         events: Some(events),
-        ..plan(Driver::Redis, vec![ours.address()], &folder)
+        ..plan(Driver::Redis, vec![ours.address()], &dir)
     };
     run(&plan).await.unwrap();
     let operations = ["put", "get", "get-own-puts"];
@@ -277,22 +270,21 @@ async fn two_targets_in_turns() {
     assert_eq!(of_theirs, COUNT);
     let events = rows(&plan.test_dir, "events.csv", "timestamp,unit,label");
     assert_eq!(events, [["7", "microsecond", "begun"]]);
-    // The same operations for both, but for INFO at the end.
+    // Both targets receive the same number of requests.
     assert_eq!(ours.requests().len(), theirs.requests().len());
 }
 
-/// Lost without it: a wrong address is a run without operations, or a panic.
 #[tokio::test]
-async fn a_target_that_is_not_there() {
-    // Nobody else gets the port meanwhile.
+async fn unreachable_target_is_reported() {
+    // Bind without listening, so that no other process can take the port.
     let silent = tokio::net::TcpSocket::new_v4().unwrap();
     silent.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let nowhere = silent.local_addr().unwrap().to_string();
     for driver in Driver::ALL {
-        let folder = temporary();
+        let dir = temporary();
         let plan = Plan {
             timeout: Duration::from_millis(300),
-            ..plan(driver, vec![nowhere.clone()], &folder)
+            ..plan(driver, vec![nowhere.clone()], &dir)
         };
         let error = run(&plan).await.unwrap_err();
         let BenchError::Unreachable(text) = error else {
@@ -302,15 +294,14 @@ async fn a_target_that_is_not_there() {
     }
 }
 
-/// Lost without it: the death of a target hangs the run, or its errors are lost.
 #[tokio::test]
-async fn a_target_that_dies() {
-    let server = RedisServer::start(Manner::Mortal).await;
-    let folder = temporary();
+async fn lost_connection_is_counted_as_error() {
+    let server = RedisServer::start(Behaviour::Disconnects).await;
+    let dir = temporary();
     let plan = Plan {
         extent: Extent::Count(3000),
         shutdown_on_error: true,
-        ..plan(Driver::Redis, vec![server.address()], &folder)
+        ..plan(Driver::Redis, vec![server.address()], &dir)
     };
     let finished = run(&plan).await.unwrap();
     let figures = &finished.summary.figures;

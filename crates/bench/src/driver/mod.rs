@@ -1,4 +1,4 @@
-//! Drivers: how an operation reaches the target.
+//! Drivers, which send operations to the target.
 
 mod native;
 mod redis;
@@ -11,28 +11,28 @@ use crate::keys::Key;
 use crate::plan::{BenchError, Driver, Plan};
 
 use native::{Clients, NativeConnection};
-use redis::{Doors, RedisConnection};
+use redis::{Endpoints, RedisConnection};
 
-/// One request: a get, or with a value a put.
+/// A request: a put if it has a value, otherwise a get.
 #[derive(Debug, Clone)]
 pub(crate) struct Call {
     pub(crate) key: Key,
     pub(crate) put: Option<Bytes>,
 }
 
-/// What a request that succeeded came to.
+/// The result of a successful request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum Response {
     Put,
     Got(Option<Bytes>),
 }
 
-/// What became of a request that did not.
+/// The error of a failed request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failed {
-    /// A word, by which errors are counted.
+    /// The category under which the error is counted.
     pub(crate) kind: Cow<'static, str>,
-    /// In words.
+    /// A human-readable description.
     pub(crate) message: String,
 }
 
@@ -45,45 +45,45 @@ impl Failed {
     }
 }
 
-/// What is measured.
+/// The system under test.
 #[derive(Debug)]
 pub(crate) enum Target {
     Native(Clients),
-    Redis(Doors),
+    Redis(Endpoints),
 }
 
 impl Target {
-    /// Finds it.
+    /// Sets up the plan's driver for `addresses`. The native drivers connect here.
     pub(crate) async fn open(plan: &Plan, addresses: &[String]) -> Result<Target, BenchError> {
         match plan.driver {
             Driver::Native | Driver::Quorum | Driver::Strong => {
                 Clients::open(plan, addresses).await.map(Target::Native)
             }
-            Driver::Redis => Ok(Target::Redis(Doors::new(plan, addresses))),
+            Driver::Redis => Ok(Target::Redis(Endpoints::new(plan, addresses))),
         }
     }
 
-    /// A connection for the worker of this number.
+    /// Returns a connection for the given worker.
     pub(crate) async fn connection(&self, worker: usize) -> Result<Connection, BenchError> {
         match self {
             Target::Native(clients) => Ok(Connection::Native(clients.connection(worker))),
-            Target::Redis(doors) => {
-                let connection = doors.connection(worker).await?;
+            Target::Redis(endpoints) => {
+                let connection = endpoints.connection(worker).await?;
                 Ok(Connection::Redis(Box::new(connection)))
             }
         }
     }
 
-    /// What it says that it is, if it says so.
+    /// Returns the target's name and version, if it reports them.
     pub(crate) async fn version(&self) -> Option<String> {
         match self {
             Target::Native(_) => None,
-            Target::Redis(doors) => doors.version().await,
+            Target::Redis(endpoints) => endpoints.version().await,
         }
     }
 }
 
-/// One worker's way to the target. Calls are sent together, and each is then awaited in its order.
+/// One worker's connection. Calls are sent together, and their replies are awaited in order.
 #[derive(Debug)]
 pub(crate) enum Connection {
     Native(NativeConnection),
@@ -91,7 +91,7 @@ pub(crate) enum Connection {
 }
 
 impl Connection {
-    /// Sends them; the native driver leaves that to [`answer`](Connection::answer).
+    /// Sends `calls`. The native drivers defer this to [`reply`](Connection::reply).
     pub(crate) async fn send(&mut self, calls: &[Call]) -> Result<(), Failed> {
         match self {
             Connection::Native(_) => Ok(()),
@@ -99,19 +99,19 @@ impl Connection {
         }
     }
 
-    /// The answer to the next call, which is `call`.
-    pub(crate) async fn answer(&mut self, call: &Call) -> Result<Answer, Failed> {
+    /// Returns the reply to `call`, which must be the oldest outstanding call.
+    pub(crate) async fn reply(&mut self, call: &Call) -> Result<Response, Failed> {
         match self {
             Connection::Native(connection) => connection.call(call).await,
-            Connection::Redis(connection) => connection.answer(call).await,
+            Connection::Redis(connection) => connection.reply(call).await,
         }
     }
 
-    /// What was sent is awaited no longer.
-    pub(crate) fn give_up(&mut self) {
+    /// Abandons all outstanding calls.
+    pub(crate) fn abandon(&mut self) {
         match self {
             Connection::Native(_) => {}
-            Connection::Redis(connection) => connection.give_up(),
+            Connection::Redis(connection) => connection.abandon(),
         }
     }
 }

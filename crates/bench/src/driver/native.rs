@@ -1,4 +1,4 @@
-//! The driver that uses the Rust client.
+//! The drivers that use the Rust client.
 
 use std::time::Duration;
 
@@ -6,20 +6,20 @@ use bytes::Bytes;
 use rkv_client::builder::MAX_IN_FLIGHT;
 use rkv_client::{Client, Error, Strong};
 
-use super::{Answer, Call, Failed};
+use super::{Call, Failed, Response};
 use crate::plan::{BenchError, Driver, Plan, Quorum};
 
-/// Clients of one cluster: one, unless there are more workers than it lets ask at once.
+/// The clients for one cluster. There is one, unless the workers exceed a client's in-flight limit.
 #[derive(Debug)]
 pub(crate) struct Clients {
     clients: Vec<Client>,
-    asks: Asks,
+    api: Api,
 }
 
-/// Which of the client's calls are measured.
+/// The client API that is measured.
 #[derive(Debug, Clone, Copy)]
-enum Asks {
-    Plainly,
+enum Api {
+    Plain,
     Quorums(Quorum, Duration),
     Strong,
 }
@@ -29,7 +29,7 @@ enum Asks {
 pub(crate) struct NativeConnection {
     client: Client,
     strong: Strong<Bytes>,
-    asks: Asks,
+    api: Api,
 }
 
 impl Clients {
@@ -44,14 +44,14 @@ impl Clients {
                 builder = builder.secret(secret);
             }
             let client = builder.build().await;
-            clients.push(client.map_err(|error| not_met(&error, seeds))?);
+            clients.push(client.map_err(|error| connect_error(&error, seeds))?);
         }
-        let asks = match plan.driver {
-            Driver::Quorum => Asks::Quorums(plan.quorum, plan.timeout),
-            Driver::Strong => Asks::Strong,
-            _ => Asks::Plainly,
+        let api = match plan.driver {
+            Driver::Quorum => Api::Quorums(plan.quorum, plan.timeout),
+            Driver::Strong => Api::Strong,
+            _ => Api::Plain,
         };
-        Ok(Clients { clients, asks })
+        Ok(Clients { clients, api })
     }
 
     pub(crate) fn connection(&self, worker: usize) -> NativeConnection {
@@ -59,14 +59,14 @@ impl Clients {
         NativeConnection {
             strong: client.strong("strong"),
             client,
-            asks: self.asks,
+            api: self.api,
         }
     }
 }
 
-fn not_met(error: &Error, seeds: &[String]) -> BenchError {
+fn connect_error(error: &Error, seeds: &[String]) -> BenchError {
     let text = format!(
-        "{}: {error} (this driver wants peer addresses, listen.peer)",
+        "{}: {error} (this driver needs peer addresses: see listen.peer)",
         seeds.join(", ")
     );
     match error {
@@ -77,30 +77,30 @@ fn not_met(error: &Error, seeds: &[String]) -> BenchError {
 }
 
 impl NativeConnection {
-    pub(crate) async fn call(&mut self, call: &Call) -> Result<Answer, Failed> {
+    pub(crate) async fn call(&mut self, call: &Call) -> Result<Response, Failed> {
         let (client, key) = (&self.client, call.key.as_bytes());
-        let answer = match (&call.put, self.asks) {
-            (None, Asks::Plainly) => client.get(key).await.map(Answer::Got),
-            (None, Asks::Quorums(Quorum { n, r, .. }, timeout)) => {
+        let reply = match (&call.put, self.api) {
+            (None, Api::Plain) => client.get(key).await.map(Response::Got),
+            (None, Api::Quorums(Quorum { n, r, .. }, timeout)) => {
                 let got = client.get_quorum(key, n, r, timeout).await;
-                got.map(|got| Answer::Got(got.value))
+                got.map(|got| Response::Got(got.value))
             }
-            (None, Asks::Strong) => self.strong.get(key).await.map(Answer::Got),
-            (Some(value), Asks::Strong) => self.strong.put(key, value).await.map(|()| Answer::Put),
-            (Some(value), Asks::Plainly) => {
+            (None, Api::Strong) => self.strong.get(key).await.map(Response::Got),
+            (Some(value), Api::Strong) => self.strong.put(key, value).await.map(|()| Response::Put),
+            (Some(value), Api::Plain) => {
                 let put = client.put(key, value.clone()).await;
-                put.map(|()| Answer::Put)
+                put.map(|()| Response::Put)
             }
-            (Some(value), Asks::Quorums(Quorum { n, w, .. }, timeout)) => {
+            (Some(value), Api::Quorums(Quorum { n, w, .. }, timeout)) => {
                 let put = client.put_quorum(key, value.clone(), n, w, timeout).await;
-                put.map(|_| Answer::Put)
+                put.map(|_| Response::Put)
             }
         };
-        answer.map_err(|error| Failed::new(kind(&error), error.to_string()))
+        reply.map_err(|error| Failed::new(kind(&error), error.to_string()))
     }
 }
 
-/// The word by which it is counted: where a node gave one, that.
+/// Returns the category under which `error` is counted: the node's reason, if it gave one.
 fn kind(error: &Error) -> String {
     match error {
         Error::Invalid { reason, .. } | Error::Again { reason, .. } => reason.clone(),

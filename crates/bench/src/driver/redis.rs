@@ -1,6 +1,7 @@
-//! The driver that sends SETs and GETs over the Redis protocol, many in one write.
+//! The driver that sends pipelined SET and GET commands over RESP2.
 //!
-//! RESP2. A broken connection is replaced by one to the next address; what was in flight on it has failed.
+//! When a connection breaks, its in-flight requests fail and the worker connects to the next
+//! address.
 
 use std::io;
 use std::time::Duration;
@@ -12,39 +13,39 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::{Answer, Call, Failed};
+use super::{Call, Failed, Response};
 use crate::plan::{BenchError, Plan};
 
-/// How long connecting may take.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
-/// How long a worker waits when it cannot connect: a target that is gone is not asked a million times.
+/// Timeout for connecting.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay after a failed connection attempt, to avoid a busy loop while the target is down.
 const CONNECT_PAUSE: Duration = Duration::from_millis(100);
-/// How much room there is for what a socket has. More is found as it is needed.
+/// Free space to reserve in the input buffer before each read. The buffer grows as needed.
 const READ_BYTES: usize = 16 << 10;
-/// A buffer that grew beyond this is not kept.
-const KEPT_BYTES: usize = 1 << 20;
+/// Maximum capacity of the output buffer to retain after a write.
+const MAX_RETAINED_BYTES: usize = 1 << 20;
 
-/// Redis listeners, and what they want to hear.
+/// The addresses and password of the Redis listeners.
 #[derive(Debug, Clone)]
-pub(crate) struct Doors {
+pub(crate) struct Endpoints {
     addresses: Vec<String>,
     password: Option<String>,
     timeout: Duration,
 }
 
-impl Doors {
-    pub(crate) fn new(plan: &Plan, addresses: &[String]) -> Doors {
-        Doors {
+impl Endpoints {
+    pub(crate) fn new(plan: &Plan, addresses: &[String]) -> Endpoints {
+        Endpoints {
             addresses: addresses.to_vec(),
             password: plan.secret.clone(),
             timeout: plan.timeout,
         }
     }
 
-    /// The worker's address is the one of its number; it has to be there now.
+    /// Connects a worker to its address, assigned round-robin. Fails if that is unreachable.
     pub(crate) async fn connection(&self, worker: usize) -> Result<RedisConnection, BenchError> {
         let mut connection = RedisConnection {
-            doors: self.clone(),
+            endpoints: self.clone(),
             at: worker,
             stream: None,
             out: BytesMut::new(),
@@ -59,11 +60,12 @@ impl Doors {
         Ok(connection)
     }
 
-    /// `rkv 0.1.0` or `redis 7.0.15`, from INFO.
+    /// Returns the version from INFO, such as `rkv 0.1.0` or `redis 7.0.15`.
     pub(crate) async fn version(&self) -> Option<String> {
         let mut connection = self.connection(0).await.ok()?;
-        let asked = connection.ask(&[b"INFO", b"server"]);
-        let Ok(Ok(Reply::Bulk(text) | Reply::Verbatim(text))) = timeout(self.timeout, asked).await
+        let response = connection.request(&[b"INFO", b"server"]);
+        let Ok(Ok(Reply::Bulk(text) | Reply::Verbatim(text))) =
+            timeout(self.timeout, response).await
         else {
             return None;
         };
@@ -82,8 +84,8 @@ const LOST: &str = "connection_lost";
 /// One worker's connection.
 #[derive(Debug)]
 pub(crate) struct RedisConnection {
-    doors: Doors,
-    /// Which of the addresses, counted round.
+    endpoints: Endpoints,
+    /// Index of the current address, modulo the number of addresses.
     at: usize,
     stream: Option<TcpStream>,
     out: BytesMut,
@@ -92,7 +94,7 @@ pub(crate) struct RedisConnection {
 }
 
 impl RedisConnection {
-    /// Sends them in one write.
+    /// Sends `calls` in one write, reconnecting first if necessary.
     pub(crate) async fn send(&mut self, calls: &[Call]) -> Result<(), Failed> {
         if self.stream.is_none() {
             self.connect().await?;
@@ -104,34 +106,34 @@ impl RedisConnection {
         self.write().await
     }
 
-    /// The next reply, which is to `call`.
-    pub(crate) async fn answer(&mut self, call: &Call) -> Result<Answer, Failed> {
-        let reply = self.reply().await?;
+    /// Reads the next reply, which belongs to `call`.
+    pub(crate) async fn reply(&mut self, call: &Call) -> Result<Response, Failed> {
+        let reply = self.read_reply().await?;
         match (&call.put, reply) {
             (_, Reply::Error(text)) => {
                 let kind = text.split(' ').next().unwrap_or_default().to_owned();
                 Err(Failed::new(kind, text))
             }
-            (Some(_), Reply::Simple(_)) => Ok(Answer::Put),
-            (None, Reply::Bulk(value)) => Ok(Answer::Got(Some(value))),
-            (None, Reply::Null) => Ok(Answer::Got(None)),
+            (Some(_), Reply::Simple(_)) => Ok(Response::Put),
+            (None, Reply::Bulk(value)) => Ok(Response::Got(Some(value))),
+            (None, Reply::Null) => Ok(Response::Got(None)),
             (_, other) => {
-                self.give_up();
-                let message = format!("a reply to another question: {other:?}");
+                self.abandon();
+                let message = format!("unexpected reply: {other:?}");
                 Err(Failed::new("protocol", message))
             }
         }
     }
 
-    /// Closes it, and with it what is under way.
-    pub(crate) fn give_up(&mut self) {
+    /// Closes the connection and abandons its in-flight requests.
+    pub(crate) fn abandon(&mut self) {
         if self.stream.take().is_some() {
             self.at += 1;
         }
     }
 
     fn address(&self) -> &str {
-        &self.doors.addresses[self.at % self.doors.addresses.len()]
+        &self.endpoints.addresses[self.at % self.endpoints.addresses.len()]
     }
 
     async fn connect(&mut self) -> Result<(), Failed> {
@@ -140,7 +142,7 @@ impl RedisConnection {
             stream.set_nodelay(true)?;
             Ok::<TcpStream, io::Error>(stream)
         };
-        let connected = timeout(CONNECT_WITHIN, connecting).await;
+        let connected = timeout(CONNECT_TIMEOUT, connecting).await;
         let stream = match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
             Ok(stream) => stream,
             Err(error) => {
@@ -157,55 +159,55 @@ impl RedisConnection {
     }
 
     async fn log_in(&mut self) -> Result<(), Failed> {
-        let Some(password) = self.doors.password.clone() else {
+        let Some(password) = self.endpoints.password.clone() else {
             return Ok(());
         };
-        let asked = timeout(
-            self.doors.timeout,
-            self.ask(&[b"AUTH", password.as_bytes()]),
+        let response = timeout(
+            self.endpoints.timeout,
+            self.request(&[b"AUTH", password.as_bytes()]),
         )
         .await;
-        let reply = asked.unwrap_or_else(|_| Err(Failed::new("timeout", "no answer to AUTH")))?;
+        let reply = response.unwrap_or_else(|_| Err(Failed::new("timeout", "AUTH timed out")))?;
         match reply {
             Reply::Simple(_) => Ok(()),
             other => {
-                let message = format!("{} refuses the password: {other:?}", self.address());
-                self.give_up();
+                let message = format!("{} rejected the password: {other:?}", self.address());
+                self.abandon();
                 Err(Failed::new("turned_away", message))
             }
         }
     }
 
-    async fn ask(&mut self, words: &[&[u8]]) -> Result<Reply, Failed> {
+    async fn request(&mut self, words: &[&[u8]]) -> Result<Reply, Failed> {
         self.out.clear();
         write_request(words, &mut self.out);
         self.write().await?;
-        self.reply().await
+        self.read_reply().await
     }
 
     async fn write(&mut self) -> Result<(), Failed> {
         let Some(stream) = &mut self.stream else {
-            return Err(self.lost("it was given up"));
+            return Err(self.lost("already closed"));
         };
         let written = stream.write_all(&self.out).await;
-        if self.out.capacity() > KEPT_BYTES {
+        if self.out.capacity() > MAX_RETAINED_BYTES {
             self.out = BytesMut::new();
         }
         written.map_err(|error| self.lost(error))
     }
 
-    async fn reply(&mut self) -> Result<Reply, Failed> {
+    async fn read_reply(&mut self) -> Result<Reply, Failed> {
         loop {
             match self.parser.next(&mut self.input) {
                 Ok(Some(reply)) => return Ok(reply),
                 Ok(None) => {}
                 Err(error) => {
-                    self.give_up();
+                    self.abandon();
                     return Err(Failed::new("protocol", error.to_string()));
                 }
             }
             let Some(stream) = &mut self.stream else {
-                return Err(self.lost("it was given up"));
+                return Err(self.lost("already closed"));
             };
             self.input.reserve(READ_BYTES);
             match stream.read_buf(&mut self.input).await {
@@ -218,7 +220,7 @@ impl RedisConnection {
 
     fn lost(&mut self, why: impl std::fmt::Display) -> Failed {
         let message = format!("connection to {} lost: {why}", self.address());
-        self.give_up();
+        self.abandon();
         Failed::new(LOST, message)
     }
 }
@@ -246,14 +248,13 @@ mod tests {
         }
     }
 
-    /// Lost without it: a pipeline's commands leave one by one, or their answers are told to the wrong operations.
     #[tokio::test]
-    async fn commands_leave_together_and_answers_come_in_order() {
+    async fn pipelined_replies_match_their_commands() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let plan = Plan::default();
         let address = listener.local_addr().unwrap().to_string();
-        let doors = Doors::new(&plan, &[address]);
-        let (connection, accepted) = tokio::join!(doors.connection(0), listener.accept());
+        let endpoints = Endpoints::new(&plan, &[address]);
+        let (connection, accepted) = tokio::join!(endpoints.connection(0), listener.accept());
         let (mut connection, (mut peer, _)) = (connection.unwrap(), accepted.unwrap());
         let put = Call {
             key: Key::of(1),
@@ -261,49 +262,48 @@ mod tests {
         };
         let calls = [put, get(2), get(3), get(4)];
         connection.send(&calls).await.unwrap();
-        let meant = "*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000001\r\n$4\r\nnuts\r\n*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000002\r\n";
-        let mut sent = vec![0; meant.len()];
+        let expected = "*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000001\r\n$4\r\nnuts\r\n*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000002\r\n";
+        let mut sent = vec![0; expected.len()];
         peer.read_exact(&mut sent).await.unwrap();
-        assert_eq!(String::from_utf8(sent).unwrap(), meant);
+        assert_eq!(String::from_utf8(sent).unwrap(), expected);
         let replies = b"+OK\r\n$4\r\nfigs\r\n$-1\r\n-TRYAGAIN not now\r\n";
         peer.write_all(replies).await.unwrap();
         let mut answers = Vec::new();
         for call in &calls {
-            answers.push(connection.answer(call).await);
+            answers.push(connection.reply(call).await);
         }
         let figs = Some(Bytes::from_static(b"figs"));
         let refused = Failed::new("TRYAGAIN", "TRYAGAIN not now");
-        let meant = [
-            Ok(Answer::Put),
-            Ok(Answer::Got(figs)),
-            Ok(Answer::Got(None)),
+        let expected = [
+            Ok(Response::Put),
+            Ok(Response::Got(figs)),
+            Ok(Response::Got(None)),
             Err(refused),
         ];
-        assert_eq!(answers, meant);
+        assert_eq!(answers, expected);
     }
 
-    /// Lost without it: the death of a node ends a worker, or its answers are waited for on a new connection.
     #[tokio::test]
-    async fn a_connection_that_broke_is_made_anew() {
+    async fn reconnects_after_connection_loss() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let plan = Plan::default();
         let address = listener.local_addr().unwrap().to_string();
-        let doors = Doors::new(&plan, &[address]);
-        let (connection, accepted) = tokio::join!(doors.connection(0), listener.accept());
+        let endpoints = Endpoints::new(&plan, &[address]);
+        let (connection, accepted) = tokio::join!(endpoints.connection(0), listener.accept());
         let mut connection = connection.unwrap();
         connection.send(&[get(1)]).await.unwrap();
         drop(accepted);
-        let failed = connection.answer(&get(1)).await.unwrap_err();
+        let failed = connection.reply(&get(1)).await.unwrap_err();
         assert_eq!(failed.kind, LOST);
         let calls = [get(2)];
         let (sent, accepted) = tokio::join!(connection.send(&calls), listener.accept());
         sent.unwrap();
         let (mut peer, _) = accepted.unwrap();
         peer.write_all(b"$-1\r\n").await.unwrap();
-        assert_eq!(connection.answer(&get(2)).await, Ok(Answer::Got(None)));
+        assert_eq!(connection.reply(&get(2)).await, Ok(Response::Got(None)));
         drop(listener);
         drop(peer);
-        assert_eq!(connection.answer(&get(3)).await.unwrap_err().kind, LOST);
+        assert_eq!(connection.reply(&get(3)).await.unwrap_err().kind, LOST);
         let sent = connection.send(&[get(3)]).await;
         assert_eq!(sent.unwrap_err().kind, UNREACHABLE);
     }

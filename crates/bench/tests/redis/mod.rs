@@ -1,4 +1,4 @@
-//! A Redis server in this process for the tests: it knows SET, GET and INFO, and can misbehave.
+//! An in-process mock Redis server that supports SET, GET and INFO and can inject faults.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
@@ -9,52 +9,52 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-/// How it behaves.
+/// The behaviour of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Manner {
-    /// As it should.
-    Sound,
-    /// Keeps the first value of each key.
-    Forgetful,
-    /// Refuses every tenth request.
+pub(crate) enum Behaviour {
+    /// Behaves correctly.
+    Correct,
+    /// Ignores overwrites, keeping the first value of each key.
+    IgnoresOverwrites,
+    /// Rejects every tenth request.
     Busy,
-    /// Ends a connection after a hundred requests.
-    Mortal,
+    /// Closes a connection after 100 requests.
+    Disconnects,
 }
 
-const REFUSED: usize = 10;
-const LIFE: usize = 100;
+const REJECT_EVERY: usize = 10;
+const MAX_REQUESTS: usize = 100;
 
 #[derive(Debug, Default)]
-struct Held {
+struct State {
     values: HashMap<Bytes, Bytes>,
     requests: Vec<Vec<Bytes>>,
 }
 
-/// A server that ends when dropped.
+/// A server that stops when dropped.
 #[derive(Debug)]
 pub(crate) struct RedisServer {
     address: String,
-    held: Arc<Mutex<Held>>,
+    state: Arc<Mutex<State>>,
     task: JoinHandle<()>,
 }
 
 impl RedisServer {
-    pub(crate) async fn start(manner: Manner) -> RedisServer {
+    pub(crate) async fn start(behaviour: Behaviour) -> RedisServer {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let held = Arc::new(Mutex::new(Held::default()));
-        let shared = held.clone();
+        let state = Arc::new(Mutex::new(State::default()));
+        let shared = state.clone();
         let task = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                // Replies of several writes would wait for each other.
+                // Disable Nagle's algorithm, which would delay replies.
                 stream.set_nodelay(true).unwrap();
-                tokio::spawn(serve(stream, shared.clone(), manner));
+                tokio::spawn(serve(stream, shared.clone(), behaviour));
             }
         });
         RedisServer {
             address,
-            held,
+            state,
             task,
         }
     }
@@ -63,9 +63,9 @@ impl RedisServer {
         self.address.clone()
     }
 
-    /// All that was asked, in order.
+    /// Returns all executed requests, in order.
     pub(crate) fn requests(&self) -> Vec<Vec<Bytes>> {
-        self.held.lock().unwrap().requests.clone()
+        self.state.lock().unwrap().requests.clone()
     }
 }
 
@@ -75,7 +75,7 @@ impl Drop for RedisServer {
     }
 }
 
-async fn serve(mut stream: TcpStream, held: Arc<Mutex<Held>>, manner: Manner) {
+async fn serve(mut stream: TcpStream, state: Arc<Mutex<State>>, behaviour: Behaviour) {
     let mut parser = RequestParser::new(Limits::default());
     let (mut input, mut out) = (BytesMut::new(), BytesMut::new());
     let mut served = 0;
@@ -83,10 +83,12 @@ async fn serve(mut stream: TcpStream, held: Arc<Mutex<Held>>, manner: Manner) {
         while let Ok(Some(request)) = parser.next(&mut input) {
             served += 1;
             let words = request.args.iter().cloned().collect();
-            let reply = match manner {
-                Manner::Busy if served % REFUSED == 0 => Reply::error("BUSY too much to do"),
-                Manner::Mortal if served > LIFE => return,
-                _ => answer(words, &mut held.lock().unwrap(), manner),
+            let reply = match behaviour {
+                Behaviour::Busy if served % REJECT_EVERY == 0 => {
+                    Reply::error("BUSY too much to do")
+                }
+                Behaviour::Disconnects if served > MAX_REQUESTS => return,
+                _ => execute(words, &mut state.lock().unwrap(), behaviour),
             };
             reply.write(Protocol::Resp2, &mut out);
         }
@@ -96,17 +98,18 @@ async fn serve(mut stream: TcpStream, held: Arc<Mutex<Held>>, manner: Manner) {
     }
 }
 
-fn answer(words: Vec<Bytes>, held: &mut Held, manner: Manner) -> Reply {
-    held.requests.push(words.clone());
+fn execute(words: Vec<Bytes>, state: &mut State, behaviour: Behaviour) -> Reply {
+    state.requests.push(words.clone());
     match &words[..] {
         [name, key, value] if name == "SET" => {
-            let is_kept = manner == Manner::Forgetful && held.values.contains_key(key);
+            let is_kept =
+                behaviour == Behaviour::IgnoresOverwrites && state.values.contains_key(key);
             if !is_kept {
-                held.values.insert(key.clone(), value.clone());
+                state.values.insert(key.clone(), value.clone());
             }
             Reply::OK
         }
-        [name, key] if name == "GET" => match held.values.get(key) {
+        [name, key] if name == "GET" => match state.values.get(key) {
             Some(value) => Reply::bulk(value.clone()),
             None => Reply::Null,
         },

@@ -1,8 +1,9 @@
-//! Decides when the next operation begins, and whether it is recorded.
+//! Decides when the next operation starts and whether it is recorded.
 //!
-//! Pure but for counters that all workers share; the clock is passed in. In a closed loop an operation begins when its
-//! worker is free. In an open loop the nth is due at n / rate, and the next free worker takes it. Its latency counts from
-//! when it was due, so a target that stands still shows (no coordinated omission). Operations that were due and never begun
+//! The logic is pure except for counters that all workers share; the caller passes the time. In a
+//! closed loop, an operation starts when its worker is free. In an open loop, operation n is due at
+//! n / rate and goes to the next free worker. Its latency counts from its due time, so that a
+//! stalled target is visible (no coordinated omission). Operations that were due but never started
 //! are counted too.
 
 use std::sync::OnceLock;
@@ -13,32 +14,33 @@ use crate::plan::{Extent, Mode};
 
 const NANOS: u128 = 1_000_000_000;
 
-/// The beat of one round.
+/// The schedule of one round.
 #[derive(Debug)]
-pub(crate) struct Pace {
+pub(crate) struct Schedule {
     begin: Instant,
-    /// Before this it is warm-up.
+    /// The end of the warm-up.
     record_from: Instant,
     end: Option<Instant>,
     count: Option<u64>,
     rate: Option<u64>,
-    /// In an open loop the next operation that nobody has; in a closed one how many recorded ones have been taken.
+    /// In an open loop, the next unclaimed operation. In a closed loop, the number of recorded
+    /// operations claimed.
     taken: AtomicU64,
-    /// Recorded operations that began.
+    /// Number of recorded operations that have started.
     begun: AtomicU64,
     stopped: OnceLock<Instant>,
 }
 
-/// When an operation begins, or was to.
+/// The scheduled start of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Turn {
-    /// Its latency counts from here. In an open loop this may lie ahead.
+    /// The time from which its latency counts. In an open loop this may be in the future.
     pub(crate) from: Instant,
     pub(crate) is_recorded: bool,
 }
 
-impl Pace {
-    pub(crate) fn new(begin: Instant, warmup: Duration, extent: Extent, mode: Mode) -> Pace {
+impl Schedule {
+    pub(crate) fn new(begin: Instant, warmup: Duration, extent: Extent, mode: Mode) -> Schedule {
         let record_from = begin + warmup;
         let (end, count) = match extent {
             Extent::Duration(duration) => (Some(record_from + duration), None),
@@ -48,7 +50,7 @@ impl Pace {
             Mode::Max => None,
             Mode::Rate(rate) => Some(rate),
         };
-        Pace {
+        Schedule {
             begin,
             record_from,
             end,
@@ -60,27 +62,27 @@ impl Pace {
         }
     }
 
-    /// When recording begins.
+    /// Returns when recording starts.
     pub(crate) fn record_from(&self) -> Instant {
         self.record_from
     }
 
-    /// Whether operations are due by the clock.
+    /// Returns whether this is an open loop.
     pub(crate) fn is_open(&self) -> bool {
         self.rate.is_some()
     }
 
-    /// Nothing begins any more.
+    /// Stops the round: no further operations start.
     pub(crate) fn stop(&self, now: Instant) {
         let _ = self.stopped.set(now);
     }
 
-    /// Whether nothing begins any more.
+    /// Returns whether the round was stopped or its time is up.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         self.stopped.get().is_some() || self.end.is_some_and(|end| now >= end)
     }
 
-    /// What this worker does next; none: it is over.
+    /// Claims the next operation. Returns `None` if the round is over.
     pub(crate) fn next(&self, now: Instant) -> Option<Turn> {
         if self.is_over(now) {
             return None;
@@ -92,7 +94,8 @@ impl Pace {
         self.turn(ticket, rate)
     }
 
-    /// One more to begin together with what is about to; none: nothing is due yet, or it is over.
+    /// Claims one more operation for the current batch. Returns `None` if none is due yet or the
+    /// round is over.
     pub(crate) fn another(&self, now: Instant) -> Option<Turn> {
         let Some(rate) = self.rate else {
             return self.next(now);
@@ -108,12 +111,13 @@ impl Pace {
         }
     }
 
-    /// Recorded operations begin now.
+    /// Counts recorded operations that are starting now.
     pub(crate) fn begin(&self, operations: u64) {
         self.begun.fetch_add(operations, Ordering::Relaxed);
     }
 
-    /// Recorded operations of an open loop that were due before `now` and never began.
+    /// Returns the number of recorded operations of an open loop that were due before `now` but
+    /// never started.
     pub(crate) fn not_begun(&self, now: Instant) -> u64 {
         let Some(rate) = self.rate else { return 0 };
         let until = self.stopped.get().copied().unwrap_or(now);
@@ -121,7 +125,7 @@ impl Pace {
         let due = self.due_before(until, rate);
         let due = due.saturating_sub(self.first_recorded(rate));
         let due = match self.count {
-            // To the end of a count all begin, however late.
+            // With a count, all operations are expected to start, however late.
             Some(count) if self.stopped.get().is_none() => count,
             Some(count) => due.min(count),
             None => due,
@@ -159,7 +163,7 @@ impl Pace {
         self.due_before(self.record_from, rate)
     }
 
-    /// How many operations are due before `moment`: also the number of the first that is not.
+    /// Returns the number of operations due before `moment`, which is also the index of the next.
     fn due_before(&self, moment: Instant, rate: u64) -> u64 {
         let nanos = moment.saturating_duration_since(self.begin).as_nanos();
         (nanos * u128::from(rate)).div_ceil(NANOS) as u64
@@ -172,86 +176,85 @@ mod tests {
 
     const MILLI: Duration = Duration::from_millis(1);
 
-    fn open(warmup: Duration, extent: Extent, rate: u64) -> (Pace, Instant) {
+    fn open(warmup: Duration, extent: Extent, rate: u64) -> (Schedule, Instant) {
         let begin = Instant::now();
-        (Pace::new(begin, warmup, extent, Mode::Rate(rate)), begin)
+        (
+            Schedule::new(begin, warmup, extent, Mode::Rate(rate)),
+            begin,
+        )
     }
 
-    /// Takes turns that are due at `now` as one worker does, and begins them.
-    fn serve(pace: &Pace, now: Instant) -> Vec<Turn> {
+    /// Claims and starts all operations that are due at `now`, like a worker.
+    fn serve(schedule: &Schedule, now: Instant) -> Vec<Turn> {
         let mut turns = Vec::new();
-        while let Some(turn) = pace.another(now) {
-            pace.begin(u64::from(turn.is_recorded));
+        while let Some(turn) = schedule.another(now) {
+            schedule.begin(u64::from(turn.is_recorded));
             turns.push(turn);
         }
         turns
     }
 
-    /// Lost without it: a target that stands still for a second is recorded as one slow operation (coordinated omission).
+    /// Verifies that a stall is not recorded as a single slow operation (coordinated omission).
     #[test]
-    fn what_is_late_counts_from_when_it_was_due() {
+    fn latency_counts_from_due_time() {
         let second = Extent::Duration(MILLI * 1000);
-        let (pace, begin) = open(Duration::ZERO, second, 1000);
-        let first = pace.next(begin).unwrap();
-        pace.begin(1);
+        let (schedule, begin) = open(Duration::ZERO, second, 1000);
+        let first = schedule.next(begin).unwrap();
+        schedule.begin(1);
         assert_eq!((first.from, first.is_recorded), (begin, true));
-        // It takes half a second; then all that was due meanwhile is served, each with the latency it has by now.
+        // The first operation takes half a second. All that became due meanwhile then start late.
         let back = begin + MILLI * 500;
-        let turns = serve(&pace, back);
+        let turns = serve(&schedule, back);
         let late: Vec<Duration> = turns.iter().map(|turn| back - turn.from).collect();
         assert_eq!(turns.len(), 500);
         assert_eq!((late[0], late[499]), (MILLI * 499, Duration::ZERO));
-        assert_eq!(pace.another(back), None);
-        // The next is due in a millisecond, and nobody else takes it.
-        assert_eq!(pace.next(back).unwrap().from, back + MILLI);
-        assert_eq!(pace.next(back).unwrap().from, back + MILLI * 2);
+        assert_eq!(schedule.another(back), None);
+        // The next is due in a millisecond, and each is claimed only once.
+        assert_eq!(schedule.next(back).unwrap().from, back + MILLI);
+        assert_eq!(schedule.next(back).unwrap().from, back + MILLI * 2);
     }
 
-    /// Lost without it: what a target is too slow for vanishes from the result.
     #[test]
-    fn what_never_began_is_counted() {
-        let (pace, begin) = open(MILLI * 100, Extent::Duration(MILLI * 1000), 1000);
-        let warm = serve(&pace, begin + MILLI * 300);
+    fn unstarted_operations_are_counted() {
+        let (schedule, begin) = open(MILLI * 100, Extent::Duration(MILLI * 1000), 1000);
+        let warm = serve(&schedule, begin + MILLI * 300);
         assert_eq!(warm.iter().filter(|turn| turn.is_recorded).count(), 201);
         assert_eq!(warm.len(), 301);
         let end = begin + MILLI * 1100;
-        assert!(!pace.is_over(end - MILLI) && pace.is_over(end));
-        assert_eq!(pace.next(end), None);
-        assert_eq!(pace.not_begun(end + MILLI * 50), 1000 - 201);
+        assert!(!schedule.is_over(end - MILLI) && schedule.is_over(end));
+        assert_eq!(schedule.next(end), None);
+        assert_eq!(schedule.not_begun(end + MILLI * 50), 1000 - 201);
     }
 
-    /// Lost without it: a run that was interrupted reports operations that it never offered.
     #[test]
-    fn a_stop_ends_the_offer() {
-        let (pace, begin) = open(Duration::ZERO, Extent::Count(1000), 1000);
-        serve(&pace, begin + MILLI * 9);
-        pace.stop(begin + MILLI * 20);
-        assert_eq!(pace.next(begin + MILLI * 20), None);
-        assert_eq!(pace.not_begun(begin + MILLI * 500), 10);
+    fn operations_due_after_stop_are_not_counted() {
+        let (schedule, begin) = open(Duration::ZERO, Extent::Count(1000), 1000);
+        serve(&schedule, begin + MILLI * 9);
+        schedule.stop(begin + MILLI * 20);
+        assert_eq!(schedule.next(begin + MILLI * 20), None);
+        assert_eq!(schedule.not_begun(begin + MILLI * 500), 10);
     }
 
-    /// Lost without it: a count in an open loop gives fewer or more operations than were asked for.
     #[test]
-    fn a_count_is_kept_however_late() {
-        let (pace, begin) = open(MILLI * 10, Extent::Count(30), 1000);
-        let turns = serve(&pace, begin + MILLI * 5000);
+    fn open_loop_completes_count_however_late() {
+        let (schedule, begin) = open(MILLI * 10, Extent::Count(30), 1000);
+        let turns = serve(&schedule, begin + MILLI * 5000);
         assert_eq!(turns.iter().filter(|turn| turn.is_recorded).count(), 30);
         assert_eq!(turns.len(), 40);
-        assert_eq!(pace.next(begin + MILLI * 5000), None);
-        assert_eq!(pace.not_begun(begin + MILLI * 5000), 0);
+        assert_eq!(schedule.next(begin + MILLI * 5000), None);
+        assert_eq!(schedule.not_begun(begin + MILLI * 5000), 0);
     }
 
-    /// Lost without it: a closed loop records its warm-up, or more operations than its count.
     #[test]
-    fn a_closed_loop_begins_when_it_is_free() {
+    fn closed_loop_records_count_after_warmup() {
         let begin = Instant::now();
-        let pace = Pace::new(begin, MILLI * 10, Extent::Count(2), Mode::Max);
-        let at = |now| pace.next(now).map(|turn| (turn.from, turn.is_recorded));
+        let schedule = Schedule::new(begin, MILLI * 10, Extent::Count(2), Mode::Max);
+        let at = |now| schedule.next(now).map(|turn| (turn.from, turn.is_recorded));
         let (warm, recorded) = (begin + MILLI, begin + MILLI * 10);
         assert_eq!(at(warm), Some((warm, false)));
         assert_eq!(at(recorded), Some((recorded, true)));
         assert_eq!(at(recorded), Some((recorded, true)));
         assert_eq!(at(recorded), None);
-        assert_eq!(pace.not_begun(recorded), 0);
+        assert_eq!(schedule.not_begun(recorded), 0);
     }
 }
