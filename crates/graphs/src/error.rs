@@ -1,46 +1,46 @@
-//! The errors of a folder of results, each with a remedy.
+//! Errors in reading results and writing charts.
 
 use std::path::{Path, PathBuf};
 
-/// Why nothing was drawn.
+/// The reason why the charts could not be produced.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Nothing to draw.
+    /// The directory contains no results.
     #[error(
-        "{} holds no results: run `rkv bench --test-dir {}` first, or name the folder of a run",
+        "{} contains no results: run `rkv bench --test-dir {}` first, or pass the directory of a run",
         .0.display(), .0.display()
     )]
     NoResults(PathBuf),
-    /// A file is not what a bench writes.
+    /// A result file is malformed.
     #[error(
-        "{}: {what}; run the bench again, or move this file away to draw the others",
+        "{}: {what}; rerun the benchmark, or remove this file to chart the others",
         file.display()
     )]
     Broken {
-        /// Which.
+        /// The file.
         file: PathBuf,
-        /// Where in it, and what was expected.
+        /// The location of the error and the expected content.
         what: String,
     },
-    /// The system does not give a file or folder.
-    #[error("{} cannot be read: {error}", file.display())]
+    /// A file or directory could not be read.
+    #[error("failed to read {}: {error}", file.display())]
     Read {
-        /// Which.
+        /// Its path.
         file: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// The system does not take a file or folder.
-    #[error("{} cannot be written: {error}; name another folder for the figures", file.display())]
+    /// A file or directory could not be written.
+    #[error("failed to write {}: {error}; choose another output directory", file.display())]
     Write {
-        /// Which.
+        /// Its path.
         file: PathBuf,
-        /// What the system says.
+        /// The I/O error.
         error: std::io::Error,
     },
-    /// The library that draws gave up: a mistake of ours.
-    #[error("a figure cannot be drawn: {0}")]
+    /// The plotting library failed, which indicates a bug in this crate.
+    #[error("failed to render a chart: {0}")]
     Draw(String),
 }
 

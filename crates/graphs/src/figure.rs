@@ -1,7 +1,10 @@
-//! A graph as values: titles, axes, lines, dots, marks.
+//! The data model of a chart ("figure"): titles, axes, series and event marks.
 //!
-//! [`scale`] places values and ticks on an axis · [`layout`] places the parts · `pen` draws strokes on a surface · `paint`
-//! draws the parts · `file` writes PNG and SVG.
+//! - [`scale`]: maps values to axis positions and chooses ticks.
+//! - [`layout`]: positions the parts of a chart.
+//! - `pen`: drawing primitives.
+//! - `paint`: renders a chart with those primitives.
+//! - [`file`](mod@file): writes PNG and SVG files.
 
 pub mod file;
 pub mod layout;
@@ -11,91 +14,91 @@ pub mod scale;
 
 use scale::Scale;
 
-/// A figure: one panel or several side by side, which share the legend.
+/// A chart: one or more panels side by side, with a shared legend.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Figure {
-    /// What was measured.
+    /// The title.
     pub title: String,
-    /// How, on what: a line each, cut where the figure ends.
+    /// One line each, truncated to the chart's width.
     pub subtitles: Vec<String>,
-    /// The plots.
+    /// The panels, from left to right.
     pub panels: Vec<Panel>,
 }
 
-/// One plot.
+/// One plot area with its axes.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Panel {
-    /// What this one is of, where there are several.
+    /// The panel's heading, if the chart has several panels.
     pub heading: Option<String>,
-    /// Below.
+    /// The horizontal axis.
     pub x: Axis,
-    /// At the left.
+    /// The vertical axis.
     pub y: Axis,
-    /// What is shown; later ones lie on top.
+    /// The data. Later series are drawn on top.
     pub series: Vec<Series>,
-    /// What happened meanwhile.
+    /// The events to mark.
     pub marks: Vec<Mark>,
 }
 
 /// An axis.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Axis {
-    /// What it measures, with its unit unless each tick has one.
+    /// The title, including the unit unless the tick labels show it.
     pub title: String,
-    /// From values to places.
+    /// The mapping from values to positions.
     pub scale: Scale,
 }
 
-/// One line, or one cloud of dots.
+/// One line or scatter plot.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Series {
-    /// Its name in the legend.
+    /// The name in the legend.
     pub name: String,
-    /// How it looks.
+    /// How the points are drawn.
     pub shape: Shape,
-    /// Its colour; that of a cloud's legend.
+    /// The colour. A scatter plot uses [`SHADES`] instead.
     pub color: Color,
-    /// Points (x, y).
+    /// The points, as (x, y).
     pub points: Vec<(f64, f64)>,
 }
 
-/// How a series looks.
+/// How a series is drawn.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Shape {
-    /// A line from point to point.
+    /// A line through the points.
     Line(Stroke),
-    /// A line with a ring at each point: full where it holds, open where it does not.
+    /// A line with a circle at each point: filled if its flag is true, otherwise hollow.
     Rings(Vec<bool>),
-    /// A step a point, from the one before to its x; filled down to the axis.
+    /// A step chart, filled down to the axis. Each step extends from the previous point's x.
     Steps,
-    /// Dots, each with the number of operations that it stands for.
+    /// A scatter plot, with the number of operations that each dot represents.
     Cloud(Vec<u32>),
 }
 
-/// How a line is drawn, so that it is told from others without its colour.
+/// A line style, which distinguishes lines without relying on colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stroke {
-    /// Without gaps.
+    /// A solid line.
     Solid,
-    /// With gaps.
+    /// A dashed line.
     Dashed,
 }
 
-/// Something that happened: a line across the plot with a word above it.
+/// An event, drawn as a vertical line with a label above it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Mark {
-    /// Where on the x axis.
+    /// The value on the x axis.
     pub at: f64,
-    /// What.
+    /// The label.
     pub label: String,
 }
 
-/// Red, green, blue.
+/// An RGB colour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Color(pub u8, pub u8, pub u8);
 
-/// Colours that colour-blind people can tell apart (Okabe and Ito, "Color Universal Design", 2008).
-#[allow(missing_docs, reason = "each is a colour")]
+/// A colour-blind-safe palette (Okabe and Ito, "Color Universal Design", 2008).
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 impl Color {
     pub const BLACK: Color = Color(0x22, 0x22, 0x22);
     pub const BLUE: Color = Color(0x00, 0x72, 0xb2);
@@ -106,7 +109,7 @@ impl Color {
     pub const GREY: Color = Color(0x77, 0x77, 0x77);
 }
 
-/// Shades of a cloud: one operation, up to ten, a hundred, a thousand, more.
+/// The shades of dots that represent at least 1, 10, 100, 1,000 and 10,000 operations.
 pub const SHADES: [Color; 5] = [
     Color(0xa6, 0xcb, 0xe3),
     Color(0x6d, 0xae, 0xd5),
@@ -115,7 +118,7 @@ pub const SHADES: [Color; 5] = [
     Color(0x08, 0x30, 0x6b),
 ];
 
-/// The shade of a dot that stands for so many.
+/// Returns the shade of a dot that represents `count` operations.
 pub fn shade(count: u32) -> Color {
     let decade = count.max(1).ilog10() as usize;
     SHADES[decade.min(SHADES.len() - 1)]

@@ -1,9 +1,15 @@
-//! Draws what `rkv bench` wrote: a folder of results becomes graphs, each as PNG and as SVG.
+//! Renders the results of `rkv bench` as PNG and SVG charts.
 //!
-//! A graph is composed as plain values first and then drawn, so tests look at values and not at pixels.
+//! Each chart is first built as plain data and then rendered, so tests can check values instead of
+//! pixels.
 //!
-//! In reading order: [`results`] reads a folder · [`plots`] one kind of graph a file · [`thin`] shows a million operations
-//! on a few thousand dots · [`figure`] what a graph is, its layout and its drawing · [`error`].
+//! Modules, in reading order:
+//!
+//! - [`results`]: reads a result directory.
+//! - [`plots`]: builds the charts, with one submodule per kind.
+//! - [`thin`]: reduces a million operations to a few thousand dots.
+//! - [`figure`]: the chart model, its layout and its rendering.
+//! - [`error`]: error types.
 
 pub mod error;
 pub mod figure;
@@ -16,7 +22,8 @@ use std::path::{Path, PathBuf};
 pub use error::Error;
 pub use results::Results;
 
-/// Draws all that the results of `from` give, into `into`: the files, as they were written.
+/// Renders all charts for the results in `from` into the directory `into`. Returns the paths of the
+/// files in the order written.
 pub fn draw(from: &Path, into: &Path) -> Result<Vec<PathBuf>, Error> {
     let results = Results::read(from)?;
     std::fs::create_dir_all(into).map_err(|error| Error::write(into, error))?;

@@ -1,18 +1,19 @@
-//! `rkv-graphs [RESULT_DIR] [OUT_DIR]`: what `scripts/graphs` runs.
+//! `rkv-graphs [RESULT_DIR] [OUT_DIR]`, the program that `scripts/graphs` runs.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Parser;
 
-/// Draws the results of `rkv bench` as PNG and SVG.
+/// Render the results of `rkv bench` as PNG and SVG charts.
 #[derive(Parser)]
 #[command(name = "scripts/graphs", version)]
 struct Arguments {
-    /// What `rkv bench --test-dir` wrote. Subfolders that were each run at a rate make one more figure.
+    /// Directory written by `rkv bench --test-dir`. Subdirectories with fixed-rate runs add a chart
+    /// of latency against load.
     #[arg(default_value = "tests")]
     result_dir: PathBuf,
-    /// Where the figures go.
+    /// Output directory for the charts.
     #[arg(default_value = "benchmark_graphs")]
     out_dir: PathBuf,
 }

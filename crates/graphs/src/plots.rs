@@ -1,21 +1,27 @@
-//! Composes the graphs of a folder of results.
+//! Builds the charts for a result directory.
 //!
-//! Of each operation, as far as its files are there: `single` latency of single operations over time · `throughput` over
-//! time · `percentiles` of latency over time · `curve` the percentile curve. Of subfolders: `load` latency against
-//! offered load. `told` is what titles say of the run.
+//! Each operation type gets those charts for which its files exist:
+//!
+//! - `single`: the latency of individual operations over time.
+//! - `throughput`: operations per second over time.
+//! - `percentiles`: latency percentiles over time.
+//! - `curve`: the percentile curve of the whole run.
+//!
+//! `load` charts latency against offered load, from the runs in subdirectories. `subtitles`
+//! describes the run under each title.
 
 mod curve;
 mod load;
 mod percentiles;
 mod single;
+mod subtitles;
 mod throughput;
-mod told;
 
 use crate::figure::scale::{Scale, Unit};
 use crate::figure::{Axis, Figure, Mark};
 use crate::results::Results;
 
-/// Names of files, without their ending, and what they show.
+/// Returns all charts, each with its file name without an extension.
 pub fn all(results: &Results) -> Vec<(String, Figure)> {
     let mut figures = Vec::new();
     for operation in &results.operations {
@@ -43,8 +49,8 @@ pub fn all(results: &Results) -> Vec<(String, Figure)> {
     figures
 }
 
-/// Latencies below this are drawn at it: a logarithmic axis has no zero.
-const LEAST_US: f64 = 0.1;
+/// Minimum latency to draw, because a logarithmic axis has no zero.
+const MIN_LATENCY_US: f64 = 0.1;
 
 fn latency_axis(title: &str, latencies: impl Iterator<Item = f64>) -> Axis {
     Axis {
@@ -53,15 +59,16 @@ fn latency_axis(title: &str, latencies: impl Iterator<Item = f64>) -> Axis {
     }
 }
 
-/// To the end, or to the whole second that it all but reached: the last tick of a minute is 60, though its last operation
-/// was at 59.99; and one at 60.01 adds no empty second.
+/// Returns a time axis up to `until_s`, rounded up to a whole second unless that adds a nearly
+/// empty one. A run that ends at 59.99 s thus gets a tick at 60, and one that ends at 60.01 s is
+/// not extended to 61.
 fn time_axis(until_s: f64) -> Axis {
     let whole = match until_s > 5.0 {
         true => (until_s - 0.2).ceil(),
         false => 0.0,
     };
     Axis {
-        title: "Time since the run began (s)".to_owned(),
+        title: "Time since start (s)".to_owned(),
         scale: Scale::up_to(until_s.max(whole), Unit::Count),
     }
 }

@@ -1,9 +1,11 @@
-//! Reads a folder of results.
+//! Reads a result directory.
 //!
-//! A file that is missing is a figure less; a file that is not what a bench writes is an error that names it.
+//! A missing file only omits the charts that need it. A malformed file is an error that names it.
 //!
-//! [`summary`] the run as a whole · `rows` CSV · [`operation`] the files of one operation · [`events`] what happened
-//! meanwhile.
+//! - [`summary`]: the summary of the run.
+//! - `rows`: CSV parsing.
+//! - [`operation`]: the files of one operation type.
+//! - [`events`]: events during the run.
 
 pub mod events;
 pub mod operation;
@@ -18,41 +20,42 @@ use events::Event;
 use operation::Operation;
 use summary::Summary;
 
-/// A run, and runs at other rates in its subfolders.
+/// The results of a run, and of the fixed-rate runs in its subdirectories.
 #[derive(Debug, Clone)]
 pub struct Results {
-    /// What `summary.json` says; none of a bench that was killed.
+    /// The contents of `summary.json`; `None` if the benchmark was killed before writing it.
     pub summary: Option<Summary>,
-    /// Operations with files of their own, by name.
+    /// The operation types that have result files, sorted by name.
     pub operations: Vec<Operation>,
-    /// What happened during the run, in the order of time.
+    /// The events during the run, in chronological order.
     pub events: Vec<Event>,
-    /// Runs in subfolders that were each made at a rate, the lowest rate first.
+    /// The fixed-rate runs in subdirectories, in ascending order of rate.
     pub at_rates: Vec<Summary>,
 }
 
 impl Results {
-    /// Reads all that is there; an error when that is nothing.
-    pub fn read(folder: &Path) -> Result<Results, Error> {
-        let files = entries(folder)?;
+    /// Reads all results in `dir`. Fails if there are none or a file is malformed.
+    pub fn read(dir: &Path) -> Result<Results, Error> {
+        let files = entries(dir)?;
         let names = files.iter().filter_map(|path| path.file_name()?.to_str());
         let operations: BTreeSet<&str> = names.filter_map(operation::named_by).collect();
         let operations = operations
             .into_iter()
-            .map(|name| Operation::read(folder, name));
+            .map(|name| Operation::read(dir, name));
         let results = Results {
-            summary: Summary::read(&folder.join("summary.json"))?,
+            summary: Summary::read(&dir.join("summary.json"))?,
             operations: operations.collect::<Result<_, Error>>()?,
-            events: events::read(&folder.join("events.csv"))?,
+            events: events::read(&dir.join("events.csv"))?,
             at_rates: at_rates(&files)?,
         };
         if results.operations.is_empty() && results.at_rates.is_empty() {
-            return Err(Error::NoResults(folder.to_owned()));
+            return Err(Error::NoResults(dir.to_owned()));
         }
         Ok(results)
     }
 
-    /// When the run began, in microseconds of Unix time. Without a summary: when the first thing was seen.
+    /// Returns the start of the run in Unix microseconds. Without a summary, uses the time of the
+    /// earliest operation.
     pub fn started_us(&self) -> i64 {
         let first_seen = || {
             let operations = self.operations.iter();
@@ -69,12 +72,12 @@ impl Results {
     }
 }
 
-fn entries(folder: &Path) -> Result<Vec<PathBuf>, Error> {
+fn entries(dir: &Path) -> Result<Vec<PathBuf>, Error> {
     let read = |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::NotFound => Error::NoResults(folder.to_owned()),
-        _ => Error::read(folder, error),
+        std::io::ErrorKind::NotFound => Error::NoResults(dir.to_owned()),
+        _ => Error::read(dir, error),
     };
-    let entries = std::fs::read_dir(folder).map_err(read)?;
+    let entries = std::fs::read_dir(dir).map_err(read)?;
     let paths = entries.map(|entry| Ok(entry?.path()));
     let mut paths = paths.collect::<std::io::Result<Vec<_>>>().map_err(read)?;
     paths.sort();
@@ -83,8 +86,8 @@ fn entries(folder: &Path) -> Result<Vec<PathBuf>, Error> {
 
 fn at_rates(paths: &[PathBuf]) -> Result<Vec<Summary>, Error> {
     let mut runs = Vec::new();
-    for folder in paths.iter().filter(|path| path.is_dir()) {
-        let summary = Summary::read(&folder.join("summary.json"))?;
+    for dir in paths.iter().filter(|path| path.is_dir()) {
+        let summary = Summary::read(&dir.join("summary.json"))?;
         let is_at_a_rate =
             |run: &Summary| run.offered_per_s.is_some() && !run.operations.is_empty();
         runs.extend(summary.filter(is_at_a_rate));

@@ -1,25 +1,26 @@
-//! Shows a million operations on a few thousand dots.
+//! Reduces a million operations to a few thousand dots.
 //!
-//! The plane is cut into cells about as large as a dot. Each cell that is not empty keeps one of its operations and their
-//! number. In every column the quickest and the slowest stay as they are: outliers are what one looks for.
+//! The plot is divided into cells about the size of a dot. Each non-empty cell keeps one operation
+//! and a count. The fastest and slowest operation of each column are always kept, because outliers
+//! matter most.
 
-/// How fine.
+/// The resolution of the grid.
 #[derive(Debug, Clone, Copy)]
 pub struct Grid {
-    /// Columns over all of the time.
+    /// Number of columns across the time range.
     pub columns: usize,
-    /// Rows over all of the latencies, which are laid out logarithmically.
+    /// Number of rows across the latency range, on a logarithmic scale.
     pub rows: usize,
 }
 
-/// An operation that stands for those around it.
+/// An operation that represents its cell.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Dot {
-    /// Its time.
+    /// The time.
     pub x: f64,
-    /// Its latency, more than 0.
+    /// The latency, which must be positive.
     pub y: f64,
-    /// Operations of its cell.
+    /// Number of operations in the cell.
     pub count: u32,
 }
 
@@ -30,14 +31,14 @@ struct Cell {
     count: u32,
 }
 
-/// Thins `points` (time, latency). At most one dot a cell, and one more a column.
+/// Reduces `points`, given as (time, latency), to at most one dot per cell plus one per column.
 pub fn thin(points: &[(f64, f64)], grid: Grid) -> Vec<Dot> {
-    let Some(place) = Place::of(points, grid) else {
+    let Some(cell_map) = CellMap::of(points, grid) else {
         return Vec::new();
     };
     let mut cells: Vec<Option<Cell>> = vec![None; grid.columns * grid.rows];
     for point in points {
-        let cell = &mut cells[place.cell(*point)];
+        let cell = &mut cells[cell_map.cell(*point)];
         let first = Cell {
             lowest: *point,
             highest: *point,
@@ -73,18 +74,18 @@ pub fn thin(points: &[(f64, f64)], grid: Grid) -> Vec<Dot> {
     dots
 }
 
-/// Which cell a point is in.
-struct Place {
+/// Maps points to cells.
+struct CellMap {
     grid: Grid,
     x: (f64, f64),
     y: (f64, f64),
 }
 
-impl Place {
-    fn of(points: &[(f64, f64)], grid: Grid) -> Option<Place> {
+impl CellMap {
+    fn of(points: &[(f64, f64)], grid: Grid) -> Option<CellMap> {
         let x = range(points.iter().map(|point| point.0))?;
         let y = range(points.iter().map(|point| point.1.log10()))?;
-        Some(Place { grid, x, y })
+        Some(CellMap { grid, x, y })
     }
 
     fn cell(&self, (x, y): (f64, f64)) -> usize {
@@ -97,39 +98,40 @@ impl Place {
 fn range(values: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
     values.fold(None, |range, value| match range {
         None => Some((value, value)),
-        Some((least, most)) => Some((least.min(value), most.max(value))),
+        Some((low, high)) => Some((low.min(value), high.max(value))),
     })
 }
 
-fn share(value: f64, (least, most): (f64, f64), parts: usize) -> usize {
-    let share = (value - least) / (most - least).max(f64::MIN_POSITIVE);
-    // a cast of a float saturates: 0 for what is below
+fn share(value: f64, (low, high): (f64, f64), parts: usize) -> usize {
+    let share = (value - low) / (high - low).max(f64::MIN_POSITIVE);
+    // A float-to-integer cast saturates, so values below the range map to 0.
     ((share * parts as f64) as usize).min(parts - 1)
 }
 
-/// The value below which `share` (0 to 1) of the sorted values are.
+/// Returns the `share` quantile (0 to 1) of `sorted`, or `None` if it is empty.
 pub fn quantile(sorted: &[f64], share: f64) -> Option<f64> {
     let last = sorted.len().checked_sub(1)?;
     let at = (share * sorted.len() as f64) as usize;
     sorted.get(at.min(last)).copied()
 }
 
-/// Of each of `parts` equal stretches of time that is not empty: its middle, and the quantile of its latencies.
+/// Splits the time range into `parts` equal buckets. Returns one line per quantile, with a point at
+/// the middle of each non-empty bucket.
 pub fn over_time(points: &[(f64, f64)], parts: usize, quantiles: &[f64]) -> Vec<Vec<(f64, f64)>> {
     let mut lines = vec![Vec::new(); quantiles.len()];
     let Some(span) = range(points.iter().map(|point| point.0)) else {
         return lines;
     };
-    let mut stretches = vec![Vec::new(); parts];
+    let mut buckets = vec![Vec::new(); parts];
     for (x, y) in points {
-        stretches[share(*x, span, parts)].push(*y);
+        buckets[share(*x, span, parts)].push(*y);
     }
     let step = (span.1 - span.0) / parts as f64;
-    for (at, stretch) in stretches.iter_mut().enumerate() {
-        stretch.sort_by(f64::total_cmp);
+    for (at, bucket) in buckets.iter_mut().enumerate() {
+        bucket.sort_by(f64::total_cmp);
         let middle = span.0 + (at as f64 + 0.5) * step;
         for (line, wanted) in lines.iter_mut().zip(quantiles) {
-            line.extend(quantile(stretch, *wanted).map(|value| (middle, value)));
+            line.extend(quantile(bucket, *wanted).map(|value| (middle, value)));
         }
     }
     lines
@@ -160,17 +162,16 @@ mod tests {
     }
 
     #[test]
-    fn the_extremes_of_every_column_stay() {
-        // Without this the one slow operation of a million, the one that matters, may be thinned away.
+    fn extremes_of_every_column_are_kept() {
         let points = million();
         let dots = thin(&points, GRID);
-        assert!(dots.len() <= 30_000, "{} dots are not thin", dots.len());
+        assert!(dots.len() <= 30_000, "too many dots: {}", dots.len());
         for extreme in [123_456, 654_321] {
             let (x, y) = points[extreme];
             assert!(dots.iter().any(|dot| (dot.x, dot.y) == (x, y)), "{x} {y}");
         }
-        let place = Place::of(&points, GRID).expect("there are points");
-        let column = |x| share(x, place.x, GRID.columns);
+        let cell_map = CellMap::of(&points, GRID).expect("there are points");
+        let column = |x| share(x, cell_map.x, GRID.columns);
         let mut kept = vec![(f64::MAX, f64::MIN); GRID.columns];
         let widen = |range: &mut (f64, f64), y: f64| *range = (range.0.min(y), range.1.max(y));
         dots.iter()
@@ -183,8 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_is_counted() {
-        // Without this the shade of a dot says something else than how many it stands for.
+    fn dot_counts_all_operations_of_its_cell() {
         let points: Vec<(f64, f64)> = (0..1000).map(|_| (1.0, 7.0)).collect();
         let dots = thin(&points, GRID);
         let one = Dot {
@@ -197,8 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_of_each_stretch() {
-        // Without this the line through the dots is not their median.
+    fn quantiles_are_computed_per_bucket() {
         let points: Vec<(f64, f64)> = (0..100)
             .map(|at| (f64::from(at), f64::from(at % 50)))
             .collect();

@@ -1,4 +1,4 @@
-//! Tests which files a folder of results becomes, of which size and with which words.
+//! Tests the names, dimensions and texts of the generated charts.
 
 mod sample;
 
@@ -8,13 +8,12 @@ use std::path::Path;
 use rkv_graphs::{Error, draw};
 
 #[test]
-fn a_run_with_events_becomes_every_figure() {
-    // Without this a bench's results are numbers in files that nobody looks at.
-    let folder = tempfile::tempdir().expect("a folder");
-    sample::Run::default().write(folder.path());
-    let out = folder.path().join("figures");
-    let mut written: Vec<String> = draw(folder.path(), &out)
-        .expect("it draws")
+fn run_with_events_produces_all_charts() {
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    sample::Run::default().write(dir.path());
+    let out = dir.path().join("figures");
+    let mut written: Vec<String> = draw(dir.path(), &out)
+        .expect("failed to render")
         .iter()
         .map(|path| name(path))
         .collect();
@@ -33,43 +32,43 @@ fn a_run_with_events_becomes_every_figure() {
     expected.sort();
     assert_eq!(written, expected);
     for file in &written {
-        looks_right(&out.join(file));
+        assert_valid_image(&out.join(file));
     }
     for figure in ["latency_put", "latency_put_single", "throughput_put_single"] {
-        let svg = fs::read_to_string(out.join(format!("{figure}.svg"))).expect("it is text");
+        let svg =
+            fs::read_to_string(out.join(format!("{figure}.svg"))).expect("failed to read the SVG");
         for word in [
             "node2 killed",
             "node2 back, its hints drain",
             "target rkv 0.1.0",
         ] {
-            assert!(svg.contains(word), "{figure} does not say {word:?}");
+            assert!(svg.contains(word), "{figure} does not contain {word:?}");
         }
     }
-    let svg = fs::read_to_string(out.join("percentiles_put.svg")).expect("it is text");
+    let svg = fs::read_to_string(out.join("percentiles_put.svg")).expect("failed to read the SVG");
     assert!(
         svg.contains("99.99 %") && svg.contains("max"),
-        "the nines are named"
+        "the percentile labels are missing"
     );
 }
 
 #[test]
-fn runs_at_rates_become_one_figure() {
-    // Without this nobody sees where latency leaves the ground.
-    let folder = tempfile::tempdir().expect("a folder");
+fn fixed_rate_runs_produce_one_load_chart() {
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
     for rate in [1_000.0, 2_000.0, 4_000.0, 8_000.0, 12_000.0] {
         let run = sample::Run {
             offered_per_s: Some(rate),
             done_per_s: f64::min(rate, 9_000.0),
             operations: 200,
         };
-        run.write(&folder.path().join(format!("rate-{rate}")));
+        run.write(&dir.path().join(format!("rate-{rate}")));
     }
-    let out = folder.path().join("figures");
-    let written = draw(folder.path(), &out).expect("it draws");
+    let out = dir.path().join("figures");
+    let written = draw(dir.path(), &out).expect("failed to render");
     let names: Vec<String> = written.iter().map(|path| name(path)).collect();
     assert_eq!(names, ["load_latency.png", "load_latency.svg"]);
-    written.iter().for_each(|file| looks_right(file));
-    let svg = fs::read_to_string(&written[1]).expect("it is text");
+    written.iter().for_each(|file| assert_valid_image(file));
+    let svg = fs::read_to_string(&written[1]).expect("failed to read the SVG");
     for word in [
         "5 runs",
         ">\nget\n<",
@@ -77,15 +76,14 @@ fn runs_at_rates_become_one_figure() {
         "99.9th percentile",
         "12k",
     ] {
-        assert!(svg.contains(word), "it does not say {word:?}");
+        assert!(svg.contains(word), "the chart does not contain {word:?}");
     }
 }
 
 #[test]
-fn what_is_there_is_drawn() {
-    // Without this a bench that was killed, or that had only reads, gives no figure at all.
-    let folder = tempfile::tempdir().expect("a folder");
-    sample::Run::default().write(folder.path());
+fn missing_files_omit_only_their_charts() {
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    sample::Run::default().write(dir.path());
     for gone in [
         "summary.json",
         "put_single.csv",
@@ -93,9 +91,9 @@ fn what_is_there_is_drawn() {
         "put.hgrm.csv",
         "get.hgrm.csv",
     ] {
-        fs::remove_file(folder.path().join(gone)).expect("it was there");
+        fs::remove_file(dir.path().join(gone)).expect("failed to delete the file");
     }
-    let written = draw(folder.path(), &folder.path().join("figures")).expect("it draws");
+    let written = draw(dir.path(), &dir.path().join("figures")).expect("failed to render");
     let names: Vec<String> = written.iter().map(|path| name(path)).collect();
     assert_eq!(
         names,
@@ -111,14 +109,13 @@ fn what_is_there_is_drawn() {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_what_to_do() {
-    // Without this a torn file is drawn as if the run had ended there.
-    let folder = tempfile::tempdir().expect("a folder");
-    let nothing = draw(folder.path(), folder.path()).expect_err("nothing to draw");
+fn missing_or_malformed_results_are_reported_by_name() {
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    let nothing = draw(dir.path(), dir.path()).expect_err("nothing to draw");
     assert!(matches!(nothing, Error::NoResults(_)), "{nothing}");
     assert!(nothing.to_string().contains("rkv bench"), "{nothing}");
-    let absent = folder.path().join("absent");
-    let absent = draw(&absent, folder.path()).expect_err("no folder");
+    let absent = dir.path().join("absent");
+    let absent = draw(&absent, dir.path()).expect_err("the directory is missing");
     assert!(absent.to_string().contains("absent"), "{absent}");
 
     let header = "timestamp,unit,microseconds\n";
@@ -132,7 +129,7 @@ fn what_is_wrong_is_named_with_what_to_do() {
         (
             "put_single.csv",
             format!("{header}17,microsecond,x\n"),
-            "line 2: microseconds is no number",
+            "line 2: microseconds is not a number",
         ),
         (
             "put_single.csv",
@@ -156,24 +153,22 @@ fn what_is_wrong_is_named_with_what_to_do() {
         ),
         ("summary.json", "{\"started\":".to_owned(), "summary"),
     ] {
-        let folder = tempfile::tempdir().expect("a folder");
-        sample::Run::default().write(folder.path());
-        fs::write(folder.path().join(file), content).expect("it is written");
-        let error = draw(folder.path(), folder.path())
-            .expect_err(what)
-            .to_string();
+        let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+        sample::Run::default().write(dir.path());
+        fs::write(dir.path().join(file), content).expect("failed to write the file");
+        let error = draw(dir.path(), dir.path()).expect_err(what).to_string();
         assert!(error.contains(file), "{error} does not name {file}");
-        assert!(error.contains(what), "{error} does not say {what:?}");
+        assert!(error.contains(what), "{error} does not contain {what:?}");
     }
 }
 
 fn name(path: &Path) -> String {
-    let name = path.file_name().expect("a file");
+    let name = path.file_name().expect("the path has a file name");
     name.to_string_lossy().into_owned()
 }
 
-fn looks_right(file: &Path) {
-    let bytes = fs::read(file).expect("it was written");
+fn assert_valid_image(file: &Path) {
+    let bytes = fs::read(file).expect("failed to read the chart");
     if file.extension().is_some_and(|end| end == "svg") {
         let text = String::from_utf8(bytes).expect("SVG is text");
         assert!(
@@ -184,9 +179,9 @@ fn looks_right(file: &Path) {
         return;
     }
     let decoder = png::Decoder::new(std::io::Cursor::new(bytes));
-    let mut reader = decoder.read_info().expect("it is a PNG");
-    let mut pixels = vec![0; reader.output_buffer_size().expect("it has a size")];
-    let info = reader.next_frame(&mut pixels).expect("it is whole");
+    let mut reader = decoder.read_info().expect("invalid PNG header");
+    let mut pixels = vec![0; reader.output_buffer_size().expect("invalid PNG size")];
+    let info = reader.next_frame(&mut pixels).expect("invalid PNG data");
     assert_eq!((info.width, info.height), (1600, 900), "{file:?}");
     let inked = pixels.chunks(3).filter(|pixel| pixel != &[255, 255, 255]);
     assert!(inked.count() > 10_000, "{file:?} is empty");

@@ -1,4 +1,4 @@
-//! Writes a graph as PNG and SVG.
+//! Writes a chart as PNG and SVG.
 
 use std::fs::File;
 use std::io::BufWriter;
@@ -9,58 +9,58 @@ use plotters::prelude::*;
 use super::Figure;
 use super::layout::{SIZE, layout};
 use super::paint::paint;
-use super::pen::{self, FINER, Letters, Pen};
+use super::pen::{self, FontMetrics, Pen, SUPERSAMPLING};
 use crate::error::Error;
 
-/// Writes `path` with the endings .png and .svg.
+/// Writes `path` with the extensions `.png` and `.svg`, and returns both paths.
 pub(crate) fn save(figure: &Figure, path: &Path) -> Result<[PathBuf; 2], Error> {
-    let with_ending = |ending: &str| {
+    let with_extension = |extension: &str| {
         let mut name = path.as_os_str().to_owned();
-        name.push(ending);
+        name.push(extension);
         PathBuf::from(name)
     };
-    let (png, svg) = (with_ending(".png"), with_ending(".svg"));
+    let (png, svg) = (with_extension(".png"), with_extension(".svg"));
     write_png(&png, &pixels(figure)?)?;
-    std::fs::write(&svg, vectors(figure)?).map_err(|error| Error::write(&svg, error))?;
+    std::fs::write(&svg, render_svg(figure)?).map_err(|error| Error::write(&svg, error))?;
     Ok([png, svg])
 }
 
-fn fine_size() -> (u32, u32) {
-    (SIZE.0 * FINER, SIZE.1 * FINER)
+fn supersampled_size() -> (u32, u32) {
+    (SIZE.0 * SUPERSAMPLING, SIZE.1 * SUPERSAMPLING)
 }
 
-/// The figure's pixels, three bytes each.
+/// Renders the chart as RGB pixels.
 fn pixels(figure: &Figure) -> Result<Vec<u8>, Error> {
-    let (width, height) = fine_size();
-    let mut fine = vec![0xff; (width * height * 3) as usize];
+    let (width, height) = supersampled_size();
+    let mut large = vec![0xff; (width * height * 3) as usize];
     {
-        let surface = BitMapBackend::with_buffer(&mut fine, (width, height)).into_drawing_area();
+        let surface = BitMapBackend::with_buffer(&mut large, (width, height)).into_drawing_area();
         let pen = Pen {
             surface: &surface,
-            letters: Letters::PIXELS,
+            metrics: FontMetrics::PIXELS,
         };
         paint(&pen, figure, &layout(figure, &pen::width))?;
         surface.present().map_err(pen::failed)?;
     }
-    Ok(coarse(&fine, width as usize))
+    Ok(downsample(&large, width as usize))
 }
 
-/// Makes one pixel of several: their mean.
-fn coarse(fine: &[u8], width: usize) -> Vec<u8> {
-    let finer = FINER as usize;
+/// Downsamples the supersampled image by averaging.
+fn downsample(large: &[u8], width: usize) -> Vec<u8> {
+    let factor = SUPERSAMPLING as usize;
     let row_bytes = width * 3;
-    let mut pixels = Vec::with_capacity(fine.len() / (finer * finer));
-    for rows in fine.chunks_exact(row_bytes * finer) {
-        for column in (0..width).step_by(finer) {
+    let mut pixels = Vec::with_capacity(large.len() / (factor * factor));
+    for rows in large.chunks_exact(row_bytes * factor) {
+        for column in (0..width).step_by(factor) {
             for channel in 0..3 {
                 let mut sum = 0_u32;
-                for row in 0..finer {
+                for row in 0..factor {
                     let start = row * row_bytes + column * 3 + channel;
-                    let values = (0..finer).map(|at| u32::from(rows[start + at * 3]));
+                    let values = (0..factor).map(|at| u32::from(rows[start + at * 3]));
                     sum += values.sum::<u32>();
                 }
-                let mean = sum / (FINER * FINER);
-                pixels.push(u8::try_from(mean).expect("a mean of bytes is a byte"));
+                let mean = sum / (SUPERSAMPLING * SUPERSAMPLING);
+                pixels.push(u8::try_from(mean).expect("the mean of bytes fits in a byte"));
             }
         }
     }
@@ -79,20 +79,20 @@ fn write_png(path: &Path, pixels: &[u8]) -> Result<(), Error> {
     written.map_err(|error| Error::write(path, error))
 }
 
-fn vectors(figure: &Figure) -> Result<String, Error> {
-    let (width, height) = fine_size();
+fn render_svg(figure: &Figure) -> Result<String, Error> {
+    let (width, height) = supersampled_size();
     let mut svg = String::new();
     {
         let surface = SVGBackend::with_string(&mut svg, (width, height)).into_drawing_area();
         surface.fill(&WHITE).map_err(pen::failed)?;
         let pen = Pen {
             surface: &surface,
-            letters: Letters::SVG,
+            metrics: FontMetrics::SVG,
         };
         paint(&pen, figure, &layout(figure, &pen::width))?;
         surface.present().map_err(pen::failed)?;
     }
-    // what is drawn finer is shown as large as the pixels
+    // Display the supersampled drawing at the same size as the PNG.
     let drawn = format!("width=\"{width}\" height=\"{height}\" viewBox");
     let shown = format!("width=\"{}\" height=\"{}\" viewBox", SIZE.0, SIZE.1);
     Ok(svg.replacen(&drawn, &shown, 1))

@@ -1,17 +1,17 @@
-//! Places the parts of a graph.
+//! Positions the parts of a chart.
 //!
-//! In units of a picture of 1600 by 900. Nothing overlaps: the legend and the words of the marks have rows of their own
-//! above the plots, as many as it takes.
+//! Coordinates are pixels of a 1600 by 900 image. To avoid overlaps, the legend and the event
+//! labels get as many rows above the plots as they need.
 
 use super::scale::Tick;
 use super::{Color, Figure, Mark, Panel, Shape};
 
-/// Width and height of a figure.
+/// Width and height of a chart in pixels.
 pub const SIZE: (u32, u32) = (1600, 900);
 
-/// Sizes of letters, as heights of a line.
+/// Font sizes, as line heights.
 pub mod size {
-    #![allow(missing_docs, reason = "each is what its name says")]
+    #![allow(missing_docs, reason = "the names are self-explanatory")]
     pub const TITLE: f64 = 40.0;
     pub const SUBTITLE: f64 = 25.0;
     pub const LEGEND: f64 = 26.0;
@@ -23,24 +23,24 @@ pub mod size {
 const LEFT: f64 = 28.0;
 const RIGHT: f64 = 36.0;
 const TOP: f64 = 20.0;
-/// Under a plot: ticks and the axis's title.
-const BELOW: f64 = 86.0;
-/// Between panels.
-const BETWEEN: f64 = 36.0;
-/// Length of a line or width of a swatch in the legend, and the gap to its name.
+/// Space below a plot, for the ticks and the axis title.
+const BOTTOM: f64 = 86.0;
+/// Space between panels.
+const PANEL_GAP: f64 = 36.0;
+/// Width of a legend swatch, and the gap between it and its name.
 const SWATCH: f64 = 44.0;
 const GAP: f64 = 10.0;
-/// Between two entries of the legend, and two words of marks.
-const APART: f64 = 30.0;
-/// Marks have at most so many rows of words; in the last ones they may then touch.
-const MARK_ROWS: usize = 8;
+/// Space between legend entries, and between event labels.
+const LABEL_GAP: f64 = 30.0;
+/// Maximum number of rows of event labels. Labels in the last row may overlap.
+const MAX_MARK_ROWS: usize = 8;
 
-/// How wide a text of a size is.
+/// Returns the width of a text at a font size.
 pub type Measure<'a> = &'a dyn Fn(&str, f64) -> f64;
 
-/// A rectangle, y from the top.
+/// A rectangle. The y axis points down.
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[allow(missing_docs, reason = "each is what its name says")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Area {
     pub left: f64,
     pub top: f64,
@@ -49,81 +49,81 @@ pub struct Area {
 }
 
 impl Area {
-    /// The x of a place on the x axis.
+    /// Converts a position on the x axis (0 to 1) to a pixel coordinate.
     pub fn x(&self, place: f64) -> f64 {
         self.left + place * (self.right - self.left)
     }
 
-    /// The y of a place on the y axis.
+    /// Converts a position on the y axis (0 to 1) to a pixel coordinate.
     pub fn y(&self, place: f64) -> f64 {
         self.bottom - place * (self.bottom - self.top)
     }
 }
 
-/// A text and where its first letter stands.
+/// A positioned text.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Word {
     /// The text.
     pub text: String,
-    /// Its left end.
+    /// The x coordinate of its left edge.
     pub x: f64,
-    /// Its line.
+    /// The y coordinate of its baseline.
     pub baseline: f64,
 }
 
 /// An entry of the legend.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Entry {
-    /// The left end of its swatch.
+    /// The x coordinate of the swatch's left edge.
     pub x: f64,
-    /// Its name.
+    /// The name of the series.
     pub word: Word,
-    /// Which of the first panel's series it is.
+    /// The index of the series in the first panel.
     pub series: usize,
 }
 
-/// A panel's parts.
+/// The layout of a panel.
 #[derive(Debug, Clone, PartialEq)]
 pub struct PanelLayout {
-    /// The plot between its axes.
+    /// The plot area inside the axes.
     pub plot: Area,
-    /// Ticks below.
+    /// The ticks of the x axis.
     pub x_ticks: Vec<Tick>,
-    /// Ticks at the left.
+    /// The ticks of the y axis.
     pub y_ticks: Vec<Tick>,
-    /// The middle of the turned title at the left.
+    /// The x coordinate of the rotated y axis title.
     pub y_title_x: f64,
-    /// Of each mark that the axis shows: the line's x, and its word.
+    /// The x coordinate and label of each event within the axis range.
     pub marks: Vec<(f64, Word)>,
 }
 
-/// Where everything goes.
+/// The layout of a chart.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Layout {
-    /// The first is the title.
+    /// The title, followed by the subtitles.
     pub headings: Vec<Word>,
     /// The legend.
     pub legend: Vec<Entry>,
-    /// As the figure's.
+    /// The panels, in the same order as in the chart.
     pub panels: Vec<PanelLayout>,
 }
 
-/// Lays a figure out.
+/// Computes the layout of `figure`.
 pub fn layout(figure: &Figure, measure: Measure<'_>) -> Layout {
     let (width, height) = (f64::from(SIZE.0), f64::from(SIZE.1));
     let (headings, below) = headings(figure, width, measure);
     let (legend, below) = legend(figure, width, below, measure);
     let count = figure.panels.len().max(1) as f64;
-    let each = (width - LEFT - RIGHT - BETWEEN * (count - 1.0)) / count;
+    let each = (width - LEFT - RIGHT - PANEL_GAP * (count - 1.0)) / count;
     let panels = figure.panels.iter().enumerate().map(|(at, panel)| {
-        let left = LEFT + at as f64 * (each + BETWEEN);
+        let left = LEFT + at as f64 * (each + PANEL_GAP);
         let outer = Area {
             left,
             top: below,
             right: left + each,
-            bottom: height - BELOW,
+            bottom: height - BOTTOM,
         };
-        lay_panel(panel, outer, measure)
+        layout_panel(panel, outer, measure)
     });
     Layout {
         panels: panels.collect(),
@@ -139,7 +139,7 @@ fn headings(figure: &Figure, width: f64, measure: Measure<'_>) -> (Vec<Word>, f6
     let subtitles = figure.subtitles.iter().map(|text| (text, size::SUBTITLE));
     for (text, size) in titles.chain(subtitles) {
         words.push(Word {
-            text: cut(text, size, width - LEFT - RIGHT, measure),
+            text: truncate(text, size, width - LEFT - RIGHT, measure),
             x: LEFT,
             baseline: below + 0.75 * size,
         });
@@ -148,17 +148,17 @@ fn headings(figure: &Figure, width: f64, measure: Measure<'_>) -> (Vec<Word>, f6
     (words, below + 10.0)
 }
 
-/// A text that is not wider than `room`.
-fn cut(text: &str, size: f64, room: f64, measure: Measure<'_>) -> String {
-    if measure(text, size) <= room {
+/// Truncates `text` with an ellipsis so that it is at most `max_width` wide.
+fn truncate(text: &str, size: f64, max_width: f64, measure: Measure<'_>) -> String {
+    if measure(text, size) <= max_width {
         return text.to_owned();
     }
-    let mut letters: Vec<char> = text.chars().collect();
+    let mut chars: Vec<char> = text.chars().collect();
     loop {
-        letters.pop();
-        let shorter: String = letters.iter().collect();
+        chars.pop();
+        let shorter: String = chars.iter().collect();
         let shorter = format!("{}…", shorter.trim_end());
-        if letters.is_empty() || measure(&shorter, size) <= room {
+        if chars.is_empty() || measure(&shorter, size) <= max_width {
             return shorter;
         }
     }
@@ -183,7 +183,7 @@ fn legend(figure: &Figure, width: f64, top: f64, measure: Measure<'_>) -> (Vec<E
             baseline,
         };
         entries.push(Entry { x, word, series });
-        x += wide + APART;
+        x += wide + LABEL_GAP;
     }
     let below = match entries.is_empty() {
         true => top,
@@ -192,7 +192,7 @@ fn legend(figure: &Figure, width: f64, top: f64, measure: Measure<'_>) -> (Vec<E
     (entries, below + 10.0)
 }
 
-/// How wide a series' sample in the legend is: a cloud shows all its shades.
+/// Returns the width of a legend swatch. A scatter plot's is wider, to show all shades.
 pub(crate) fn swatch_width(shape: &Shape) -> f64 {
     match shape {
         Shape::Cloud(_) => SWATCH * 2.0,
@@ -200,14 +200,14 @@ pub(crate) fn swatch_width(shape: &Shape) -> f64 {
     }
 }
 
-fn lay_panel(panel: &Panel, outer: Area, measure: Measure<'_>) -> PanelLayout {
+fn layout_panel(panel: &Panel, outer: Area, measure: Measure<'_>) -> PanelLayout {
     let y_ticks = panel.y.scale.ticks();
     let labels = y_ticks.iter().filter_map(|tick| tick.label.as_deref());
     let widest = labels
         .map(|label| measure(label, size::TICK))
         .fold(0.0, f64::max);
     let left = outer.left + 1.3 * size::AXIS + widest + 12.0;
-    // the last tick's label stands half outside
+    // Half of the last tick label extends beyond the plot.
     let right = outer.right - 12.0;
     let mut plot = Area {
         left,
@@ -225,19 +225,19 @@ fn lay_panel(panel: &Panel, outer: Area, measure: Measure<'_>) -> PanelLayout {
     let shown: Vec<(f64, &Mark)> = shown
         .map(|mark| (plot.x(panel.x.scale.place(mark.at)), mark))
         .collect();
-    let (marks, rows) = lay_marks(&shown, plot, outer.right, measure);
+    let (marks, rows) = layout_marks(&shown, plot, outer.right, measure);
     plot.top += rows as f64 * 1.15 * size::MARK + 8.0;
     PanelLayout {
         plot,
-        x_ticks: thinned(panel.x.scale.ticks(), plot, measure),
+        x_ticks: thin_labels(panel.x.scale.ticks(), plot, measure),
         y_ticks,
         y_title_x: outer.left + 0.75 * size::AXIS,
         marks,
     }
 }
 
-/// The words of the marks, in rows from the plot's top downwards: each in the first row where it has room.
-fn lay_marks(
+/// Places each event label in the topmost row that has space. Also returns the number of rows.
+fn layout_marks(
     shown: &[(f64, &Mark)],
     plot: Area,
     end: f64,
@@ -248,8 +248,8 @@ fn lay_marks(
     for (x, mark) in shown {
         let wide = measure(&mark.label, size::MARK);
         let first = (x - wide / 2.0).min(end - wide).max(plot.left);
-        let free = taken.iter().position(|until| *until + APART <= first);
-        let row = free.unwrap_or(taken.len()).min(MARK_ROWS - 1);
+        let free = taken.iter().position(|until| *until + LABEL_GAP <= first);
+        let row = free.unwrap_or(taken.len()).min(MAX_MARK_ROWS - 1);
         if row == taken.len() {
             taken.push(0.0);
         }
@@ -264,8 +264,8 @@ fn lay_marks(
     (words, taken.len())
 }
 
-/// Ticks whose labels would touch lose every second of them.
-fn thinned(mut ticks: Vec<Tick>, plot: Area, measure: Measure<'_>) -> Vec<Tick> {
+/// Removes every other tick label until no labels overlap.
+fn thin_labels(mut ticks: Vec<Tick>, plot: Area, measure: Measure<'_>) -> Vec<Tick> {
     loop {
         let labelled: Vec<usize> = (0..ticks.len())
             .filter(|at| ticks[*at].label.is_some())
@@ -286,7 +286,7 @@ fn thinned(mut ticks: Vec<Tick>, plot: Area, measure: Measure<'_>) -> Vec<Tick> 
     }
 }
 
-/// Sample colours of a series in the legend, left to right.
+/// Returns the colours of a legend swatch, from left to right.
 pub(crate) fn swatch_colors(shape: &Shape, color: Color) -> Vec<Color> {
     match shape {
         Shape::Cloud(_) => super::SHADES.to_vec(),
@@ -333,8 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn words_of_marks_never_touch_and_stay_inside() {
-        // Without this "node2 killed" and "node2 back" a second later are one black smear.
+    fn event_labels_do_not_overlap_or_overflow() {
         let close = [
             (1.0, "node2 killed"),
             (1.2, "handoff of 20 partitions begun"),
@@ -347,7 +346,7 @@ mod tests {
         assert_eq!(
             panel.marks.len(),
             4,
-            "what the axis does not show has no mark"
+            "events outside the axis range are omitted"
         );
         for (at, (x, word)) in panel.marks.iter().enumerate() {
             let end = word.x + measure(&word.text, size::MARK);
@@ -356,7 +355,7 @@ mod tests {
                 word.x >= panel.plot.left && end <= f64::from(SIZE.0),
                 "{word:?}"
             );
-            assert!(word.baseline < panel.plot.top, "{word:?} lies in the plot");
+            assert!(word.baseline < panel.plot.top, "{word:?} overlaps the plot");
             for (_, other) in &panel.marks[..at] {
                 let is_beside = other.x + measure(&other.text, size::MARK) < word.x;
                 assert!(
@@ -368,8 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_legend_takes_rows_and_a_long_title_is_cut() {
-        // Without this names run out of the figure, or over the lines that they name.
+    fn long_legend_wraps_and_long_title_is_truncated() {
         let names = ["a rather long name of a series that is shown"; 6];
         let layout = layout(&figure(&[], &names), &measure);
         assert_eq!(layout.legend.len(), names.len());
@@ -384,8 +382,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_of_ticks_have_room() {
-        // Without this "10 ms20 ms50 ms" is what one reads below a narrow panel.
+    fn overlapping_tick_labels_are_dropped() {
         let ticks = Scale::log_around([1.0, 90.0].into_iter(), Unit::Microseconds).ticks();
         let narrow = Area {
             left: 0.0,
@@ -393,7 +390,7 @@ mod tests {
             right: 300.0,
             bottom: 100.0,
         };
-        let ticks = thinned(ticks, narrow, &measure);
+        let ticks = thin_labels(ticks, narrow, &measure);
         let labels: Vec<_> = ticks.iter().filter_map(|tick| tick.label.clone()).collect();
         assert_eq!(labels, ["1 µs", "5 µs", "20 µs", "100 µs"]);
     }

@@ -1,4 +1,4 @@
-//! Draws the parts of a graph: grid, series, marks, axes, and words last.
+//! Renders the parts of a chart in order: grid, series, event marks, axes, titles and legend.
 
 use plotters::prelude::DrawingBackend;
 
@@ -11,10 +11,10 @@ const INK: Color = Color::BLACK;
 const SOFT: Color = Color(0x5a, 0x5a, 0x5a);
 const GRID: Color = Color(0xdc, 0xdc, 0xdc);
 const FAINT: Color = Color(0xf0, 0xf0, 0xf0);
-const PAPER: Color = Color(0xff, 0xff, 0xff);
+const BACKGROUND: Color = Color(0xff, 0xff, 0xff);
 const LINE: f64 = 2.6;
 
-/// Paints all of it.
+/// Renders `figure` according to `layout`.
 pub(crate) fn paint<DB: DrawingBackend>(
     pen: &Pen<'_, DB>,
     figure: &Figure,
@@ -64,16 +64,16 @@ fn paint_series<DB: DrawingBackend>(
     let points: Vec<(f64, f64)> = series.points.iter().copied().map(place).collect();
     match &series.shape {
         Shape::Line(stroke) => line(pen, &points, series.color, *stroke),
-        Shape::Rings(holds) => {
+        Shape::Rings(filled) => {
             line(pen, &points, series.color, Stroke::Solid)?;
             points
                 .iter()
-                .zip(holds)
-                .try_for_each(|(at, holds)| ring(pen, *at, series.color, *holds))
+                .zip(filled)
+                .try_for_each(|(at, filled)| ring(pen, *at, series.color, *filled))
         }
         Shape::Steps => steps(pen, &points, series.color, plot),
         Shape::Cloud(counts) => {
-            // the many over the few
+            // Draw dense dots on top of sparse ones.
             let mut order: Vec<usize> = (0..points.len()).collect();
             order.sort_by_key(|at| counts[*at]);
             order
@@ -83,7 +83,7 @@ fn paint_series<DB: DrawingBackend>(
     }
 }
 
-/// With paper beside it, so that it is seen on dots and other lines.
+/// Draws a line. A solid one gets a white outline, to stand out against dots and other lines.
 fn line<DB: DrawingBackend>(
     pen: &Pen<'_, DB>,
     points: &[(f64, f64)],
@@ -92,7 +92,7 @@ fn line<DB: DrawingBackend>(
 ) -> Result<(), Error> {
     match stroke {
         Stroke::Solid => {
-            pen.line(points, PAPER, LINE + 2.0)?;
+            pen.line(points, BACKGROUND, LINE + 2.0)?;
             pen.line(points, color, LINE)
         }
         Stroke::Dashed => pen.dashes(points, color, LINE),
@@ -108,7 +108,7 @@ fn ring<DB: DrawingBackend>(
     pen.dot(at, 7.0, color)?;
     match is_full {
         true => Ok(()),
-        false => pen.dot(at, 4.2, PAPER),
+        false => pen.dot(at, 4.2, BACKGROUND),
     }
 }
 

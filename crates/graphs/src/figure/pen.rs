@@ -1,7 +1,7 @@
-//! Draws lines and letters on a surface.
+//! Primitives for drawing lines and text.
 //!
-//! Everything is drawn [`FINER`] times larger than it is shown: a pixel is made of several, so that edges are smooth, and
-//! SVG has fractions of a unit.
+//! Everything is drawn at [`SUPERSAMPLING`] times its final size. This antialiases the PNG and
+//! gives the SVG sub-pixel coordinates.
 
 use std::sync::OnceLock;
 
@@ -12,13 +12,13 @@ use plotters::style::{Color as _, register_font};
 use super::Color;
 use crate::error::Error;
 
-/// How many times larger it is drawn than it is shown.
-pub(crate) const FINER: u32 = 3;
-/// The font in the repository is the first; who opens an SVG may have another.
+/// The ratio of the drawn size to the final size.
+pub(crate) const SUPERSAMPLING: u32 = 3;
+/// The bundled font, followed by fallbacks for SVG viewers that lack it.
 const FONT: &str = "Open Sans, Helvetica, Arial, sans-serif";
 static OPEN_SANS: &[u8] = include_bytes!("../../fonts/OpenSans-Regular.ttf");
 
-/// Which part of a text its place is.
+/// The horizontal anchor of a text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Align {
     Left,
@@ -26,53 +26,54 @@ pub(crate) enum Align {
     Right,
 }
 
-/// Draws on a surface, in the units of the layout.
+/// Draws on a surface in layout coordinates.
 pub(crate) struct Pen<'a, DB: DrawingBackend> {
     pub(crate) surface: &'a DrawingArea<DB, Shift>,
-    pub(crate) letters: Letters,
+    pub(crate) metrics: FontMetrics,
 }
 
-/// What a surface makes of a text's size and place: each has its own idea.
+/// Corrections for how a backend interprets font size and text position.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Letters {
-    /// How much larger a size is to be asked for.
-    larger: f64,
-    /// From the top of a text to the line its letters stand on, in sizes.
+pub(crate) struct FontMetrics {
+    /// The factor to apply to the font size.
+    size_factor: f64,
+    /// The distance from the top of a text to its baseline, as a fraction of the font size.
     baseline: f64,
 }
 
-impl Letters {
-    /// A size is the height of a line of the font; the letters stand at half of it.
-    pub(crate) const PIXELS: Letters = Letters {
-        larger: 1.0,
+impl FontMetrics {
+    /// The bitmap backend takes the size as the line height, with the baseline at half of it.
+    pub(crate) const PIXELS: FontMetrics = FontMetrics {
+        size_factor: 1.0,
         baseline: 0.5,
     };
-    /// A size is 1.24 em, where a line of the font is 1.362 em; the letters stand at 0.76 em.
-    pub(crate) const SVG: Letters = Letters {
-        larger: 1.24 / 1.362,
+    /// The SVG backend takes the size as 1.24 em, with the baseline at 0.76 em. The font's line
+    /// height is 1.362 em.
+    pub(crate) const SVG: FontMetrics = FontMetrics {
+        size_factor: 1.24 / 1.362,
         baseline: 0.76 / 1.362,
     };
 }
 
-/// How wide a text is.
+/// Returns the width of `text` at `size`.
 pub(crate) fn width(text: &str, size: f64) -> f64 {
     prepare_font();
-    let font = (FONT, size * f64::from(FINER)).into_font();
+    let font = (FONT, size * f64::from(SUPERSAMPLING)).into_font();
     let (width, _) = font.box_size(text).unwrap_or((0, 0));
-    f64::from(width) / f64::from(FINER)
+    f64::from(width) / f64::from(SUPERSAMPLING)
 }
 
-/// Letters come from the file in the repository, whatever the system has.
+/// Registers the bundled font, so that the output does not depend on system fonts.
 fn prepare_font() {
     static ONCE: OnceLock<()> = OnceLock::new();
     ONCE.get_or_init(|| {
         let registered = register_font(FONT, FontStyle::Normal, OPEN_SANS);
-        assert!(registered.is_ok(), "the font in the repository is a font");
+        assert!(registered.is_ok(), "the bundled font is invalid");
     });
 }
 
-fn fine(value: f64) -> i32 {
-    (value * f64::from(FINER)).round() as i32
+fn to_surface(value: f64) -> i32 {
+    (value * f64::from(SUPERSAMPLING)).round() as i32
 }
 
 fn rgb(color: Color) -> RGBColor {
@@ -88,7 +89,10 @@ impl<DB: DrawingBackend> Pen<'_, DB> {
         opacity: f64,
     ) -> Result<(), Error> {
         let style = rgb(color).mix(opacity).filled();
-        let corners = [(fine(from.0), fine(from.1)), (fine(to.0), fine(to.1))];
+        let corners = [
+            (to_surface(from.0), to_surface(from.1)),
+            (to_surface(to.0), to_surface(to.1)),
+        ];
         self.draw(&Rectangle::new(corners, style))
     }
 
@@ -98,8 +102,11 @@ impl<DB: DrawingBackend> Pen<'_, DB> {
         color: Color,
         width: f64,
     ) -> Result<(), Error> {
-        let points: Vec<(i32, i32)> = points.iter().map(|(x, y)| (fine(*x), fine(*y))).collect();
-        let style = rgb(color).stroke_width(fine(width).unsigned_abs().max(1));
+        let points: Vec<(i32, i32)> = points
+            .iter()
+            .map(|(x, y)| (to_surface(*x), to_surface(*y)))
+            .collect();
+        let style = rgb(color).stroke_width(to_surface(width).unsigned_abs().max(1));
         match points.len() {
             0 | 1 => Ok(()),
             _ => self.draw(&PathElement::new(points, style)),
@@ -120,7 +127,11 @@ impl<DB: DrawingBackend> Pen<'_, DB> {
 
     pub(crate) fn dot(&self, (x, y): (f64, f64), radius: f64, color: Color) -> Result<(), Error> {
         let style = rgb(color).filled();
-        self.draw(&Circle::new((fine(x), fine(y)), fine(radius), style))
+        self.draw(&Circle::new(
+            (to_surface(x), to_surface(y)),
+            to_surface(radius),
+            style,
+        ))
     }
 
     pub(crate) fn text(
@@ -131,11 +142,11 @@ impl<DB: DrawingBackend> Pen<'_, DB> {
         color: Color,
         align: Align,
     ) -> Result<(), Error> {
-        let at = (at.0, at.1 - self.letters.baseline * size);
+        let at = (at.0, at.1 - self.metrics.baseline * size);
         self.write(text, at, size, color, align, FontTransform::None)
     }
 
-    /// From below upwards, its letters standing on the line x.
+    /// Draws text that reads upwards, with its baseline at the given x.
     pub(crate) fn upward_text(
         &self,
         text: &str,
@@ -143,7 +154,7 @@ impl<DB: DrawingBackend> Pen<'_, DB> {
         size: f64,
         color: Color,
     ) -> Result<(), Error> {
-        let at = (at.0 - self.letters.baseline * size, at.1);
+        let at = (at.0 - self.metrics.baseline * size, at.1);
         self.write(
             text,
             at,
@@ -161,7 +172,7 @@ impl<DB: DrawingBackend> Pen<'_, DB> {
         size: f64,
         color: Color,
         align: Align,
-        turn: FontTransform,
+        rotation: FontTransform,
     ) -> Result<(), Error> {
         use plotters::style::text_anchor::{HPos, Pos, VPos};
         prepare_font();
@@ -170,11 +181,14 @@ impl<DB: DrawingBackend> Pen<'_, DB> {
             Align::Middle => HPos::Center,
             Align::Right => HPos::Right,
         };
-        let font = (FONT, size * self.letters.larger * f64::from(FINER))
+        let font = (
+            FONT,
+            size * self.metrics.size_factor * f64::from(SUPERSAMPLING),
+        )
             .into_font()
-            .transform(turn);
+            .transform(rotation);
         let style = font.color(&rgb(color)).pos(Pos::new(side, VPos::Top));
-        self.draw(&Text::new(text, (fine(x), fine(y)), style))
+        self.draw(&Text::new(text, (to_surface(x), to_surface(y)), style))
     }
 
     fn draw<'b, E>(&self, element: &'b E) -> Result<(), Error>
@@ -190,7 +204,7 @@ pub(crate) fn failed(error: impl std::fmt::Display) -> Error {
     Error::Draw(error.to_string())
 }
 
-/// Cuts a line into pieces of a length with gaps between them.
+/// Splits a polyline into dashes of length `dash`, separated by `gap`.
 fn dashes(points: &[(f64, f64)], dash: f64, gap: f64) -> Vec<Vec<(f64, f64)>> {
     let mut pieces = Vec::new();
     let mut piece: Vec<(f64, f64)> = points.first().copied().into_iter().collect();
@@ -229,8 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dashes_cover_their_share_of_the_line() {
-        // Without this a dashed line over a steep corner is solid, or gone.
+    fn dash_pattern_continues_around_corners() {
         let pieces = dashes(&[(0.0, 0.0), (100.0, 0.0), (100.0, 100.0)], 12.0, 8.0);
         let length = |piece: &Vec<(f64, f64)>| -> f64 {
             let pairs = piece.windows(2);
@@ -244,8 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_font_has_all_letters_that_figures_use() {
-        // Without this a tick reads "10 □s".
+    fn font_has_all_symbols_used() {
         for letter in "µ…·–×%".chars() {
             assert!(width(&letter.to_string(), 40.0) > 2.0, "{letter}");
         }

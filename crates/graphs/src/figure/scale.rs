@@ -1,49 +1,50 @@
-//! Places values on an axis, and chooses its ticks.
+//! Maps values to axis positions and chooses ticks.
 
-/// From values to places.
+/// The mapping from values to positions on an axis.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Scale {
-    /// Equal steps are equally long.
+    /// A linear scale.
     Linear(Range, Unit),
-    /// Equal ratios are equally long.
+    /// A logarithmic scale.
     Log(Range, Unit),
-    /// Percentiles, each further nine as long as the one before. Ends at the share of one in 10 to the power given.
+    /// A percentile scale on which 90, 99, 99.9 and so on are equally spaced. Holds the number of
+    /// nines at the end of the axis.
     Nines(f64),
 }
 
-/// From the least to the most that is shown.
+/// The minimum and maximum of an axis.
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[allow(missing_docs, reason = "each is what its name says")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Range {
     pub least: f64,
     pub most: f64,
 }
 
-/// How a tick's value is written.
+/// The format of tick labels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
-    /// A number; thousands as k, millions as M.
+    /// A count, with the suffixes k and M.
     Count,
-    /// Microseconds, written as µs, ms or s.
+    /// Microseconds, shown as µs, ms or s.
     Microseconds,
 }
 
-/// A value with a line of the grid.
+/// A tick with its grid line.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Tick {
-    /// Its place, 0 to 1.
+    /// The position on the axis, from 0 to 1.
     pub place: f64,
-    /// Its text; none for lines in between.
+    /// The label; `None` for a minor tick.
     pub label: Option<String>,
 }
 
-/// About so many ticks have a label on a linear axis.
+/// Approximate number of ticks on a linear axis.
 const TICKS: f64 = 8.0;
-/// On a logarithmic axis of at most so many decades, 2 and 5 have labels too.
+/// A logarithmic axis that spans at most this many decades also labels the 2 and 5 of each.
 const DECADES_WITH_STEPS: f64 = 2.6;
 
 impl Scale {
-    /// From 0 to a round number not below `most`.
+    /// Returns a linear scale from 0 to a round number that is at least `most`.
     pub fn from_zero(most: f64, unit: Unit) -> Scale {
         let step = step(most.max(f64::MIN_POSITIVE), TICKS);
         let range = Range {
@@ -53,13 +54,13 @@ impl Scale {
         Scale::Linear(range, unit)
     }
 
-    /// Exactly from 0 to `most`.
+    /// Returns a linear scale from 0 to exactly `most`.
     pub fn up_to(most: f64, unit: Unit) -> Scale {
         let most = most.max(f64::MIN_POSITIVE);
         Scale::Linear(Range { least: 0.0, most }, unit)
     }
 
-    /// Around `values` (those above 0), out to the next round numbers.
+    /// Returns a logarithmic scale that covers the positive `values`, extended to round numbers.
     pub fn log_around(values: impl Iterator<Item = f64>, unit: Unit) -> Scale {
         let values = values.filter(|value| value.is_finite() && *value > 0.0);
         let start = (f64::INFINITY, 0.0);
@@ -74,15 +75,15 @@ impl Scale {
         Scale::Log(Range { least, most }, unit)
     }
 
-    /// Percentiles up to the last below 100 in `percentiles`.
+    /// Returns a percentile scale that covers the highest of `percentiles` below 100.
     pub fn nines(percentiles: impl Iterator<Item = f64>) -> Scale {
         let below = percentiles.filter(|percentile| *percentile < 100.0);
         let most = below.map(nines_of).fold(2.0, f64::max);
-        // the maximum stands a little to the right of the last percentile
+        // Leave space for the maximum to the right of the last percentile.
         Scale::Nines(most.min(9.0) + 0.35)
     }
 
-    /// The place of a value: 0 at the beginning of the axis, 1 at its end; what lies outside is at the nearer end.
+    /// Returns the position of `value` on the axis, clamped to the range 0 to 1.
     pub fn place(&self, value: f64) -> f64 {
         let place = match *self {
             Scale::Linear(Range { least, most }, _) => (value - least) / (most - least),
@@ -94,7 +95,7 @@ impl Scale {
         place.clamp(0.0, 1.0)
     }
 
-    /// Whether a value lies on the axis.
+    /// Returns whether `value` is within the axis range.
     pub fn shows(&self, value: f64) -> bool {
         match *self {
             Scale::Linear(Range { least, most }, _) | Scale::Log(Range { least, most }, _) => {
@@ -104,7 +105,7 @@ impl Scale {
         }
     }
 
-    /// Its ticks.
+    /// Returns the ticks of the axis.
     pub fn ticks(&self) -> Vec<Tick> {
         let tick = |value: f64, label: Option<String>| Tick {
             place: self.place(value),
@@ -138,7 +139,7 @@ impl Scale {
 }
 
 impl Unit {
-    /// A value as a tick says it.
+    /// Formats `value` as a tick label.
     pub fn text(self, value: f64) -> String {
         match self {
             Unit::Count if value >= 1e6 => format!("{}M", short(value / 1e6)),
@@ -151,13 +152,14 @@ impl Unit {
     }
 }
 
-/// Three digits at most behind the point, and no zeros at the end.
+/// Formats `value` with up to three decimals and no trailing zeros.
 fn short(value: f64) -> String {
     let text = format!("{value:.3}");
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// A round step (1, 2 or 5) that goes about `ticks` times into `span`.
+/// Returns a round step (1, 2 or 5 times a power of ten) that divides `span` into about `ticks`
+/// intervals.
 fn step(span: f64, ticks: f64) -> f64 {
     let raw = span / ticks;
     let decade = 10_f64.powf(raw.log10().floor());
@@ -180,7 +182,7 @@ fn round_up(value: f64) -> f64 {
     above.unwrap_or(decade * 10.0)
 }
 
-/// The multiples of each power of ten within a range, with their digit.
+/// Returns the single-digit multiples of powers of ten within the range, each with its digit.
 fn log_values(least: f64, most: f64) -> impl Iterator<Item = (f64, i32)> {
     let first = least.log10().floor() as i32;
     let last = most.log10().ceil() as i32;
@@ -189,7 +191,8 @@ fn log_values(least: f64, most: f64) -> impl Iterator<Item = (f64, i32)> {
     all.filter(move |(value, _)| *value >= least * (1.0 - 1e-9) && *value <= most * (1.0 + 1e-9))
 }
 
-/// 90 is 1, 99 is 2, 99.9 is 3; 100 is beyond every end.
+/// Returns the number of nines: 1 for 90, 2 for 99, 3 for 99.9. For 100, the result is beyond the
+/// end of any axis.
 fn nines_of(percentile: f64) -> f64 {
     (100.0 / (100.0 - percentile).max(f64::MIN_POSITIVE)).log10()
 }
@@ -197,7 +200,7 @@ fn nines_of(percentile: f64) -> f64 {
 fn nines_ticks(most: f64) -> Vec<(f64, String)> {
     let mut ticks = vec![(0.0, "0 %".to_owned()), (50.0, "50 %".to_owned())];
     let mut nines = 1;
-    // what would stand on the maximum's label is left out
+    // Omit ticks that would overlap the label of the maximum.
     while f64::from(nines) <= most - 0.3 {
         let percentile = 100.0 - 10_f64.powi(2 - nines);
         let digits = usize::try_from(nines - 2).unwrap_or(0);
@@ -222,7 +225,6 @@ mod tests {
 
     #[test]
     fn ticks_are_round_and_have_units() {
-        // Without this an axis reads 0, 7143, 14286 of one knows not what.
         assert_eq!(
             labels(Scale::from_zero(18_500.0, Unit::Count)),
             ["0", "5k", "10k", "15k", "20k"]
@@ -242,8 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn each_nine_is_as_long_as_the_one_before() {
-        // Without this the tail, which the curve is drawn for, is squeezed into the last pixel.
+    fn nines_are_equally_spaced() {
         let scale = Scale::nines([50.0, 99.0, 99.99, 100.0].into_iter());
         let places = [90.0, 99.0, 99.9, 99.99].map(|value| scale.place(value));
         let steps: Vec<f64> = places.windows(2).map(|pair| pair[1] - pair[0]).collect();
@@ -258,8 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_of_nothing_and_of_one_value_are_ranges() {
-        // Without this a run with one operation divides by zero and draws outside of the figure.
+    fn empty_and_single_value_inputs_give_valid_scales() {
         for scale in [
             Scale::log_around(std::iter::empty(), Unit::Microseconds),
             Scale::log_around([100.0].into_iter(), Unit::Microseconds),

@@ -1,19 +1,19 @@
 //! Latency against offered load.
 //!
-//! Each run at a rate is a point. An open ring marks a target that did not keep up: its latency is that of a queue that
-//! only grows.
+//! Each fixed-rate run is one point. A hollow circle marks a run in which the target did not keep
+//! up, so that its latency reflects an ever-growing queue.
 
 use std::collections::BTreeSet;
 
-use super::{LEAST_US, latency_axis, told};
+use super::{MIN_LATENCY_US, latency_axis, subtitles};
 use crate::figure::scale::{Scale, Unit};
 use crate::figure::{Axis, Color, Figure, Panel, Series, Shape};
 use crate::results::summary::{OperationSummary, Summary};
 
-/// A target kept up when it did this share of what was offered.
+/// The fraction of the offered load that a target must complete to count as keeping up.
 const KEPT_UP: f64 = 0.98;
-/// Loads further apart than this are laid out logarithmically.
-const WIDE: f64 = 16.0;
+/// The load axis is logarithmic if the highest load exceeds the lowest by more than this factor.
+const MAX_LINEAR_RATIO: f64 = 16.0;
 
 type Line = (&'static str, Color, fn(&OperationSummary) -> f64);
 
@@ -28,7 +28,7 @@ pub(super) fn figure(runs: &[Summary]) -> Figure {
     let operations: BTreeSet<&String> = runs.iter().flat_map(|run| run.operations.keys()).collect();
     let all = runs.iter().flat_map(|run| run.operations.values());
     let values: Vec<f64> = all
-        .flat_map(|operation| LINES.map(|(_, _, value)| value(operation).max(LEAST_US)))
+        .flat_map(|operation| LINES.map(|(_, _, value)| value(operation).max(MIN_LATENCY_US)))
         .collect();
     let y = latency_axis("Latency", values.into_iter());
     let x = load_axis(runs);
@@ -39,12 +39,12 @@ pub(super) fn figure(runs: &[Summary]) -> Figure {
         series: lines(runs, name),
         marks: Vec::new(),
     });
-    let first = runs.first().map(told::setting).unwrap_or_default();
+    let first = runs.first().map(subtitles::environment).unwrap_or_default();
     Figure {
         title: "Latency against offered load".to_owned(),
         subtitles: vec![
             format!(
-                "{} runs, each an open loop · open rings: less than {:.0} % of what was offered was done",
+                "{} runs, open loop · hollow circles: under {:.0} % of the offered load was completed",
                 runs.len(),
                 KEPT_UP * 100.0
             ),
@@ -55,11 +55,11 @@ pub(super) fn figure(runs: &[Summary]) -> Figure {
 }
 
 fn load_axis(runs: &[Summary]) -> Axis {
-    let least = runs.iter().map(Summary::offered).fold(f64::MAX, f64::min);
-    let most = runs.iter().map(Summary::offered).fold(0.0, f64::max);
-    let scale = match most > WIDE * least {
+    let min_load = runs.iter().map(Summary::offered).fold(f64::MAX, f64::min);
+    let max_load = runs.iter().map(Summary::offered).fold(0.0, f64::max);
+    let scale = match max_load > MAX_LINEAR_RATIO * min_load {
         true => Scale::log_around(runs.iter().map(Summary::offered), Unit::Count),
-        false => Scale::from_zero(most, Unit::Count),
+        false => Scale::from_zero(max_load, Unit::Count),
     };
     Axis {
         title: "Offered load, all operations (per second)".to_owned(),
@@ -68,11 +68,11 @@ fn load_axis(runs: &[Summary]) -> Axis {
 }
 
 fn lines(runs: &[Summary], name: &str) -> Vec<Series> {
-    let with = runs
+    let matching = runs
         .iter()
         .filter_map(|run| Some((run, run.operations.get(name)?)));
-    let with: Vec<(&Summary, &OperationSummary)> = with.collect();
-    let kept_up = with
+    let matching: Vec<(&Summary, &OperationSummary)> = matching.collect();
+    let kept_up = matching
         .iter()
         .map(|(run, _)| run.throughput_per_s >= KEPT_UP * run.offered());
     let kept_up: Vec<bool> = kept_up.collect();
@@ -80,9 +80,9 @@ fn lines(runs: &[Summary], name: &str) -> Vec<Series> {
         name: line.to_owned(),
         shape: Shape::Rings(kept_up.clone()),
         color,
-        points: with
+        points: matching
             .iter()
-            .map(|(run, operation)| (run.offered(), value(operation).max(LEAST_US)))
+            .map(|(run, operation)| (run.offered(), value(operation).max(MIN_LATENCY_US)))
             .collect(),
     });
     lines.to_vec()

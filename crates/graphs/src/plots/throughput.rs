@@ -1,14 +1,15 @@
 //! Throughput over time.
 //!
-//! It comes from the file of seconds, which covers the whole run; where that is missing, single operations are counted.
+//! Uses the per-second file, which covers the whole run. If that is missing, counts the individual
+//! operations instead.
 
-use super::{marks, since_start, time_axis, told};
+use super::{marks, since_start, subtitles, time_axis};
 use crate::figure::scale::{Scale, Unit};
 use crate::figure::{Axis, Color, Figure, Panel, Series, Shape};
 use crate::results::Results;
 use crate::results::operation::Operation;
 
-/// Windows of single operations are so long, in seconds.
+/// Length in seconds of the windows in which individual operations are counted.
 const WINDOW_S: f64 = 1.0;
 
 pub(super) fn figure(results: &Results, operation: &Operation) -> Figure {
@@ -19,9 +20,9 @@ pub(super) fn figure(results: &Results, operation: &Operation) -> Figure {
     };
     let until = done.last().map_or(0.0, |point| point.0);
     let rates = done.iter().chain(&failed).map(|point| point.1);
-    let most = rates.fold(0.0, f64::max);
+    let peak = rates.fold(0.0, f64::max);
     let mut series = vec![Series {
-        name: format!("{name} a second"),
+        name: format!("{name} per second"),
         shape: Shape::Steps,
         color: Color::BLUE,
         points: done,
@@ -29,10 +30,7 @@ pub(super) fn figure(results: &Results, operation: &Operation) -> Figure {
     let worst = failed.iter().map(|point| point.1).fold(0.0, f64::max);
     if worst > 0.0 {
         series.push(Series {
-            name: format!(
-                "of these failed: at most {} a second",
-                Unit::Count.text(worst)
-            ),
+            name: format!("failed: up to {} per second", Unit::Count.text(worst)),
             shape: Shape::Steps,
             color: Color::VERMILION,
             points: failed,
@@ -40,13 +38,13 @@ pub(super) fn figure(results: &Results, operation: &Operation) -> Figure {
     }
     Figure {
         title: format!("{name}: throughput over time"),
-        subtitles: told::subtitles(results, operation),
+        subtitles: subtitles::describe(results, operation),
         panels: vec![Panel {
             heading: None,
             x: time_axis(until),
             y: Axis {
                 title: "Operations per second".to_owned(),
-                scale: Scale::from_zero(most, Unit::Count),
+                scale: Scale::from_zero(peak, Unit::Count),
             },
             series,
             marks: marks(results),
@@ -56,7 +54,7 @@ pub(super) fn figure(results: &Results, operation: &Operation) -> Figure {
 
 type Points = Vec<(f64, f64)>;
 
-/// All that ended and what of it failed, a second.
+/// Returns the total rate and the failure rate of each window.
 fn from_windows(operation: &Operation) -> (Points, Points) {
     let windows = operation
         .windows
@@ -71,7 +69,8 @@ fn from_windows(operation: &Operation) -> (Points, Points) {
         .unzip()
 }
 
-/// Whole windows only: what began in the last one may not have been kept.
+/// Counts individual operations per window. With more than two windows, omits the last, which may
+/// be incomplete.
 fn counted(results: &Results, operation: &Operation) -> Points {
     let since = since_start(results);
     let times = operation.single.iter();

@@ -5,16 +5,16 @@ use std::path::Path;
 use super::rows::{self, Fields};
 use crate::error::Error;
 
-/// Something worth a mark: a node killed, a handoff begun.
+/// An event to mark in the charts, such as a killed node or the start of a handoff.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// When, in microseconds of Unix time.
+    /// The time in Unix microseconds.
     pub at_us: i64,
-    /// What.
+    /// The description.
     pub label: String,
 }
 
-/// `events.csv`, in the order of time; nothing when there is no such file.
+/// Returns the events in `file` in chronological order, or none if it does not exist.
 pub(super) fn read(file: &Path) -> Result<Vec<Event>, Error> {
     let mut events = rows::read(file, "timestamp,unit,label", event)?;
     events.sort_by_key(|event| event.at_us);

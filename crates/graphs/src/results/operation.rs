@@ -1,50 +1,50 @@
-//! Reads the files of one operation.
+//! Reads the result files of one operation type.
 
 use std::path::Path;
 
 use super::rows::{self, Fields};
 use crate::error::Error;
 
-/// The files of one operation. What has no file is empty.
+/// The results of one operation type. A list is empty if its file is missing.
 #[derive(Debug, Clone, Default)]
 pub struct Operation {
     /// `put`, `get`, `get-own-puts`, `read`, ...
     pub name: String,
-    /// The first operations, one by one.
+    /// The first operations of the run, individually.
     pub single: Vec<Single>,
-    /// Each second.
+    /// The per-second statistics.
     pub windows: Vec<Window>,
-    /// The percentile curve: percentile (0 to 100) and microseconds.
+    /// The percentile curve, as percentile (0 to 100) and latency in microseconds.
     pub curve: Vec<(f64, f64)>,
 }
 
 /// One operation of the run.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Single {
-    /// When, in microseconds of Unix time.
+    /// The completion time in Unix microseconds.
     pub at_us: i64,
-    /// How long it took.
+    /// The latency in microseconds.
     pub latency_us: f64,
 }
 
-/// A second, or what was left of the last.
+/// The statistics of one second. The last window may have another length.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Window {
-    /// Its end, seconds after the run began.
+    /// The end of the window, in seconds since the start of the run.
     pub elapsed_s: f64,
-    /// Its length.
+    /// The length of the window in seconds.
     pub window_s: f64,
-    /// Operations that ended in it.
+    /// Number of operations that succeeded.
     pub n: u64,
-    /// Of these; none when there were none.
+    /// Their latencies; `None` if there were none.
     pub latencies: Option<Latencies>,
-    /// Operations that failed in it.
+    /// Number of operations that failed.
     pub errors: u64,
 }
 
 /// Latencies of a window in microseconds.
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[allow(missing_docs, reason = "each is what its name says")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Latencies {
     pub median: f64,
     pub p95: f64,
@@ -57,16 +57,16 @@ const SINGLE: &str = "_single.csv";
 const WINDOWS: &str = "_latencies.csv";
 const CURVE: &str = ".hgrm.csv";
 
-/// The operation that a file is of, by the file's name.
+/// Returns the operation type that a result file is named after.
 pub(super) fn named_by(file: &str) -> Option<&str> {
-    let endings = [SINGLE, WINDOWS, CURVE].into_iter();
-    let mut names = endings.filter_map(|ending| file.strip_suffix(ending));
+    let suffixes = [SINGLE, WINDOWS, CURVE].into_iter();
+    let mut names = suffixes.filter_map(|suffix| file.strip_suffix(suffix));
     names.next().filter(|name| !name.is_empty())
 }
 
 impl Operation {
-    pub(super) fn read(folder: &Path, name: &str) -> Result<Operation, Error> {
-        let file = |ending: &str| folder.join(format!("{name}{ending}"));
+    pub(super) fn read(dir: &Path, name: &str) -> Result<Operation, Error> {
+        let file = |suffix: &str| dir.join(format!("{name}{suffix}"));
         let windows = "elapsed,window,n,min,mean,median,95th,99th,99_9th,max,errors";
         Ok(Operation {
             name: name.to_owned(),
@@ -82,13 +82,13 @@ fn single(fields: &mut Fields<'_>) -> Result<Single, String> {
     let unit = rows::unit(fields.text("unit")?)?;
     Ok(Single {
         at_us: unit.microseconds(at),
-        latency_us: positive(fields.number("microseconds")?, "microseconds")?,
+        latency_us: non_negative(fields.number("microseconds")?, "microseconds")?,
     })
 }
 
 fn window(fields: &mut Fields<'_>) -> Result<Window, String> {
-    let elapsed_s = positive(fields.number("elapsed")?, "elapsed")?;
-    let window_s = positive(fields.number("window")?, "window")?;
+    let elapsed_s = non_negative(fields.number("elapsed")?, "elapsed")?;
+    let window_s = non_negative(fields.number("window")?, "window")?;
     let n = fields.number("n")?;
     fields.latency("min")?;
     fields.latency("mean")?;
@@ -121,15 +121,15 @@ fn window(fields: &mut Fields<'_>) -> Result<Window, String> {
 fn point(fields: &mut Fields<'_>) -> Result<(f64, f64), String> {
     let percentile: f64 = fields.number("percentile")?;
     if !(0.0..=100.0).contains(&percentile) {
-        return Err(format!("a percentile is 0 to 100, not {percentile}"));
+        return Err(format!("a percentile must be 0 to 100, not {percentile}"));
     }
-    let latency = positive(fields.number("microseconds")?, "microseconds")?;
+    let latency = non_negative(fields.number("microseconds")?, "microseconds")?;
     Ok((percentile, latency))
 }
 
-fn positive(number: f64, name: &str) -> Result<f64, String> {
+fn non_negative(number: f64, name: &str) -> Result<f64, String> {
     match number.is_finite() && number >= 0.0 {
         true => Ok(number),
-        false => Err(format!("{name} is 0 or more, not {number}")),
+        false => Err(format!("{name} must be 0 or more, not {number}")),
     }
 }

@@ -1,6 +1,7 @@
-//! Reads the CSV files of a benchmark.
+//! Parses the CSV files of a benchmark.
 //!
-//! Line by line: a file of single operations has a million. Commas stand between fields; only the last may hold some.
+//! Files are read line by line, because they may have a million rows. Only the last field may
+//! contain commas.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -14,7 +15,7 @@ pub(super) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// The next one.
+    /// Returns the next field.
     pub(super) fn text(&mut self, name: &str) -> Result<&'a str, String> {
         let rest = self.rest.ok_or_else(|| format!("{name} is missing"))?;
         let (field, rest) = match rest.split_once(',') {
@@ -25,25 +26,26 @@ impl<'a> Fields<'a> {
         Ok(field.trim())
     }
 
-    /// The next one, a number.
+    /// Parses the next field as a number.
     pub(super) fn number<T: std::str::FromStr>(&mut self, name: &str) -> Result<T, String> {
         let text = self.text(name)?;
         text.parse()
-            .map_err(|_| format!("{name} is no number: {text:?}"))
+            .map_err(|_| format!("{name} is not a number: {text:?}"))
     }
 
-    /// The next one, a number; none in a window without operations.
+    /// Parses the next field as a latency. Returns `None` if it is empty or NaN, as in a window
+    /// without operations.
     pub(super) fn latency(&mut self, name: &str) -> Result<Option<f64>, String> {
         let text = self.text(name)?;
         let number = text.parse::<f64>();
         match number {
             Ok(number) if number.is_finite() => Ok(Some(number)),
             _ if text.is_empty() || text.eq_ignore_ascii_case("nan") => Ok(None),
-            _ => Err(format!("{name} is no number: {text:?}")),
+            _ => Err(format!("{name} is not a number: {text:?}")),
         }
     }
 
-    /// All that is left, without quotes around it.
+    /// Returns the rest of the line, unquoted.
     pub(super) fn last(&mut self, name: &str) -> Result<String, String> {
         let rest = self.rest.take();
         let text = rest.ok_or_else(|| format!("{name} is missing"))?.trim();
@@ -57,7 +59,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Reads a file whose first line is `header`; nothing when there is no such file.
+/// Parses a file whose first line must be `header`. Returns no rows if it does not exist.
 pub(super) fn read<T>(
     file: &Path,
     header: &str,
@@ -76,7 +78,7 @@ pub(super) fn read<T>(
         let length = reader.read_line(&mut line);
         if length.map_err(|error| Error::read(file, error))? == 0 {
             match number {
-                1 => return Err(Error::broken(file, "it is empty, without a first line")),
+                1 => return Err(Error::broken(file, "the file is empty")),
                 _ => break,
             }
         }
@@ -94,33 +96,33 @@ pub(super) fn read<T>(
     Ok(rows)
 }
 
-/// How many microseconds a unit has.
+/// Parses the name of a time unit.
 pub(super) fn unit(word: &str) -> Result<Unit, String> {
     match word {
-        "second" => Ok(Unit::Times(1_000_000)),
-        "millisecond" => Ok(Unit::Times(1_000)),
-        "microsecond" => Ok(Unit::Times(1)),
-        "nanosecond" => Ok(Unit::Part(1_000)),
+        "second" => Ok(Unit::Multiply(1_000_000)),
+        "millisecond" => Ok(Unit::Multiply(1_000)),
+        "microsecond" => Ok(Unit::Multiply(1)),
+        "nanosecond" => Ok(Unit::Divide(1_000)),
         _ => Err(format!(
-            "the unit is second, millisecond, microsecond or nanosecond, not {word:?}"
+            "the unit must be second, millisecond, microsecond or nanosecond, not {word:?}"
         )),
     }
 }
 
-/// What to do with a whole number to get microseconds.
+/// The conversion from a time unit to microseconds.
 pub(super) enum Unit {
-    /// Multiply.
-    Times(i64),
-    /// Divide.
-    Part(i64),
+    /// Multiply by this factor.
+    Multiply(i64),
+    /// Divide by this factor.
+    Divide(i64),
 }
 
 impl Unit {
-    /// In microseconds.
+    /// Converts `number` to microseconds.
     pub(super) fn microseconds(&self, number: i64) -> i64 {
         match self {
-            Unit::Times(by) => number.saturating_mul(*by),
-            Unit::Part(by) => number / by,
+            Unit::Multiply(by) => number.saturating_mul(*by),
+            Unit::Divide(by) => number / by,
         }
     }
 }

@@ -7,63 +7,63 @@ use serde::Deserialize;
 
 use crate::error::Error;
 
-/// `summary.json`. What a figure can do without may be missing.
+/// The contents of `summary.json`. Fields that the charts do not need are optional.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct Summary {
-    /// The command, word by word.
+    /// The command line arguments.
     #[serde(default)]
     pub command: Vec<String>,
-    /// What was measured with what.
+    /// The versions of the benchmark and the target.
     #[serde(default)]
     pub versions: Versions,
-    /// On which machine.
+    /// The host that ran the benchmark.
     #[serde(default)]
     pub machine: Machine,
-    /// When the run began, in milliseconds of Unix time.
+    /// The start of the run in Unix milliseconds.
     pub started: i64,
-    /// How long it was.
+    /// The duration of the run.
     pub seconds: f64,
     /// `max` or a rate.
     #[serde(default)]
     pub mode: String,
-    /// The rate, for an open loop.
+    /// The offered rate of an open loop.
     #[serde(default)]
     pub offered_per_s: Option<f64>,
-    /// By name.
+    /// The results by operation type.
     #[serde(default)]
     pub operations: BTreeMap<String, OperationSummary>,
-    /// Of all operations together.
+    /// The total throughput of all operation types.
     pub throughput_per_s: f64,
 }
 
-/// Versions of the bench and of what it asked.
+/// The versions of the benchmark and the target.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct Versions {
-    /// Of the bench.
+    /// The version of the benchmark.
     #[serde(default)]
     pub rkv: Option<String>,
-    /// Of the target, with its name.
+    /// The name and version of the target.
     #[serde(default)]
     pub target: Option<String>,
 }
 
-/// A machine.
+/// A host.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub struct Machine {
-    /// Its cores.
+    /// The number of cores.
     #[serde(default)]
     pub cores: Option<u64>,
-    /// The model of these.
+    /// The CPU model.
     #[serde(default)]
     pub cpu: Option<String>,
-    /// Its kernel's release.
+    /// The kernel release.
     #[serde(default)]
     pub kernel: Option<String>,
 }
 
-/// One operation over the whole run; latencies in microseconds.
+/// The results of one operation type over the whole run. Latencies are in microseconds.
 #[derive(Debug, Clone, Default, Deserialize)]
-#[allow(missing_docs, reason = "each is what its name says")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct OperationSummary {
     pub n: u64,
     #[serde(default)]
@@ -80,7 +80,7 @@ pub struct OperationSummary {
 }
 
 impl Summary {
-    /// Reads a summary; none when there is no such file.
+    /// Reads a summary. Returns `None` if the file does not exist.
     pub fn read(file: &Path) -> Result<Option<Summary>, Error> {
         let text = match std::fs::read(file) {
             Ok(text) => text,
@@ -90,10 +90,10 @@ impl Summary {
         let summary = serde_json::from_slice(&text);
         summary
             .map(Some)
-            .map_err(|error| Error::broken(file, format!("not a bench's summary: {error}")))
+            .map_err(|error| Error::broken(file, format!("invalid benchmark summary: {error}")))
     }
 
-    /// The rate that was offered; 0 where that was none.
+    /// Returns the offered rate, or 0 for a closed loop.
     pub fn offered(&self) -> f64 {
         self.offered_per_s.unwrap_or(0.0)
     }

@@ -1,12 +1,12 @@
-//! A folder of results as `rkv bench` writes it, the same on every machine.
+//! Generates deterministic synthetic results in the format of `rkv bench`.
 
 use std::fmt::Write;
 use std::fs;
 use std::path::Path;
 
-/// A run in which a node is killed at 20 s and comes back at 35 s.
+/// A run in which a node is killed at 20 s and rejoins at 35 s.
 pub(crate) struct Run {
-    /// Of each kind, in single.csv.
+    /// Number of rows in each `<op>_single.csv`.
     pub(crate) operations: usize,
     pub(crate) offered_per_s: Option<f64>,
     pub(crate) done_per_s: f64,
@@ -26,10 +26,10 @@ impl Default for Run {
 }
 
 impl Run {
-    pub(crate) fn write(&self, folder: &Path) {
-        fs::create_dir_all(folder).expect("a folder");
+    pub(crate) fn write(&self, dir: &Path) {
+        fs::create_dir_all(dir).expect("failed to create the directory");
         let file = |name: &str, text: String| {
-            fs::write(folder.join(name), text).expect("it is written");
+            fs::write(dir.join(name), text).expect("failed to write the file");
         };
         for (seed, operation) in [(1, "get"), (2, "put")] {
             let mut latencies = self.latencies(seed);
@@ -50,10 +50,10 @@ impl Run {
         );
     }
 
-    /// Seconds since the start, and microseconds.
+    /// Returns each operation's time in seconds since the start, and its latency in microseconds.
     fn latencies(&self, seed: u64) -> Vec<(f64, f64)> {
         let mut state = seed;
-        let mut draw = move || {
+        let mut random = move || {
             state = state
                 .wrapping_mul(6_364_136_223_846_793_005)
                 .wrapping_add(1_442_695_040_888_963_407);
@@ -63,14 +63,17 @@ impl Run {
         let mut all = Vec::new();
         for at in 0..self.operations {
             let time = at as f64 / self.operations as f64 * SECONDS as f64;
-            let tail = (1.0 / (1.0 - draw())).powf(0.45);
+            let tail = (1.0 / (1.0 - random())).powf(0.45);
             let slower = match time {
-                20.0..21.2 => 60.0 * draw(),
+                20.0..21.2 => 60.0 * random(),
                 21.2..35.0 => 1.5,
                 _ => 1.0,
             };
             let queue = 1.0 / (1.0 - load.min(0.97));
-            all.push((time, 90.0 * (0.7 + draw()) * tail * slower.max(0.5) * queue));
+            all.push((
+                time,
+                90.0 * (0.7 + random()) * tail * slower.max(0.5) * queue,
+            ));
         }
         all
     }
@@ -115,7 +118,7 @@ fn singles(latencies: &[(f64, f64)]) -> String {
     let mut text = "timestamp,unit,microseconds\n".to_owned();
     for (time, latency) in latencies {
         let at = STARTED_MS * 1000 + (time * 1e6) as i64;
-        writeln!(text, "{at},microsecond,{latency:.1}").expect("a string grows");
+        writeln!(text, "{at},microsecond,{latency:.1}").expect("writing to a String cannot fail");
     }
     text
 }
@@ -131,7 +134,8 @@ fn windows(latencies: &[(f64, f64)]) -> String {
             .collect();
         window.sort_by(|one, other| one.1.total_cmp(&other.1));
         if window.is_empty() {
-            writeln!(text, "{},1.000,0,0,0,0,0,0,0,0,0", begins + 1.0).expect("a string grows");
+            writeln!(text, "{},1.000,0,0,0,0,0,0,0,0,0", begins + 1.0)
+                .expect("writing to a String cannot fail");
             continue;
         }
         let of = |share| quantile(&window, share);
@@ -151,7 +155,7 @@ fn windows(latencies: &[(f64, f64)]) -> String {
             of(0.999),
             of(1.0)
         )
-        .expect("a string grows");
+        .expect("writing to a String cannot fail");
     }
     text
 }
@@ -161,9 +165,10 @@ fn curve(sorted: &[(f64, f64)]) -> String {
     let mut left = 1.0;
     while left > 1.0 / sorted.len() as f64 {
         let share = 1.0 - left;
-        writeln!(text, "{},{}", share * 100.0, quantile(sorted, share)).expect("a string grows");
+        writeln!(text, "{},{}", share * 100.0, quantile(sorted, share))
+            .expect("writing to a String cannot fail");
         left *= 0.93;
     }
-    writeln!(text, "100,{}", quantile(sorted, 1.0)).expect("a string grows");
+    writeln!(text, "100,{}", quantile(sorted, 1.0)).expect("writing to a String cannot fail");
     text
 }

@@ -1,34 +1,34 @@
-//! The titles of graphs.
+//! The subtitles that describe a run.
 
 use crate::results::Results;
 use crate::results::operation::Operation;
 use crate::results::summary::Summary;
 
-/// How many, how fast, how; and on what.
-pub(super) fn subtitles(results: &Results, operation: &Operation) -> Vec<String> {
+/// Returns two lines: the operation count, throughput and mode, then the test environment.
+pub(super) fn describe(results: &Results, operation: &Operation) -> Vec<String> {
     let Some(summary) = &results.summary else {
-        return vec!["no summary.json: the run did not come to its end".to_owned()];
+        return vec!["no summary.json: the run did not finish".to_owned()];
     };
-    let mut told = Vec::new();
-    if let Some(whole) = summary.operations.get(&operation.name) {
-        told.push(format!(
+    let mut parts = Vec::new();
+    if let Some(total) = summary.operations.get(&operation.name) {
+        parts.push(format!(
             "{} operations in {} s, {}/s",
-            grouped(whole.n),
+            grouped(total.n),
             seconds(summary.seconds),
-            grouped(whole.throughput_per_s.round() as u64),
+            grouped(total.throughput_per_s.round() as u64),
         ));
-        match whole.errors {
+        match total.errors {
             0 => {}
-            1 => told.push("1 error".to_owned()),
-            errors => told.push(format!("{} errors", grouped(errors))),
+            1 => parts.push("1 error".to_owned()),
+            errors => parts.push(format!("{} errors", grouped(errors))),
         }
     }
-    told.push(mode(summary));
-    vec![told.join(" · "), setting(summary)]
+    parts.push(mode(summary));
+    vec![parts.join(" · "), environment(summary)]
 }
 
-/// Versions, machine and command.
-pub(super) fn setting(summary: &Summary) -> String {
+/// Returns the versions, host and command line.
+pub(super) fn environment(summary: &Summary) -> String {
     let versions = &summary.versions;
     let rkv = versions
         .rkv
@@ -58,7 +58,7 @@ pub(super) fn setting(summary: &Summary) -> String {
     all.into_iter().flatten().collect::<Vec<_>>().join(" · ")
 }
 
-/// The command without the folder of its program.
+/// Returns the command line without the program's directory.
 fn command(words: &[String]) -> String {
     let mut words = words.to_vec();
     if let Some(program) = words.first_mut() {
@@ -74,7 +74,7 @@ fn mode(summary: &Summary) -> String {
             "open loop, {}/s offered, latency from the intended start",
             grouped(rate.round() as u64)
         ),
-        None => "closed loop, as fast as it goes".to_owned(),
+        None => "closed loop, maximum rate".to_owned(),
     }
 }
 
@@ -85,7 +85,7 @@ fn seconds(seconds: f64) -> String {
     }
 }
 
-/// A number in groups of three digits.
+/// Formats `number` with thousands separators.
 pub(super) fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -103,8 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_grouped() {
-        // Without this one counts the digits of 1000000 with a finger on the figure.
+    fn numbers_have_thousands_separators() {
         let numbers = [0, 999, 1_000, 999_999, 12_345_678].map(grouped);
         assert_eq!(numbers, ["0", "999", "1,000", "999,999", "12,345,678"]);
     }
