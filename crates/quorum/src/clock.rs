@@ -1,9 +1,10 @@
-//! Hybrid logical clocks: stamps that order writes the same way on every node.
+//! Hybrid logical clock (HLC) timestamps, which order writes identically on every node.
 //!
-//! A stamp is wall-clock milliseconds with a logical counter below them (Kulkarni et al. 2014), so it reads as a time and
-//! never repeats or goes back. It is unique by its boot id and sequence number, not by the clock.
+//! A timestamp's time is wall-clock milliseconds followed by a logical counter (Kulkarni et al.
+//! 2014), so it is readable as a time and increases monotonically. Uniqueness comes from the boot
+//! ID and sequence number and does not depend on the wall clock.
 //!
-//! Nothing here reads a clock: milliseconds are an argument and may be anything.
+//! This module never reads a clock. The caller passes the time in, and any value is accepted.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,35 +16,37 @@ mod drift;
 
 pub use drift::Drift;
 
-/// How many of a time's bits are its logical counter.
+/// Number of low bits of a hybrid time that hold the logical counter.
 const LOGICAL_BITS: u32 = 16;
 
-/// The latest wall clock that is believed, in the year 6429. Half of what 48 bits hold: the other half is room for the
-/// counter, so that even a clock at this end never overflows.
-const LATEST_WALL_MS: u64 = (1 << 47) - 1;
+/// Largest accepted wall-clock time, in the year 6429. This is half the 48-bit range; the other
+/// half is headroom, so that the counter cannot overflow even at this limit.
+const MAX_WALL_MS: u64 = (1 << 47) - 1;
 
 fn at(wall_ms: u64) -> u64 {
-    wall_ms.min(LATEST_WALL_MS) << LOGICAL_BITS
+    wall_ms.min(MAX_WALL_MS) << LOGICAL_BITS
 }
 
-/// The identity of one write, and its place in the order of all writes. Compared field by field, first to last.
+/// An HLC timestamp, which identifies one write and totally orders it among all writes. Timestamps
+/// compare lexicographically by field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(from = "(u64, u64, u32)", into = "(u64, u64, u32)")]
 pub struct Stamp {
     /// Unix milliseconds in the upper 48 bits, a logical counter in the lower 16.
     pub time: u64,
-    /// Which start of which node: no two boots share it.
+    /// Boot ID of the issuing node, unique across all nodes and restarts.
     pub boot: u64,
-    /// 0 for a stamp off the clock, which that boot issues once per `time`; counted from 1 for restamps, whose time
-    /// another node chose, and for all stamps once the clock was set back.
+    /// 0 for a regular timestamp, which a boot issues at most once per `time`. Counts up from 1 for
+    /// restamps, where another node chose the time, and for all timestamps after the clock was set
+    /// back.
     pub seq: u32,
 }
 
 impl Stamp {
-    /// Bytes that [`Stamp::encode`] makes.
+    /// Length of the output of [`Stamp::encode`], in bytes.
     pub const LEN: usize = 20;
 
-    /// Big endian, so that encodings compare as stamps do.
+    /// Encodes the timestamp in big-endian order, so that encodings sort like timestamps.
     pub fn encode(&self) -> [u8; Stamp::LEN] {
         let mut bytes = [0; Stamp::LEN];
         bytes[..8].copy_from_slice(&self.time.to_be_bytes());
@@ -52,7 +55,7 @@ impl Stamp {
         bytes
     }
 
-    /// Reads what [`Stamp::encode`] wrote; every 20 bytes are a stamp.
+    /// Decodes the output of [`Stamp::encode`]. Any 20 bytes are a valid timestamp.
     pub fn decode(bytes: &[u8; Stamp::LEN]) -> Stamp {
         let [a, b, c, d, e, f, g, h, rest @ ..] = *bytes;
         let [i, j, k, l, m, n, o, p, seq @ ..] = rest;
@@ -63,7 +66,7 @@ impl Stamp {
         }
     }
 
-    /// The highest stamp of a time: who is to be above that time is to be above it.
+    /// Returns the highest timestamp with the given `time`. Any higher timestamp has a later time.
     pub const fn last_of(time: u64) -> Stamp {
         Stamp {
             time,
@@ -72,7 +75,7 @@ impl Stamp {
         }
     }
 
-    /// The unix milliseconds of its time, for people.
+    /// Returns the wall-clock component in Unix milliseconds.
     pub fn wall_ms(&self) -> u64 {
         self.time >> LOGICAL_BITS
     }
@@ -102,9 +105,11 @@ impl fmt::Debug for Stamp {
     }
 }
 
-/// The text is no stamp.
+/// The error returned when parsing a malformed [`Stamp`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("a stamp reads as three hexadecimal numbers of 16, 16 and 8 digits, joined by '-'")]
+#[error(
+    "invalid timestamp: expected three hexadecimal numbers of 16, 16 and 8 digits, joined by '-'"
+)]
 pub struct NotAStamp;
 
 impl FromStr for Stamp {
@@ -125,22 +130,22 @@ impl FromStr for Stamp {
     }
 }
 
-/// A node's clock: shared by all its requests without a lock.
+/// A node's hybrid logical clock. It is lock-free and shared by all requests.
 #[derive(Debug)]
 pub struct Clock {
     boot: u64,
     max_drift_ms: u64,
-    /// The highest time issued or witnessed.
+    /// The highest time issued by this clock or observed from a peer.
     time: AtomicU64,
-    /// The last sequence number that a restamp took.
+    /// The last sequence number issued.
     restamps: AtomicU32,
-    /// Whether a time may come again.
+    /// Whether the clock was ever set back, in which case times can repeat.
     was_set_back: AtomicBool,
 }
 
 impl Clock {
-    /// A clock for this `boot` (unique to this start of this node). A peer's time moves it at most `max_drift_ms` ahead
-    /// of the wall.
+    /// Creates a clock for the unique boot ID `boot`. A peer's time can advance it at most
+    /// `max_drift_ms` past the wall clock.
     pub fn new(boot: u64, max_drift_ms: u64) -> Clock {
         Clock {
             boot,
@@ -151,8 +156,8 @@ impl Clock {
         }
     }
 
-    /// A stamp that is above all that this clock issued off itself before, whatever `wall_ms` does, unless it was
-    /// [set back](Clock::set_back) since.
+    /// Returns a timestamp higher than all earlier results of this method, regardless of `wall_ms`,
+    /// unless the clock was [set back](Clock::set_back) in between.
     pub fn now(&self, wall_ms: u64) -> Stamp {
         let next = |time: u64| (time + 1).max(at(wall_ms));
         let mut time = self.time.load(Ordering::Relaxed);
@@ -162,7 +167,7 @@ impl Clock {
         {
             time = now;
         }
-        // Looked at after the time was taken: who takes one that may come again knows that.
+        // Load the flag after the time, so that a thread that got a repeatable time sees it set.
         let seq = match self.was_set_back.load(Ordering::Acquire) {
             true => self.next_seq(),
             false => 0,
@@ -178,29 +183,33 @@ impl Clock {
         self.restamps.fetch_add(1, Ordering::AcqRel).wrapping_add(1)
     }
 
-    /// Goes back with the wall, which was set back: it would stay ahead of that for as long as that was ahead.
-    /// From now on it is the sequence number alone that makes a stamp unique.
+    /// Resets the clock to `wall_ms` after the wall clock was set back. Otherwise hybrid time would
+    /// stay ahead until the wall clock caught up. From now on, only the sequence number makes
+    /// timestamps unique.
     pub fn set_back(&self, wall_ms: u64) {
         self.was_set_back.store(true, Ordering::Release);
         self.time.store(at(wall_ms), Ordering::Release);
     }
 
-    /// What this node tells its peers with every message: its time, without moving it.
+    /// Returns the current hybrid time without advancing it. Sent to peers with every message.
     pub fn reading(&self, wall_ms: u64) -> u64 {
         self.time.load(Ordering::Acquire).max(at(wall_ms))
     }
 
-    /// Takes note of a peer's [`Clock::reading`]: later stamps are above it, unless it is further ahead of the wall than
-    /// drift explains. Then it counts as far as drift goes, so that one wild peer does not drag everyone along.
+    /// Advances the clock to a peer's [`Clock::reading`], so that later timestamps are higher. The
+    /// reading is capped at `max_drift_ms` past the wall clock, so that one faulty peer cannot drag
+    /// all other clocks forward.
     pub fn witness(&self, time: u64, wall_ms: u64) {
         let bound = at(wall_ms.saturating_add(self.max_drift_ms));
         self.time.fetch_max(time.min(bound), Ordering::AcqRel);
     }
 
-    /// A stamp above `held`, which refused an earlier one: a tick later, by this boot. The clock stays where it is: a
-    /// wild stamp of one key is no reason to stamp the others wildly.
+    /// Returns a timestamp of this boot one tick after `held`, the stored timestamp that caused a
+    /// write to be rejected. The clock does not advance, so that one key's far-future timestamp
+    /// does not affect other keys.
     ///
-    /// Above `held` unless that is at the very end of time, where only the boot decides.
+    /// The result is higher than `held` unless `held.time` is `u64::MAX`, where the boot ID
+    /// decides.
     pub fn after(&self, held: &Stamp) -> Stamp {
         Stamp {
             time: held.time.saturating_add(1),
@@ -223,9 +232,8 @@ mod tests {
     }
 
     proptest! {
-        /// Lost without it: two writes with one stamp, or a later write below an earlier one, after a clock jumped.
         #[test]
-        fn stamps_are_unique_and_rise_whatever_the_wall_does(
+        fn timestamps_are_unique_and_monotonic_despite_clock_jumps(
             steps in prop::collection::vec((0u8..4, prop_oneof![any::<u64>(), 0..5u64]), 1..200)
         ) {
             let clock = Clock::new(7, 500);
@@ -256,24 +264,21 @@ mod tests {
             }
         }
 
-        /// Lost without it: stamps in files and on the wire that order otherwise than in memory.
         #[test]
-        fn encodings_are_exact_and_ordered(a in arbitrary_stamp(), b in arbitrary_stamp()) {
+        fn encodings_round_trip_and_preserve_order(a in arbitrary_stamp(), b in arbitrary_stamp()) {
             prop_assert_eq!(Stamp::decode(&a.encode()), a);
             prop_assert_eq!(a.to_string().parse(), Ok(a));
             prop_assert_eq!(a.cmp(&b), a.encode().cmp(&b.encode()));
         }
 
-        /// Lost without it: a stamp that a person typed panics the node.
         #[test]
-        fn any_text_is_a_stamp_or_an_error(text in ".{0,50}") {
+        fn parsing_arbitrary_text_does_not_panic(text in ".{0,50}") {
             let _ = text.parse::<Stamp>();
         }
     }
 
-    /// Lost without it: one peer with a wild clock drags every clock of the cluster along for good.
     #[test]
-    fn a_wild_peer_moves_the_clock_no_further_than_drift_goes() {
+    fn peer_advances_clock_by_at_most_max_drift() {
         let clock = Clock::new(1, 500);
         clock.witness(at(1_200), 1_000);
         assert_eq!(clock.now(1_000).wall_ms(), 1_200);
@@ -283,17 +288,16 @@ mod tests {
         assert!(clock.now(0).time < u64::MAX / 2 + 10);
     }
 
-    /// Lost without it: many threads draw from one clock and two get the same stamp.
     #[test]
-    fn threads_share_a_clock() {
+    fn concurrent_threads_get_distinct_timestamps() {
         let clock = Clock::new(1, 500);
-        let draw = || (0..1000).map(|_| clock.now(5)).collect::<Vec<_>>();
+        let issue = || (0..1000).map(|_| clock.now(5)).collect::<Vec<_>>();
         #[allow(
             clippy::disallowed_methods,
             reason = "threads are what this test is about"
         )]
         let all: Vec<Stamp> = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..4).map(|_| scope.spawn(draw)).collect();
+            let threads: Vec<_> = (0..4).map(|_| scope.spawn(issue)).collect();
             threads
                 .into_iter()
                 .flat_map(|t| t.join().unwrap())

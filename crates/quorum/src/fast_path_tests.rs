@@ -1,4 +1,4 @@
-//! Compares the fast path with the full machines, step by step.
+//! Checks that the fast paths match the full state machines step by step.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::get::full::FullGet;
 use crate::put::full::FullPut;
 use crate::{Ask, Clock, Draft, Get, GetPolicy, Object, Put, PutPolicy, Refusal, Stamp, get, put};
 
-/// Places as letters, a capital one being down.
+/// Builds a preference list with one letter per position. Upper case means that the node is down.
 fn preflist(places: &str) -> Arc<Preflist> {
     let place = |(replica, c): (u8, char)| Place {
         replica,
@@ -58,9 +58,9 @@ fn value() -> Object {
 }
 
 #[test]
-fn a_request_begins_fast_when_all_who_take_part_are_up_and_there_is_time() {
-    // Lost without it: an owner that is down gets neither the write nor a hint, or a put that begins at its deadline is sent
-    // and never answered.
+fn fast_path_requires_all_owners_up_and_nonzero_timeout() {
+    // Otherwise a down owner would get neither the write nor a hint, and a put that starts at its
+    // deadline would be sent but never completed.
     let is_fast = |places, n| put_of(places, n, 1).is_fast();
     assert!(is_fast("abc", 3) && is_fast("abC", 2) && is_fast("aaa", 3));
     assert!(!is_fast("abC", 3) && !is_fast("ab", 3));
@@ -68,8 +68,7 @@ fn a_request_begins_fast_when_all_who_take_part_are_up_and_there_is_time() {
 }
 
 #[test]
-fn who_has_stored_it_counts_once_and_under_its_own_ask() {
-    // Lost without it: an answer that came twice is two copies.
+fn acknowledgement_counts_once_and_only_for_its_own_request() {
     let (mut put, clock) = (put_of("aba", 3, 1_000), Clock::new(9, 500));
     let mut effects = put::Effects::new();
     put.step(BEGUN_MS, put::Event::Begin, &clock, &mut effects);
@@ -78,10 +77,10 @@ fn who_has_stored_it_counts_once_and_under_its_own_ask() {
         let event = put::Event::Answer { node, ask, answer };
         put.step(BEGUN_MS, event, &clock, &mut effects)
     };
-    assert_eq!(stored("a", 2), None, "that is b's");
-    assert_eq!(stored("c", 1), None, "that is a's");
-    assert_eq!(stored("a", 1), None, "two of one node");
-    assert_eq!(stored("a", 1), None, "it is known");
+    assert_eq!(stored("a", 2), None, "request 2 went to b");
+    assert_eq!(stored("c", 1), None, "request 1 went to a");
+    assert_eq!(stored("a", 1), None, "two positions on one node");
+    assert_eq!(stored("a", 1), None, "duplicate reply");
     let outcome = stored("b", 2).expect("two nodes").unwrap();
     assert_eq!((outcome.replicas.len(), outcome.stamp), (3, STAMP));
     assert_eq!(effects.last(), Some(&put::Effect::Finished));
@@ -89,8 +88,7 @@ fn who_has_stored_it_counts_once_and_under_its_own_ask() {
 }
 
 #[test]
-fn a_get_stays_fast_while_owners_hold_the_same() {
-    // Lost without it: a get is answered by one copy twice, or by whoever came first when copies differ.
+fn get_stays_on_fast_path_while_replies_agree() {
     let policy = GetPolicy {
         n: 3,
         r: 2,
@@ -102,23 +100,23 @@ fn a_get_stays_fast_while_owners_hold_the_same() {
     get.spare(&"a".into(), 1, |_| false);
     get.step(BEGUN_MS, get::Event::Begin, &mut get::Effects::new());
     assert_eq!(get.next_tick_ms(), Some(BEGUN_MS + get::HEDGE_MS));
-    let says = |get: &mut Get, node: &str, ask, answer| {
+    let reply = |get: &mut Get, node: &str, ask, answer| {
         let (node, ask) = (node.into(), Ask(ask));
         let event = get::Event::Answer { node, ask, answer };
         get.step(BEGUN_MS, event, &mut get::Effects::new())
     };
     let found = || get::Answer::Found(value());
-    assert_eq!(says(&mut get, "b", 2, found()), None, "it was spared");
-    assert_eq!(says(&mut get, "a", 1, found()), None);
-    assert_eq!(says(&mut get, "a", 1, found()), None);
+    assert_eq!(reply(&mut get, "b", 2, found()), None, "b was not queried");
+    assert_eq!(reply(&mut get, "a", 1, found()), None);
+    assert_eq!(reply(&mut get, "a", 1, found()), None);
     for (answer, is_fast) in [(found(), true), (get::Answer::NotFound, false)] {
         let mut get = get.clone();
-        let outcome = says(&mut get, "c", 2, answer).unwrap().unwrap();
+        let outcome = reply(&mut get, "c", 2, answer).unwrap().unwrap();
         assert_eq!((outcome.object, get.is_fast()), (Some(value()), is_fast));
     }
 }
 
-/// One of the asks that were sent; of a request that sent none, one that nobody awaits.
+/// Picks one of the sent requests, or an unexpected one if none was sent.
 fn pick(sent: &[(NodeName, Ask)], at: usize) -> (NodeName, Ask) {
     let picked = sent.get(at % sent.len().max(1)).cloned();
     picked.unwrap_or(("x".into(), Ask(1)))
@@ -131,9 +129,8 @@ fn next_ring() -> Preflist {
 }
 
 proptest! {
-    /// Lost without it: the same put is acknowledged or not by whether something happens to it later.
     #[test]
-    fn a_put_does_what_the_full_machine_does(
+    fn fast_put_matches_full_state_machine(
         places in "[abc]{1,5}",
         (w, pw) in (1..=5_u8, 0..=5_u8),
         events in prop::collection::vec((0..9_usize, 0..15_u8), 0..10),
@@ -172,10 +169,8 @@ proptest! {
         }
     }
 
-    /// Lost without it: what a get says depends on whether something happens to it later, or a copy that is behind is not
-    /// repaired.
     #[test]
-    fn a_get_does_what_the_full_machine_does(
+    fn fast_get_matches_full_state_machine(
         places in "[abc]{1,5}",
         (r, pr) in (1..=5_u8, 0..=5_u8),
         notfound_ok: bool,

@@ -1,8 +1,8 @@
-//! One quorum read.
+//! The state machine of a quorum read.
 //!
-//! A get begins on the fast path if all owners are up, and stays there while they hold the same: there is nothing to merge and nothing
-//! to repair. On any other event it grows into the full machine (`get/full.rs`), which replays what has happened so far. Callers see no
-//! difference.
+//! A get starts on the fast path if all owners are up. It stays there while their replies are
+//! identical, since there is nothing to merge or repair. Any other event switches it to the full
+//! state machine (`get/full.rs`), which replays the events so far. Callers see no difference.
 
 pub(crate) mod full;
 
@@ -11,86 +11,86 @@ use std::sync::Arc;
 use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::SmallVec;
 
+use crate::fast_tracker::FastTracker;
 use crate::object::{Kind, Object};
 use crate::outcome::{FINISHED, GetOutcome, QuorumError, ResultWord};
 use crate::policy::GetPolicy;
 use crate::roster::{Ask, Awaited, Refusal};
-use crate::row::Row;
 use crate::tally::Role;
 
 use full::FullGet;
 
-/// So long those that were asked at first have for it, before the others are asked too: several times what an answer takes when
-/// all is well.
+/// Time to wait for the initially queried owners before querying the others as well. This is
+/// several times the normal reply latency.
 pub const HEDGE_MS: u64 = 25;
 
-/// What a replica says to a get.
+/// A replica's reply to a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// It holds this; a deletion, too, is something held.
+    /// The stored object, which may be a tombstone.
     Found(Object),
-    /// It holds nothing.
+    /// The replica stores nothing for the key.
     NotFound,
-    /// It may lack what it once held: this is what it has.
+    /// The replica may have lost data. Contains the object that it currently stores, if any.
     CatchingUp(Option<Object>),
-    /// Declined.
+    /// The replica rejected the request.
     Refused(Refusal),
 }
 
-/// All that can happen to a get.
+/// An input to the get state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// Go.
+    /// Starts the request.
     Begin,
-    /// A replica answered.
+    /// A replica replied.
     Answer {
-        /// Who.
+        /// The replying node.
         node: NodeName,
-        /// Which ask it answers.
+        /// The ID of the request that this replies to.
         ask: Ask,
-        /// What it said.
+        /// The reply.
         answer: Answer,
     },
-    /// An ask will not be answered.
+    /// A request will receive no reply.
     Unreachable {
-        /// By whom.
+        /// The unreachable node.
         node: NodeName,
-        /// Which ask.
+        /// The ID of the request.
         ask: Ask,
     },
     /// A newer ring was adopted.
     Preflist(Preflist),
-    /// [`Get::next_tick_ms`] has come.
+    /// The time returned by [`Get::next_tick_ms`] was reached.
     Tick,
 }
 
-/// All that a get may wish for.
+/// An action that the driver must perform for a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Ask a replica what it holds, fenced with [`Get::ring`].
+    /// Send a read request to a replica, fenced with [`Get::ring`].
     Send {
-        /// Whom.
+        /// The destination node.
         to: NodeName,
-        /// An owner looks into its copy, a fallback into its hints.
+        /// An owner reads from its replica, a fallback from its hints.
         role: Role,
-        /// To be named by the answer.
+        /// The request ID, which the reply must carry.
         ask: Ask,
     },
-    /// An owner is behind: it is to merge this. Asked for without an answer.
+    /// Send a read repair to a stale owner. No reply is expected.
     Repair {
-        /// Who.
+        /// The stale owner.
         to: NodeName,
-        /// All that was answered, merged.
+        /// The merge of all replies.
         object: Box<Object>,
     },
-    /// Nothing more will come: the machine can be dropped.
+    /// No more effects will follow; the state machine can be dropped.
     Finished,
 }
 
-/// What a step wishes for; room for what one asks of three replicas.
+/// The effects of one step. Stored inline for up to three replicas.
 pub type Effects = SmallVec<[Effect; 4]>;
 
-/// One get.
+/// A quorum read.
 #[derive(Debug, Clone)]
 pub struct Get {
     state: State,
@@ -104,11 +104,12 @@ enum State {
 }
 
 impl Get {
-    /// A get routed by `preflist`, whose first n places take part. Nothing happens before [`Event::Begin`].
+    /// Creates a get over the first n positions of `preflist`. It does nothing until
+    /// [`Event::Begin`].
     pub fn new(policy: GetPolicy, preflist: &Arc<Preflist>) -> Get {
-        let state = match Row::of(preflist, policy.n, policy.timeout_ms) {
-            Some(row) => State::Fast(FastGet {
-                row,
+        let state = match FastTracker::of(preflist, policy.n, policy.timeout_ms) {
+            Some(tracker) => State::Fast(FastGet {
+                tracker,
                 policy,
                 spared: None,
                 begun_ms: None,
@@ -120,31 +121,37 @@ impl Get {
         Get { state }
     }
 
-    /// Makes it begin with only as many owners as can make r: with `first` if it is one, of the rest each in its turn, and
-    /// with those that are slow only besides. The others are asked as soon as these cannot make r any more, or when they have
-    /// taken [`HEDGE_MS`] over it. What others lack is not seen by such a get, and not repaired. To be called once, before it begins.
+    /// Restricts the initial requests to as many owners as r requires. Call this at most once,
+    /// before [`Event::Begin`].
+    ///
+    /// `first` is preferred if it is an owner, and the others are rotated by `turn`. Slow owners
+    /// are chosen last and are not relied on to reach r. The remaining owners are queried as soon
+    /// as the chosen ones can no longer reach r, or after [`HEDGE_MS`]. Owners that are never
+    /// queried get no read repair.
     pub fn spare(&mut self, first: &NodeName, turn: usize, is_slow: impl Fn(&NodeName) -> bool) {
         match &mut self.state {
-            State::Fast(fast) if !fast.row.asks().any(|(node, _)| is_slow(node)) => {
-                fast.row.spare(&fast.policy.needed(), first, turn);
+            State::Fast(fast) if !fast.tracker.asks().any(|(node, _)| is_slow(node)) => {
+                fast.tracker.spare(&fast.policy.needed(), first, turn);
                 fast.spared = Some((first.clone(), turn));
             }
-            _ => self.grown(|full| full.spare(first, turn, is_slow)),
+            _ => self.with_full(|full| full.spare(first, turn, is_slow)),
         }
     }
 
-    /// A known fault, for tests of the checks: a fallback that holds nothing counts as well.
+    /// Injects a bug to test the checkers: a fallback's "not found" counts towards r.
     pub fn count_absence(&mut self) {
-        self.grown(|full| full.absence_votes = true);
+        self.with_full(|full| full.absence_votes = true);
     }
 
-    /// Another known fault: an owner that was spared is never asked.
+    /// Injects a bug to test the checkers: owners skipped by [`Get::spare`] are never queried.
     pub fn never_hedge(&mut self) {
-        self.grown(|full| full.never_hedges = true);
+        self.with_full(|full| full.never_hedges = true);
     }
 
-    /// Takes an event and appends what is to be done; the caller's answer, if this decides it, which is told first. It is
-    /// decided once. `now_ms` is any clock that does not go back.
+    /// Handles `event` and appends the resulting actions to `effects`.
+    ///
+    /// Returns the result in the one step that decides the request; the driver should deliver it
+    /// before performing the effects. `now_ms` can come from any monotonic clock.
     pub fn step(
         &mut self,
         now_ms: u64,
@@ -159,52 +166,53 @@ impl Get {
             (State::Fast(fast), Event::Answer { node, ask, answer }) if fast.expects(&answer) => {
                 fast.answered(&node, ask, answer, effects).map(Ok)
             }
-            (_, event) => self.grown(|full| full.step(now_ms, event, effects)),
+            (_, event) => self.with_full(|full| full.step(now_ms, event, effects)),
         }
     }
 
-    /// Leaves the fast path, and calls `with` on the full machine.
-    fn grown<T>(&mut self, with: impl FnOnce(&mut FullGet) -> T) -> T {
+    /// Switches to the full state machine if necessary, and calls `with` on it.
+    fn with_full<T>(&mut self, with: impl FnOnce(&mut FullGet) -> T) -> T {
         match &mut self.state {
             State::Full(full) => with(full),
             State::Fast(fast) => {
-                self.state = State::Full(Box::new(fast.grow()));
-                self.grown(with)
+                self.state = State::Full(Box::new(fast.to_full()));
+                self.with_full(with)
             }
         }
     }
 
-    /// Whether it is still on the fast path.
+    /// Returns whether the get is still on the fast path.
     pub fn is_fast(&self) -> bool {
         matches!(self.state, State::Fast(_))
     }
 
-    /// Whether it has begun and owners are spared still.
+    /// Returns whether the get has started and is still holding back requests to some owners.
     pub fn is_sparing(&self) -> bool {
         match &self.state {
-            State::Fast(fast) => fast.begun_ms.is_some() && fast.row.is_sparing(),
+            State::Fast(fast) => fast.begun_ms.is_some() && fast.tracker.is_sparing(),
             State::Full(full) => full.is_sparing(),
         }
     }
 
-    /// The ring that its sends are routed by.
+    /// Returns the ID of the ring used to route requests.
     pub fn ring(&self) -> RingId {
         match &self.state {
-            State::Fast(fast) => fast.row.preflist().ring,
+            State::Fast(fast) => fast.tracker.preflist().ring,
             State::Full(full) => full.ring(),
         }
     }
 
-    /// The asks whose answers are under way.
+    /// Returns the requests that are awaiting a reply.
     pub fn awaited(&self) -> Awaited<'_> {
         match &self.state {
             State::Fast(fast) if fast.begun_ms.is_none() => Awaited::new(),
-            State::Fast(fast) => fast.row.awaited(),
+            State::Fast(fast) => fast.tracker.awaited(),
             State::Full(full) => full.awaited(),
         }
     }
 
-    /// When it wants a [`Event::Tick`], unless something else happens before; none when it waits for nothing.
+    /// Returns when the next [`Event::Tick`] is due, or `None` if no timer is needed. Any event can
+    /// change this time.
     pub fn next_tick_ms(&self) -> Option<u64> {
         match &self.state {
             State::Fast(fast) => fast.next_tick_ms(),
@@ -213,38 +221,38 @@ impl Get {
     }
 }
 
-/// A get to which nothing has happened but that owners hold the same.
+/// The state of a get that has so far seen only identical replies from owners.
 #[derive(Debug, Clone)]
 struct FastGet {
-    row: Row,
+    tracker: FastTracker,
     policy: GetPolicy,
     /// The `first` and `turn` of [`Get::spare`].
     spared: Option<(NodeName, usize)>,
     begun_ms: Option<u64>,
-    /// What all hold that have answered.
+    /// The object that all replies so far contained.
     held: Option<Object>,
-    /// The caller has its answer.
+    /// Whether the result was returned to the caller.
     is_decided: bool,
 }
 
 impl FastGet {
     fn begin(&mut self, now_ms: u64, effects: &mut Effects) {
         self.begun_ms = Some(now_ms);
-        effects.extend(self.row.asks().map(|(to, ask)| Effect::Send {
+        effects.extend(self.tracker.asks().map(|(to, ask)| Effect::Send {
             to: to.clone(),
             role: Role::Owner,
             ask,
         }));
     }
 
-    /// Whether this answer keeps it on the fast path.
+    /// Returns whether `answer` can be handled on the fast path.
     fn expects(&self, answer: &Answer) -> bool {
         let held = match answer {
             Answer::Found(object) => Some(object),
             Answer::NotFound if self.policy.notfound_ok => None,
             _ => return false,
         };
-        let is_first = self.row.tally().nodes == 0;
+        let is_first = self.tracker.tally().nodes == 0;
         self.begun_ms.is_some() && (is_first || self.held.as_ref() == held)
     }
 
@@ -255,16 +263,16 @@ impl FastGet {
         answer: Answer,
         effects: &mut Effects,
     ) -> Option<GetOutcome> {
-        if !self.row.count(node, ask) {
+        if !self.tracker.count(node, ask) {
             return None;
         }
         if let Answer::Found(object) = answer {
             self.held.get_or_insert(object);
         }
-        if self.row.is_complete() {
+        if self.tracker.is_complete() {
             effects.push(Effect::Finished);
         }
-        if self.is_decided || !self.row.tally().meets(&self.policy.needed()) {
+        if self.is_decided || !self.tracker.tally().meets(&self.policy.needed()) {
             return None;
         }
         self.is_decided = true;
@@ -275,34 +283,35 @@ impl FastGet {
         Some(GetOutcome {
             reason: FINISHED,
             object: self.held.clone(),
-            replicas: self.row.results(&word),
+            replicas: self.tracker.results(&word),
         })
     }
 
     fn next_tick_ms(&self) -> Option<u64> {
-        let begun_ms = self.begun_ms.filter(|_| !self.row.is_complete())?;
-        let wait_ms = match self.row.is_sparing() && !self.is_decided {
+        let begun_ms = self.begun_ms.filter(|_| !self.tracker.is_complete())?;
+        let wait_ms = match self.tracker.is_sparing() && !self.is_decided {
             true => self.policy.timeout_ms.min(HEDGE_MS),
             false => self.policy.timeout_ms,
         };
         Some(begun_ms.saturating_add(wait_ms))
     }
 
-    /// The full machine after the same events. Their effects were carried out already.
-    fn grow(&self) -> FullGet {
-        let mut full = FullGet::new(self.policy, self.row.preflist());
+    /// Builds the full state machine by replaying the events so far. The resulting effects were
+    /// already performed and are discarded.
+    fn to_full(&self) -> FullGet {
+        let mut full = FullGet::new(self.policy, self.tracker.preflist());
         if let Some((first, turn)) = &self.spared {
             full.spare(first, *turn, |_| false);
         }
         let Some(begun_ms) = self.begun_ms else {
             return full;
         };
-        let mut carried_out = Effects::new();
-        full.step(begun_ms, Event::Begin, &mut carried_out);
-        for (node, ask) in self.row.answered() {
+        let mut discarded = Effects::new();
+        full.step(begun_ms, Event::Begin, &mut discarded);
+        for (node, ask) in self.tracker.answered() {
             let answer = self.held.clone().map_or(Answer::NotFound, Answer::Found);
             let event = Event::Answer { node, ask, answer };
-            full.step(begun_ms, event, &mut carried_out);
+            full.step(begun_ms, event, &mut discarded);
         }
         full
     }

@@ -1,14 +1,25 @@
-//! Versions of values, and when a quorum is reached. Pure: no clock, no randomness, no I/O.
+//! Value versions and quorum reads and writes, as pure state machines: no clock, no randomness and
+//! no I/O.
 //!
-//! **Invariant:** a put is acknowledged only when w places hold exactly the acknowledged version, and "not applied" is said
-//! only of a write that is on no disk and in no message.
+//! **Invariant:** a put is acknowledged only when w replica positions store exactly the
+//! acknowledged version. A write is reported as "not applied" only if it is on no disk and in no
+//! message.
 //!
-//! In reading order: [`clock`] hybrid logical time · [`object`] versions and their merge · [`policy`] n, r, w, pr, pw ·
-//! [`tally`] counts answers · [`outcome`] the result of a request · [`roster`] which replicas were asked, and their state ·
-//! [`put`] and [`get`] one request each, with its fast path · [`repair`] replicas that are behind.
-//! `ALGORITHM.md` in this crate has the promises and the argument for them.
+//! Modules, in reading order:
+//!
+//! - [`clock`]: hybrid logical clock and drift detection.
+//! - [`object`]: stored versions and how they merge.
+//! - [`policy`]: n, r, w, pr and pw of a request.
+//! - [`tally`]: counting replies towards a quorum.
+//! - [`outcome`]: the result of a request.
+//! - [`roster`]: per-replica state of a request.
+//! - [`put`] and [`get`]: one state machine per request, each with a fast path.
+//! - [`repair`]: read repair.
+//!
+//! `ALGORITHM.md` in this crate states the guarantees and explains why they hold.
 
 pub mod clock;
+mod fast_tracker;
 pub mod get;
 pub mod object;
 pub mod outcome;
@@ -16,7 +27,6 @@ pub mod policy;
 pub mod put;
 pub mod repair;
 pub mod roster;
-mod row;
 pub mod tally;
 
 pub use clock::{Clock, Drift, Stamp};

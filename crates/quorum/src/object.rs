@@ -1,14 +1,19 @@
 //! The stored form of a key's value, and how two versions of it merge.
 //!
-//! An object of rule `lww` has two registers: a value with its stamp, and a deadline with a stamp of its own and the stamp
-//! of the value that it belongs to. Each register keeps its maximum, so merging commutes, associates and repeats, also when
-//! a deadline arrives before its value. Merging never needs a body: the [`Version`] decides, and the body follows.
+//! An object under the `lww` rule has two registers. The value register holds a value and its
+//! timestamp. The expiry register ([`Deadline`]) holds an expiry time, its own timestamp and the
+//! timestamp of the value that it applies to. Each register keeps its maximum, so merging is
+//! commutative, associative and idempotent, even if an expiry arrives before its value. The
+//! [`Version`] alone decides a merge; bodies are never compared.
 //!
-//! `floor` drops what a flush has deleted · `collection` hashes, sets and sorted sets: a head for each key, an object for each
-//! part.
+//! Submodules:
+//!
+//! - `watermark`: removes data below a keyspace's flush watermark.
+//! - `collection`: hashes, sets and sorted sets, stored as one metadata record per key and one
+//!   object per element.
 
 mod collection;
-mod floor;
+mod watermark;
 
 use std::fmt;
 
@@ -20,7 +25,7 @@ use crate::clock::Stamp;
 pub use collection::{Birth, Collection, Under};
 use collection::{Link, later_link, later_part};
 
-// The first byte of every encoded object. Versions that know only the first one drop the others.
+// Format, the first byte of an encoded object. Releases that know only format 1 drop the others.
 const FORMAT: u8 = 1;
 const FORMAT_OF_HEAD: u8 = 2;
 const FORMAT_OF_PART: u8 = 3;
@@ -31,29 +36,30 @@ const VALUE: u8 = 1;
 const TOMBSTONE: u8 = 2;
 const STUB: u8 = 3;
 const KIND_BITS: u8 = 0b11;
-/// A deadline that was written with its value: both its stamps are the value's.
+/// The expiry was written with the value, so both of its timestamps equal the value's.
 const OWN_DEADLINE: u8 = 1 << 2;
-/// A deadline with two stamps of its own.
+/// The expiry was written separately and has two timestamps of its own.
 const LATER_DEADLINE: u8 = 1 << 3;
-/// The deadline names a time; without this bit it says that there is none.
+/// The expiry register contains a time. If this bit is clear, it records that the TTL was removed.
 const HAS_TIME: u8 = 1 << 4;
 const ALL_BITS: u8 = KIND_BITS | OWN_DEADLINE | LATER_DEADLINE | HAS_TIME;
-/// Where the two bits are that say the type of a birth.
+/// Position of the two bits that hold the collection type.
 const TYPE_SHIFT: u8 = 5;
 const TYPE_BITS: u8 = 0b11 << TYPE_SHIFT;
-/// A collection's deadline has passed, and its parts have no bodies here.
+/// The collection has expired, and this replica has purged the values of its elements.
 const HAS_ENDED: u8 = 1 << 7;
 
-/// The longest that an encoding is without its body.
-const MAX_HEAD: usize = 2 + Stamp::LEN + 8 + 2 * Stamp::LEN + 8 + 8;
+/// Maximum length of an encoded object, excluding the body.
+const MAX_HEADER_BYTES: usize = 2 + Stamp::LEN + 8 + 2 * Stamp::LEN + 8 + 8;
 
-/// What a key's value register says.
+/// The state of a key's value register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
-    /// A value whose body was let go at its deadline. Below `Value`: where another copy still has the body, for instance
-    /// because a later deadline reached it first, the body comes back.
+    /// An expired-value marker: a value whose body was dropped after it expired. It ranks below
+    /// `Value`, so a merge restores the body if another replica still has it, for example because
+    /// that replica received a TTL extension in time.
     Stub {
-        /// The deadline that had passed, in unix milliseconds.
+        /// The expiry time that had passed, in Unix milliseconds.
         at_ms: u64,
     },
     /// A value.
@@ -62,14 +68,14 @@ pub enum Kind {
     Tombstone,
 }
 
-/// When a value ends.
+/// The expiry register of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Deadline {
-    /// Unix milliseconds, or none: a deadline set before is lifted.
+    /// The expiry time in Unix milliseconds. `None` removes an earlier TTL.
     pub at_ms: Option<u64>,
-    /// Which write this is.
+    /// The timestamp of the write that set this register.
     pub stamp: Stamp,
-    /// The stamp of the value that it is for; in force only while that is the value held.
+    /// The timestamp of the value that this applies to. It has no effect on any other value.
     pub of: Stamp,
 }
 
@@ -79,24 +85,26 @@ impl Deadline {
     }
 }
 
-/// An object without its body: all that decides what is newer.
+/// An object without its body: the metadata that decides which object is newer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Version {
-    /// The value register; none while only a deadline has arrived.
+    /// The value register. `None` if only an expiry has arrived so far.
     value: Option<(Stamp, Kind)>,
-    /// The deadline register, never one for an older value than the one held: that can never be in force again.
+    /// The expiry register. It never refers to a value older than the stored one, because such an
+    /// expiry can never take effect again.
     deadline: Option<Deadline>,
-    /// What it is to a collection.
+    /// The object's role in a collection.
     link: Link,
 }
 
 impl Version {
-    /// Reads the version of an encoded object and looks at nothing of its body.
+    /// Decodes the version of an encoded object without reading its body. Fails if the encoding is
+    /// invalid.
     pub fn peek(encoded: &[u8]) -> Result<Version, ObjectError> {
         parse(encoded).map(|(version, _)| version)
     }
 
-    /// Of a value that is written at once with its deadline, if it has one.
+    /// Returns the version of a value written together with an optional expiry time.
     pub fn of_value(stamp: Stamp, at_ms: Option<u64>) -> Version {
         Version {
             value: Some((stamp, Kind::Value)),
@@ -109,45 +117,47 @@ impl Version {
         }
     }
 
-    /// An object of this version and this body, as [`Object::encode`] writes it.
+    /// Encodes an object with this version and `body`, in the format of [`Object::encode`].
     pub fn encode_with(&self, body: &[u8]) -> Vec<u8> {
-        let mut head = Head::default();
-        self.write_head(&mut head);
+        let mut head = Header::default();
+        self.write_header(&mut head);
         let mut out = Vec::with_capacity(head.len + body.len());
         out.extend_from_slice(head.bytes());
         out.extend_from_slice(body);
         out
     }
 
-    /// The stamp of the value register.
+    /// Returns the timestamp of the value register.
     pub fn stamp(&self) -> Option<Stamp> {
         self.value.map(|(stamp, _)| stamp)
     }
 
-    /// What the value register says; none while only a deadline has arrived.
+    /// Returns the state of the value register, or `None` if only an expiry has arrived.
     pub fn kind(&self) -> Option<Kind> {
         self.value.map(|(_, kind)| kind)
     }
 
-    /// The deadline register, in force or not.
+    /// Returns the expiry register, whether or not it applies to the stored value.
     pub fn deadline(&self) -> Option<&Deadline> {
         self.deadline.as_ref()
     }
 
-    /// The stamp of the write that made this: the deadline's, where that was written later than the value, or the birth's.
+    /// Returns the timestamp of the write that produced this version: that of the expiry if it was
+    /// written separately, otherwise the collection version, otherwise that of the value.
     pub fn written(&self) -> Option<Stamp> {
         let later = self.later_deadline().map(|deadline| deadline.stamp);
         let born = self.collection().map(Birth::as_stamp);
         later.or(born).or(self.stamp())
     }
 
-    /// Whether `deadline`, which came alone, is for a value of which this lacks the body.
+    /// Returns whether this replica lacks the body of the value that `deadline`, an expiry sent on
+    /// its own, applies to.
     pub fn lacks_value_of(&self, deadline: &Deadline) -> bool {
         if self
             .birth()
             .is_some_and(|birth| birth.as_stamp() >= deadline.of)
         {
-            // What lies beneath a text may have been let go of.
+            // The base value of a multi-element string may have been dropped.
             return self.is_text() && matches!(self.value, Some((_, Kind::Stub { .. })));
         }
         match self.value {
@@ -162,7 +172,7 @@ impl Version {
         self.deadline.filter(later)
     }
 
-    /// When the value held ends: none when it does not.
+    /// Returns the expiry time in Unix milliseconds, or `None` if the key has no TTL.
     pub fn ends_ms(&self) -> Option<u64> {
         if self.collection().is_some() {
             return self.deadline_of_collection()?.at_ms;
@@ -175,19 +185,20 @@ impl Version {
         in_force.and_then(|d| d.at_ms)
     }
 
-    /// Whether there is a value to read at `now_ms`: none after a delete, past its deadline, and where the key is a collection.
+    /// Returns whether there is a readable value at `now_ms`. Returns `false` if the key was
+    /// deleted, has expired or is a collection.
     pub fn is_live(&self, now_ms: u64) -> bool {
         self.is_live_by(|| now_ms)
     }
 
-    /// The same; the clock is looked at only for a value that ends.
+    /// Like [`Version::is_live`], but calls `now_ms` only if the value has a TTL.
     pub fn is_live_by(&self, now_ms: impl FnOnce() -> u64) -> bool {
         self.kind() == Some(Kind::Value)
             && self.collection().is_none()
             && self.ends_ms().is_none_or(|at_ms| now_ms() < at_ms)
     }
 
-    /// What all registers are after a merge with `other`.
+    /// Returns the result of merging all registers with those of `other`.
     pub fn merge(&self, other: &Version) -> Version {
         if self.is_part() || other.is_part() {
             return later_part(self, other);
@@ -206,7 +217,7 @@ impl Version {
         Version { link, ..merged }
     }
 
-    /// A deadline for a value that a newer one replaced is forgotten: it could never be in force again.
+    /// Drops an expiry that belongs to an overwritten value, since it can never take effect again.
     fn without_obsolete(mut self) -> Version {
         if self.deadline.is_some_and(|d| Some(d.of) < self.stamp()) {
             self.deadline = None;
@@ -214,35 +225,38 @@ impl Version {
         self
     }
 
-    /// Whether `other` adds nothing: both registers are the same here or newer. A stub covers the value that it was.
+    /// Returns whether merging `other` would add nothing, because every register here is equal or
+    /// newer. An expired-value marker covers the value that it replaced.
     pub fn covers(&self, other: &Version) -> bool {
         match (self.deadline, other.deadline, self.link, other.link) {
-            // Nearly always: what follows comes to the same, by a longer way.
+            // Shortcut for the common case; the general rule below gives the same result.
             (None, None, Link::None, Link::None) => self.value >= other.value,
             _ => self == other || self.merge(other).identity() == self.identity(),
         }
     }
 
-    /// Whether what holds both is neither of them.
+    /// Returns whether neither version covers the other, so that their merge differs from both.
     pub fn merges_with(&self, other: &Version) -> bool {
         !self.covers(other) && !other.covers(self)
     }
 
-    /// Fingerprint of stamps, kind and deadline: equal on copies that need no repair. Of the body nothing, for stamps are
-    /// unique; nor whether the deadline has passed, for copies find that out at different times.
+    /// Returns a hash of the timestamps, kind and expiry, which is equal on replicas that need no
+    /// repair. It excludes the body, because timestamps are unique. It also ignores whether an
+    /// expired body was dropped, because replicas do that at different times.
     pub fn digest(&self) -> u64 {
-        let mut head = Head::default();
+        let mut head = Header::default();
         match (self.value, self.link) {
             (Some((_, Kind::Stub { .. })), _) | (_, Link::Head { .. }) => {
-                self.identity().write_head(&mut head);
+                self.identity().write_header(&mut head);
             }
-            _ => self.write_head(&mut head),
+            _ => self.write_header(&mut head),
         }
         xxh3_64(head.bytes())
     }
 
-    /// The version with a stub turned back into the value that it was, so far as the deadline in force explains it. A stub
-    /// whose deadline was moved or lifted since lacks a body that others have, and stays a stub: it is to be repaired.
+    /// Returns the version with an expired-value marker normalised to the value that it replaced,
+    /// provided that the marker matches the current expiry time. If the TTL was changed or removed
+    /// since, the marker stays, because this replica needs the body back through repair.
     fn identity(mut self) -> Version {
         if let Link::Head { has_ended, .. } = &mut self.link {
             *has_ended = false;
@@ -255,11 +269,14 @@ impl Version {
         self
     }
 
-    /// Why a replica that holds this refuses the put of `incoming`: the stamp that it holds, at or above the put's. None:
-    /// it takes the put (which may be the very one that it holds; taking it again changes nothing).
+    /// Checks whether a replica that stores this version must reject a put of `incoming`.
+    ///
+    /// Returns the stored timestamp that the put has to exceed, or `None` if the put is accepted.
+    /// Repeating the stored write is accepted and changes nothing.
     pub fn refuses(&self, incoming: &Version) -> Option<Stamp> {
         match (incoming.value, incoming.later_deadline()) {
-            // A birth is to be above the floor, and whoever kills what is here above all births.
+            // A new collection version must exceed the delete watermark, and a delete or overwrite
+            // must exceed every collection version.
             (_, None) if !incoming.is_part() && incoming.birth().is_some() => {
                 let time = incoming.birth().map_or(0, |birth| birth.time);
                 self.stamp().filter(|held| held.time >= time)
@@ -278,7 +295,7 @@ impl Version {
         }
     }
 
-    fn write_head(&self, head: &mut Head) {
+    fn write_header(&self, head: &mut Header) {
         let own = self
             .deadline
             .is_some_and(|d| d.of == d.stamp && Some(d.of) == self.stamp());
@@ -324,8 +341,8 @@ impl Version {
 }
 
 impl fmt::Display for Version {
-    /// The value's stamp, behind `+` the deadline's when it was written later, and behind `@` type and time of a collection's birth.
-    /// `-`: there is no value.
+    /// Formats the value's timestamp, or `-` if there is no value. Appends `+` and the expiry's
+    /// timestamp if it was written separately, and `@` with a collection's type and version.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.stamp() {
             Some(stamp) => write!(f, "{stamp}")?,
@@ -342,7 +359,7 @@ impl fmt::Display for Version {
     }
 }
 
-/// What is held for a key. Cheap to clone: the body is shared.
+/// The stored state of a key. Cloning is cheap because the body is shared.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Object {
     version: Version,
@@ -351,19 +368,19 @@ pub struct Object {
 }
 
 impl Object {
-    /// A value without a deadline.
+    /// Creates a value without a TTL.
     pub fn value(stamp: Stamp, body: Bytes) -> Object {
         let version = Version::of_value(stamp, None);
         Object { version, body }
     }
 
-    /// A value that ends at `at_ms`, both written at once.
+    /// Creates a value that expires at `at_ms`, with both registers set by the same write.
     pub fn value_until(stamp: Stamp, body: Bytes, at_ms: u64) -> Object {
         let version = Version::of_value(stamp, Some(at_ms));
         Object { version, body }
     }
 
-    /// A deletion.
+    /// Creates a tombstone.
     pub fn tombstone(stamp: Stamp) -> Object {
         let value = Some((stamp, Kind::Tombstone));
         Object {
@@ -375,7 +392,7 @@ impl Object {
         }
     }
 
-    /// A deadline alone, for a value that is elsewhere.
+    /// Creates an object that contains only an expiry, without the value that it applies to.
     pub fn deadline(deadline: Deadline) -> Object {
         let deadline = Some(deadline);
         Object {
@@ -387,27 +404,27 @@ impl Object {
         }
     }
 
-    /// Its version.
+    /// Returns the object's version.
     pub fn version(&self) -> &Version {
         &self.version
     }
 
-    /// The value to answer with at `now_ms`: none after a delete and past its deadline.
+    /// Returns the value visible at `now_ms`, or `None` unless it is [live](Version::is_live).
     pub fn read(&self, now_ms: u64) -> Option<&Bytes> {
         self.version.is_live(now_ms).then_some(&self.body)
     }
 
-    /// The body as it is stored, whatever the deadline says; empty unless the kind is a value.
+    /// Returns the stored body, ignoring expiry. It is empty unless the kind is [`Kind::Value`].
     pub fn body(&self) -> &Bytes {
         &self.body
     }
 
-    /// The same, and nothing else is kept.
+    /// Consumes the object and returns its [body](Object::body).
     pub fn into_body(self) -> Bytes {
         self.body
     }
 
-    /// Takes in what another copy held.
+    /// Merges another replica's object into this one.
     pub fn merge(&mut self, other: &Object) {
         if self.version != other.version {
             let merged = self.version.merge(&other.version);
@@ -418,7 +435,7 @@ impl Object {
         }
     }
 
-    /// Whether `other` adds nothing to this; see [`Version::covers`].
+    /// Returns whether merging `other` would add nothing. See [`Version::covers`].
     pub fn covers(&self, other: &Object) -> bool {
         self.version.covers(&other.version)
     }
@@ -428,8 +445,9 @@ impl Object {
         self.version.digest()
     }
 
-    /// Lets the body go when its deadline has passed, and returns whether anything changed. A stub keeps both registers:
-    /// dropping them would let a copy that has not seen the deadline bring the value back.
+    /// Drops the body if it has expired at `now_ms`, and returns whether anything changed. The
+    /// remaining marker keeps both registers; otherwise a replica that missed the expiry could
+    /// resurrect the value.
     pub fn shrink(&mut self, now_ms: u64) -> bool {
         let Some(at_ms) = self.version.ends_ms().filter(|&at_ms| at_ms <= now_ms) else {
             return false;
@@ -451,26 +469,28 @@ impl Object {
         }
     }
 
-    /// Bytes that [`Object::encode`] makes.
+    /// Returns the length of the output of [`Object::encode`], in bytes.
     pub fn encoded_len(&self) -> usize {
-        let mut head = Head::default();
-        self.version.write_head(&mut head);
+        let mut head = Header::default();
+        self.version.write_header(&mut head);
         head.len + self.body.len()
     }
 
-    /// All but the body. Head and body one after the other are the encoding: who can write two slices needs no copy.
+    /// Appends the encoded header to `out`. The full encoding is the header followed by the body,
+    /// so a caller that can write two slices need not copy the body.
     pub fn encode_head(&self, out: &mut Vec<u8>) {
-        let mut head = Head::default();
-        self.version.write_head(&mut head);
+        let mut head = Header::default();
+        self.version.write_header(&mut head);
         out.extend_from_slice(head.bytes());
     }
 
-    /// The bytes that are stored and sent.
+    /// Returns the encoding used on disk and on the wire.
     pub fn encode(&self) -> Vec<u8> {
         self.version.encode_with(&self.body)
     }
 
-    /// Reads what [`Object::encode`] wrote; the body stays a slice of `encoded`. Untrusted bytes give an error.
+    /// Decodes the output of [`Object::encode`] without copying the body. Fails on invalid input,
+    /// so it is safe for untrusted bytes.
     pub fn decode(mut encoded: Bytes) -> Result<Object, ObjectError> {
         let (version, head) = parse(&encoded)?;
         encoded.advance(head);
@@ -481,22 +501,22 @@ impl Object {
     }
 }
 
-/// Room for the longest head, so that writing one takes nothing from the heap.
-struct Head {
-    bytes: [u8; MAX_HEAD],
+/// A buffer for the longest header, so that encoding a header does not allocate.
+struct Header {
+    bytes: [u8; MAX_HEADER_BYTES],
     len: usize,
 }
 
-impl Default for Head {
-    fn default() -> Head {
-        Head {
-            bytes: [0; MAX_HEAD],
+impl Default for Header {
+    fn default() -> Header {
+        Header {
+            bytes: [0; MAX_HEADER_BYTES],
             len: 0,
         }
     }
 }
 
-impl Head {
+impl Header {
     fn put(&mut self, part: &[u8]) {
         self.bytes[self.len..self.len + part.len()].copy_from_slice(part);
         self.len += part.len();
@@ -507,7 +527,7 @@ impl Head {
     }
 }
 
-/// The version at the front of `encoded`, and where the body begins.
+/// Parses the header of `encoded`. Returns the version and the offset of the body.
 fn parse(encoded: &[u8]) -> Result<(Version, usize), ObjectError> {
     let mut rest = encoded;
     let [format, flags] = take(&mut rest)?;
@@ -581,20 +601,20 @@ fn take_stamp(rest: &mut &[u8]) -> Result<Stamp, ObjectError> {
     take(rest).map(|bytes| Stamp::decode(&bytes))
 }
 
-/// Why bytes are no object.
+/// An error from decoding an object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ObjectError {
-    /// Another version wrote it, or nobody did.
-    #[error("objects of format {0} are not known here (known: {FORMAT} to {FORMAT_OF_PART})")]
+    /// The format byte is unknown: the data is corrupt or was written by another release.
+    #[error("unknown object format {0} (supported: {FORMAT} to {FORMAT_OF_PART})")]
     Format(u8),
-    /// Its second byte makes no sense.
-    #[error("no object has the flags {0:#010b}")]
+    /// The flags byte is invalid.
+    #[error("invalid object flags {0:#010b}")]
     Flags(u8),
-    /// It ends before its head does.
-    #[error("the object is cut off")]
+    /// The input ends within the header.
+    #[error("the object is truncated")]
     Short,
-    /// Something follows an object that has no body.
-    #[error("{0} bytes follow an object that ends before them")]
+    /// There is trailing data after an object that has no body.
+    #[error("{0} trailing bytes after an object without a body")]
     Trailing(usize),
 }
 
@@ -612,7 +632,8 @@ mod tests {
         }
     }
 
-    /// Objects over few stamps, so that registers meet; what a stamp wrote follows from the stamp, as stamps are unique.
+    /// Generates objects from few timestamps, so that registers collide. The content is a function
+    /// of the timestamp, because real timestamps are unique.
     fn object() -> impl Strategy<Value = Object> {
         let (value, deadline) = (0..7u64, (0..6u64, 0..9u64));
         (value, deadline, any::<bool>(), 0..100u64).prop_map(|(value, (of, at), shrunk, now_ms)| {
@@ -652,26 +673,23 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(2000))]
 
-        /// Lost without it: copies that saw the same writes in another order never become equal.
         #[test]
-        fn merging_commutes_associates_and_repeats(a in object(), b in object(), c in object()) {
+        fn merge_is_commutative_associative_and_idempotent(a in object(), b in object(), c in object()) {
             prop_assert_eq!(merged(&a, &b), merged(&b, &a));
             prop_assert_eq!(merged(&merged(&a, &b), &c), merged(&a, &merged(&b, &c)));
             prop_assert_eq!(merged(&a, &a), a.clone());
         }
 
-        /// Lost without it: a copy is dropped, or not repaired, although another lacks something of it.
         #[test]
-        fn covering_says_what_merging_would_do(a in object(), b in object()) {
+        fn covers_agrees_with_merge(a in object(), b in object()) {
             prop_assert_eq!(a.covers(&b), merged(&a, &b).digest() == a.digest());
             prop_assert_eq!(a.digest() == b.digest(), a.covers(&b) && b.covers(&a));
             prop_assert!(merged(&a, &b).covers(&a));
             prop_assert!(merged(&a, &b).covers(&b));
         }
 
-        /// Lost without it: two copies that agree read differently, before or after one of them let a body go.
         #[test]
-        fn equal_digests_read_alike(a in object(), b in object(), now_ms in 100..200u64) {
+        fn objects_with_equal_digests_read_the_same(a in object(), b in object(), now_ms in 100..200u64) {
             if a.digest() == b.digest() {
                 prop_assert_eq!(a.read(now_ms), b.read(now_ms));
             }
@@ -682,9 +700,8 @@ mod tests {
             prop_assert!(!small.shrink(now_ms));
         }
 
-        /// Lost without it: what was stored comes back as something else.
         #[test]
-        fn encodings_are_exact(a in object()) {
+        fn encoding_round_trips(a in object()) {
             let bytes = Bytes::from(a.encode());
             prop_assert_eq!(bytes.len(), a.encoded_len());
             prop_assert_eq!(Version::peek(&bytes), Ok(*a.version()));
@@ -694,9 +711,8 @@ mod tests {
             }
         }
 
-        /// Lost without it: bytes from a peer or a disk panic the node.
         #[test]
-        fn any_bytes_are_an_object_or_an_error(
+        fn decoding_arbitrary_bytes_does_not_panic(
             head in prop::option::of((0..3u8, 0..40u8)), mut bytes in prop::collection::vec(any::<u8>(), 0..120)
         ) {
             if let (Some((format, flags)), [a, b, ..]) = (head, &mut bytes[..]) {
@@ -713,9 +729,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a small value costs more than its stamp, and its body is copied on the way out.
     #[test]
-    fn a_plain_value_is_its_stamp_and_its_body() {
+    fn plain_value_has_minimal_header_and_decodes_without_copying() {
         let encoded = Bytes::from(Object::value(stamp(4), Bytes::from_static(b"abc")).encode());
         assert_eq!(encoded.len(), 2 + Stamp::LEN + 3);
         let body = Object::decode(encoded.clone()).unwrap().body().clone();
@@ -724,9 +739,8 @@ mod tests {
         assert_eq!(timed.encoded_len(), 2 + Stamp::LEN + 8);
     }
 
-    /// Lost without it: EXPIRE and SET that cross give a value that ends although it was set later.
     #[test]
-    fn a_deadline_is_for_one_value_only() {
+    fn expiry_applies_only_to_its_own_value() {
         let expire = Object::deadline(Deadline {
             at_ms: Some(10),
             stamp: stamp(9),
@@ -741,9 +755,8 @@ mod tests {
         assert!(early.covers(&expire));
     }
 
-    /// Lost without it: PERSIST is acknowledged, and the copy that had not heard of it deletes the value for all.
     #[test]
-    fn a_body_let_go_too_early_comes_back() {
+    fn merge_restores_body_dropped_before_persist_arrived() {
         let full = Object::value_until(stamp(1), Bytes::from_static(b"x"), 10);
         let mut stub = full.clone();
         assert!(!stub.shrink(9));
@@ -763,9 +776,8 @@ mod tests {
         );
     }
 
-    /// Lost without it: a replica overwrites what is newer, or refuses the second copy of a write that it took.
     #[test]
-    fn a_put_below_what_is_held_is_refused() {
+    fn put_older_than_stored_version_is_rejected() {
         let value = |t| *Object::value(stamp(t), Bytes::new()).version();
         let deadline = |of, t| {
             *Object::deadline(Deadline {
@@ -784,9 +796,9 @@ mod tests {
         assert_eq!(deadline(5, 9).refuses(&value(4)), None);
     }
 
-    /// Lost without it: RKV.REPLICAS cannot tell two versions apart.
+    /// Verifies that `RKV.REPLICAS` can tell two versions apart.
     #[test]
-    fn versions_read_as_their_stamps() {
+    fn version_displays_its_timestamps() {
         let value = Object::value_until(stamp(1), Bytes::new(), 7);
         let later = Object::deadline(Deadline {
             at_ms: None,

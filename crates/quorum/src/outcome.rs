@@ -10,42 +10,45 @@ use crate::clock::Stamp;
 use crate::object::Object;
 use crate::tally::Role;
 
-/// Who had answered when a request was decided: one entry a place, first replica first. Without the heap up to three.
+/// The replies received when a request was decided, one per replica position, in position order.
+/// Stored inline for up to three.
 pub type Replicas = SmallVec<[ReplicaResult; 3]>;
 
-/// The reason of every outcome that is none of [`QuorumError`].
+/// The `reason` of every successful outcome.
 pub const FINISHED: &str = "finished";
 
-/// How one place of the row answered. A node in three places gives three entries.
+/// The result for one replica position. A node that holds three positions yields three entries.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaResult {
-    /// Who answered.
+    /// The node.
     pub node: NodeName,
-    /// For which partition.
+    /// The partition.
     pub partition: Partition,
-    /// Which place of the row; a fallback's is the one that it stands in for.
+    /// The position in the preference list. For a fallback, the position that it substitutes for.
     pub replica: u8,
-    /// In which capacity.
+    /// Whether the node acted as an owner or a fallback.
     pub role: Role,
-    /// What it said.
+    /// The node's result.
     pub result: ResultWord,
 }
 
-/// What a replica said, in a word.
+/// A summary of one replica's reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum ResultWord {
-    /// A put: stored. A get: it holds the version that was answered, and that is a value (which may have ended).
+    /// For a put, the write was stored. For a get, the replica stores the returned version, which
+    /// is a value (possibly expired).
     Ok,
-    /// It holds nothing, or a deletion.
+    /// The replica stores nothing or a tombstone.
     NotFound,
-    /// A get: it holds an older version than the one answered. A put: what it holds is newer than what it was sent.
+    /// For a get, the replica's version is older than the returned one. For a put, the replica
+    /// stores a version newer than the write.
     Stale,
-    /// No answer in time.
+    /// The replica did not reply in time.
     Timeout,
-    /// Too much to do.
+    /// The replica is overloaded.
     Busy,
-    /// Something else, in words.
+    /// Any other failure, with a message.
     Error(String),
 }
 
@@ -81,46 +84,48 @@ impl From<String> for ResultWord {
     }
 }
 
-/// A put or delete that is acknowledged.
+/// The result of an acknowledged put or delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PutOutcome {
-    /// [`FINISHED`].
+    /// Always [`FINISHED`].
     pub reason: &'static str,
-    /// The version that w places hold: after a restamp not the first one sent.
+    /// The timestamp stored at w positions. After a restamp it differs from the one first sent.
     pub stamp: Stamp,
-    /// Who had answered: w at least, n at most.
+    /// The replies received: at least w and at most n.
     pub replicas: Replicas,
 }
 
-/// A get that had enough answers.
+/// The result of a get that reached its quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GetOutcome {
-    /// [`FINISHED`].
+    /// Always [`FINISHED`].
     pub reason: &'static str,
-    /// All that was answered, merged; none when nobody holds anything. It may be a deletion, or past its deadline.
+    /// The merge of all replies, or `None` if no replica returned an object. It may be a tombstone
+    /// or an expired value.
     pub object: Option<Object>,
-    /// Who had answered: r at least, n at most.
+    /// The replies received: at least r and at most n.
     pub replicas: Replicas,
 }
 
-/// Why a request came to nothing.
+/// The reason why a request failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ErrorKind {
-    /// Fewer owners and fallbacks are up than were asked for; nothing was sent.
+    /// Too few owners and fallbacks are up for the quorum. Nothing was sent.
     NoReplicas,
-    /// The same, and not even a majority of the n places is up; nothing was sent.
+    /// Like `NoReplicas`, and fewer than a majority of the n positions are up. Nothing was sent.
     NoQuorum,
-    /// The deadline came before enough answers.
+    /// The deadline passed before enough replicas replied.
     Timeout,
-    /// So many failed that enough could not answer any more.
+    /// Too many replicas failed for the quorum to be reached.
     QuorumNotMet,
-    /// The deadline came, and all that were still asked had too much to do.
+    /// The deadline passed, and all remaining replicas were overloaded.
     Busy,
 }
 
 impl ErrorKind {
-    /// The kind as documents name it; no quorum is one way to have no replicas, and [`ErrorKind::reason`] tells.
+    /// Returns the error kind used in JSON documents. `NoQuorum` is reported as `no_replicas`;
+    /// [`ErrorKind::reason`] distinguishes the two.
     pub fn as_str(self) -> &'static str {
         match self {
             ErrorKind::NoReplicas | ErrorKind::NoQuorum => "no_replicas",
@@ -130,7 +135,7 @@ impl ErrorKind {
         }
     }
 
-    /// A word for why.
+    /// Returns the machine-readable reason.
     pub fn reason(self) -> &'static str {
         match self {
             ErrorKind::NoReplicas => "too_few_nodes",
@@ -142,26 +147,29 @@ impl ErrorKind {
     }
 }
 
-/// A request without its quorum. Its text is what a Redis client is told: the remedy first.
+/// The error of a request that did not reach its quorum. It displays as a Redis error: the code,
+/// followed by the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{} {message}", self.code())]
 pub struct QuorumError {
-    /// Why.
+    /// The reason for the failure.
     pub kind: ErrorKind,
-    /// Places that had to answer; where they have, the distinct nodes that had to.
+    /// The required number of positions, owner positions or distinct nodes, whichever fell short
+    /// first.
     pub needed: usize,
-    /// How many of them did, as they should.
+    /// How many of those replied successfully.
     pub got: usize,
-    /// Whether some replica may hold the write. False is a promise: it is on no disk and in no message.
+    /// Whether a replica may store the write. `false` guarantees that it is on no disk and in no
+    /// message.
     pub maybe_applied: bool,
-    /// How each place that was asked stood; also those that were not, being down.
+    /// The state of each position that was contacted or known to be down.
     pub replicas: Replicas,
-    /// In words.
+    /// A human-readable description.
     pub message: String,
 }
 
 impl QuorumError {
-    /// The first word of the Redis error, which names the remedy.
+    /// Returns the Redis error code, which tells the client how to react.
     pub fn code(&self) -> &'static str {
         match self.kind {
             _ if self.maybe_applied => "UNKNOWN",
@@ -172,7 +180,7 @@ impl QuorumError {
         }
     }
 
-    /// The same, with the reasons that replicas gave.
+    /// Appends the failure messages of the replicas.
     pub(crate) fn because(mut self, reasons: Vec<String>) -> QuorumError {
         for reason in reasons {
             self.message.push_str("; ");
@@ -181,17 +189,17 @@ impl QuorumError {
         self
     }
 
-    /// The error of a put, worded; how many places answered, and how many had to.
+    /// Creates the error of a put. `counted` is the number of replies received and required.
     pub fn of_put(kind: ErrorKind, counted: (usize, usize), maybe_applied: bool) -> QuorumError {
         QuorumError::new(kind, true, counted, maybe_applied, Replicas::new())
     }
 
-    /// The same of a get.
+    /// Creates the error of a get. `counted` is the number of replies received and required.
     pub fn of_get(kind: ErrorKind, counted: (usize, usize)) -> QuorumError {
         QuorumError::new(kind, false, counted, false, Replicas::new())
     }
 
-    /// The error of a put (`write`) or a get, worded.
+    /// Creates the error of a put (if `write` is set) or a get, and formats its message.
     pub(crate) fn new(
         kind: ErrorKind,
         write: bool,
@@ -226,9 +234,9 @@ impl QuorumError {
 mod tests {
     use super::*;
 
-    /// Lost without it: a client library takes "may have been applied" for an error that it can retry.
+    /// Verifies that a write that may have been applied never gets a code that clients retry.
     #[test]
-    fn errors_begin_with_their_remedy() {
+    fn errors_start_with_redis_code() {
         let text = |kind, write, maybe| {
             QuorumError::new(kind, write, (1, 2), maybe, Replicas::new()).to_string()
         };
@@ -254,9 +262,8 @@ mod tests {
         assert_eq!(text(ErrorKind::NoQuorum, false, false), down);
     }
 
-    /// Lost without it: a replica's word reads differently after a journey.
     #[test]
-    fn words_survive_as_text() {
+    fn result_word_round_trips_through_string() {
         let failed = ResultWord::Error("disk full".to_owned());
         assert_eq!(failed.to_string(), "error: disk full");
         let others = [

@@ -1,39 +1,41 @@
-//! Works out n, r, w, pr and pw of a request.
+//! Resolves n, r, w, pr and pw for a request.
 //!
-//! Numbers come from the request, else from its keyspace, else they are a majority. They are checked here, before
-//! anything is sent; whether enough nodes are up to give them is another question (`put`, `get`).
+//! Each value comes from the request if specified, otherwise from the keyspace; r and w default to
+//! a majority. The values are validated here, before anything is sent. Whether enough nodes are up
+//! is checked later, in `put` and `get`.
 //!
-//! With `quorum=strict` all four are at least a majority of n, and a request cannot choose another
-//! n. The owners that answer a read then always include one that stored each acknowledged write.
+//! With `quorum=strict`, r, w, pr and pw are at least a majority of n, and a request cannot choose
+//! another n. The owners that reply to a read then always include one that stored each acknowledged
+//! write.
 
 use serde::{Deserialize, Serialize};
 
 use crate::tally::Tally;
 
-/// The smallest number of `n` of which any two choices meet.
+/// Returns the smallest size at which any two subsets of `n` replicas intersect.
 pub fn majority(n: u8) -> u8 {
     n / 2 + 1
 }
 
-/// What a keyspace says for requests that do not.
+/// A keyspace's defaults for options that a request does not specify.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Defaults {
-    /// Replicas; none is the ring's N.
+    /// Number of replicas. `None` means the ring's N.
     pub n: Option<u8>,
-    /// Answers that a read waits for; none is a majority of n.
+    /// Number of replies that a read waits for. `None` means a majority of n.
     pub r: Option<u8>,
-    /// Answers that a write waits for; none is a majority of n.
+    /// Number of acknowledgements that a write waits for. `None` means a majority of n.
     pub w: Option<u8>,
-    /// How many of a read's must be owners.
+    /// Minimum number of a read's replies that must come from owners.
     pub pr: u8,
-    /// How many of a write's must be owners.
+    /// Minimum number of a write's acknowledgements that must come from owners.
     pub pw: u8,
     /// Whether every request needs a majority of the owners, even if it asks for less.
     pub is_strict: bool,
-    /// Whether an owner's word that it holds nothing counts for r.
+    /// Whether an owner's "not found" counts towards r.
     pub notfound_ok: bool,
-    /// How long a request may take.
+    /// The request timeout.
     pub timeout_ms: u64,
 }
 
@@ -59,51 +61,52 @@ impl Defaults {
     }
 }
 
-/// What one put or delete asks for; none is the keyspace's.
+/// Options of one put or delete. `None` selects the keyspace's default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PutOptions {
-    /// Narrows the request to the first n of the row.
+    /// Restricts the request to the first n positions of the preference list.
     pub n: Option<u32>,
-    /// Answers to wait for.
+    /// Number of acknowledgements to wait for.
     pub w: Option<u32>,
-    /// How many of them must be owners.
+    /// Minimum number of acknowledgements from owners.
     pub pw: Option<u32>,
-    /// How long it may take.
+    /// The request timeout.
     pub timeout_ms: Option<u64>,
 }
 
-/// What one get asks for; none is the keyspace's.
+/// Options of one get. `None` selects the keyspace's default.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GetOptions {
-    /// Narrows the request to the first n of the row.
+    /// Restricts the request to the first n positions of the preference list.
     pub n: Option<u32>,
-    /// Answers to wait for.
+    /// Number of replies to wait for.
     pub r: Option<u32>,
-    /// How many of them must be owners.
+    /// Minimum number of replies from owners.
     pub pr: Option<u32>,
-    /// Whether an owner's word that it holds nothing counts for r.
+    /// Whether an owner's "not found" counts towards r.
     pub notfound_ok: Option<bool>,
-    /// How long it may take.
+    /// The request timeout.
     pub timeout_ms: Option<u64>,
 }
 
-/// What one put waits for: checked numbers.
+/// The validated quorum parameters of one put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PutPolicy {
-    /// Places of the row that take part: 1 to the ring's N.
+    /// Number of replica positions that take part, from 1 to the ring's N.
     pub n: u8,
-    /// Places that must have stored it: 1 to n.
+    /// Number of positions that must store the write, from 1 to n.
     pub w: u8,
-    /// How many of them must be owners': 0 to n.
+    /// Minimum number of those positions that must be served by owners, from 0 to n.
     pub pw: u8,
-    /// Deadline, from the start.
+    /// The timeout, measured from the start of the request.
     pub timeout_ms: u64,
 }
 
 impl PutPolicy {
-    /// The numbers for one put, or which of them is impossible in a ring of `ring_n` replicas.
+    /// Resolves the parameters of a put in a ring with `ring_n` replicas. Fails if one is out of
+    /// range.
     pub fn new(
         asked: &PutOptions,
         defaults: &Defaults,
@@ -121,23 +124,25 @@ impl PutPolicy {
     }
 }
 
-/// What one get waits for: checked numbers.
+/// The validated quorum parameters of one get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GetPolicy {
-    /// Places of the row that take part: 1 to the ring's N.
+    /// Number of replica positions that take part, from 1 to the ring's N.
     pub n: u8,
-    /// Places that must have answered: 1 to n.
+    /// Number of positions that must reply, from 1 to n.
     pub r: u8,
-    /// How many of them must be owners': 0 to n.
+    /// Minimum number of those positions that must be served by owners, from 0 to n.
     pub pr: u8,
-    /// Whether absence counts. Without it only a found object does, or the word of all n places that there is none.
+    /// Whether "not found" counts towards r. If not, the get needs r replies with an object, or
+    /// "not found" from all n positions.
     pub notfound_ok: bool,
-    /// Deadline, from the start.
+    /// The timeout, measured from the start of the request.
     pub timeout_ms: u64,
 }
 
 impl GetPolicy {
-    /// The numbers for one get, or which of them is impossible in a ring of `ring_n` replicas.
+    /// Resolves the parameters of a get in a ring with `ring_n` replicas. Fails if one is out of
+    /// range.
     pub fn new(
         asked: &GetOptions,
         defaults: &Defaults,
@@ -155,7 +160,7 @@ impl GetPolicy {
         })
     }
 
-    /// The answers that make it.
+    /// Returns the reply counts required for the quorum.
     pub(crate) fn needed(&self) -> Tally {
         Tally {
             places: usize::from(self.r),
@@ -179,7 +184,7 @@ fn replicas(asked: Option<u32>, defaults: &Defaults, ring_n: u8) -> Result<u8, P
     }
 }
 
-/// A number that was asked for must fit; a default gives way to a smaller n.
+/// Resolves r, w, pr or pw. An explicit value must be in range; a default is clamped to n.
 fn answers(
     name: &'static str,
     asked: Option<u32>,
@@ -208,13 +213,13 @@ fn timeout(asked: Option<u64>, defaults: &Defaults) -> Result<u64, PolicyError> 
     }
 }
 
-/// A number that no request can have. The caller's to mend.
+/// An invalid request option, which the caller must correct.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PolicyError {
-    /// n is beyond the ring's.
+    /// n is 0 or exceeds the ring's N.
     #[error("n must be from 1 to the ring's replicas ({ring_n}), not {asked}")]
     Replicas {
-        /// What was asked for.
+        /// The requested value.
         asked: u32,
         /// The ring's N.
         ring_n: u8,
@@ -227,19 +232,19 @@ pub enum PolicyError {
         /// The n of the keyspace.
         n: u8,
     },
-    /// r, w, pr or pw is beyond n.
+    /// r, w, pr or pw is out of range.
     #[error("{name} must be from {least} to n ({n}), not {asked}")]
     Answers {
-        /// Which.
+        /// The name of the option.
         name: &'static str,
-        /// The least it may be.
+        /// The minimum value.
         least: u8,
         /// The n of this request.
         n: u8,
-        /// What was asked for.
+        /// The requested value.
         asked: u32,
     },
-    /// No time at all.
+    /// The timeout is zero.
     #[error("timeout must be at least 1 ms, not 0")]
     Timeout,
 }
@@ -260,9 +265,8 @@ mod tests {
             .map_err(|e| e.to_string())
     }
 
-    /// Lost without it: a request for more answers than there can be waits for its timeout.
     #[test]
-    fn numbers_are_checked_and_named() {
+    fn out_of_range_options_are_rejected_by_name() {
         assert_eq!(put(None, None, None), Ok((3, 2, 0)));
         assert_eq!(put(Some(1), None, None), Ok((1, 1, 0)));
         assert_eq!(put(Some(2), None, Some(2)), Ok((2, 2, 2)));
@@ -300,9 +304,8 @@ mod tests {
         assert!(GetPolicy::new(&asked, &Defaults::default(), 3).is_err());
     }
 
-    /// Lost without it: a keyspace made for three replicas refuses every request that narrows itself to one.
     #[test]
-    fn defaults_give_way_to_a_smaller_n() {
+    fn defaults_are_clamped_to_a_smaller_n() {
         let defaults = Defaults {
             w: Some(3),
             r: Some(2),
@@ -322,9 +325,8 @@ mod tests {
         assert_eq!((policy.r, policy.pr), (1, 1));
     }
 
-    /// Lost without it: two majorities that do not meet.
     #[test]
-    fn majorities_meet() {
+    fn majorities_intersect() {
         for n in 1..=u8::MAX {
             assert!(2 * u16::from(majority(n)) > u16::from(n));
             assert!(2 * u16::from(majority(n) - 1) <= u16::from(n));

@@ -1,7 +1,8 @@
-//! One quorum write.
+//! The state machine of a quorum write.
 //!
-//! A put begins on the fast path if all owners are up: each is asked once, and the put only counts who has stored it. On any other event
-//! it grows into the full machine (`put/full.rs`), which replays what has happened so far. Callers see no difference.
+//! A put starts on the fast path if all owners are up: it sends one request to each and counts the
+//! acknowledgements. Any other event switches it to the full state machine (`put/full.rs`), which
+//! replays the events so far. Callers see no difference.
 
 pub(crate) mod full;
 
@@ -12,60 +13,62 @@ use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::SmallVec;
 
 use crate::clock::{Clock, Stamp};
+use crate::fast_tracker::FastTracker;
 use crate::object::{Birth, Collection, Deadline, Object};
 use crate::outcome::{FINISHED, PutOutcome, QuorumError, ResultWord};
 use crate::policy::PutPolicy;
 use crate::roster::{Ask, Awaited, Refusal};
-use crate::row::Row;
 use crate::tally::{Role, Tally};
 
 use full::FullPut;
 pub use full::MAX_RESTAMPS;
 
-/// What is to be written, without its stamp: that may change on the way.
+/// The content of a write. It excludes the timestamp, which changes if the write is restamped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Draft {
     /// A value.
     Value {
         /// The value itself.
         body: Bytes,
-        /// When it ends, in unix milliseconds.
+        /// The expiry time in Unix milliseconds.
         at_ms: Option<u64>,
     },
     /// A deletion.
     Tombstone,
-    /// A new collection, which begins at the time of the put's stamp.
+    /// A new collection, versioned with the time of the put's timestamp.
     Birth {
-        /// What is begun.
+        /// The type of the collection.
         of: Collection,
-        /// All that its writer saw of what was there: births up to it are dead.
+        /// The delete watermark, which covers every collection version that the writer has seen.
         floor: Option<Stamp>,
     },
-    /// A string in parts, which begins at the time of the put's stamp.
+    /// A new multi-element string (a counter or siblings), versioned with the time of the put's
+    /// timestamp.
     Text {
-        /// What was read: its value stays beneath the parts.
+        /// The object that was read. Its value becomes the base value.
         above: Object,
     },
-    /// A field or member of a collection; none: it goes.
+    /// A field or member of a collection.
     Part {
-        /// The birth that it is written under.
+        /// The collection version that it is written under.
         birth: Birth,
-        /// Its value.
+        /// The element's value. `None` deletes the element.
         body: Option<Bytes>,
     },
-    /// A deadline for the value stamped `of`.
+    /// An expiry for the value with timestamp `of`.
     Deadline {
-        /// When that value ends, in unix milliseconds; none lifts a deadline set before.
+        /// The expiry time in Unix milliseconds. `None` removes the TTL.
         at_ms: Option<u64>,
-        /// The stamp of the value it is for.
+        /// The timestamp of the value that the expiry applies to.
         of: Stamp,
-        /// That value as it was read: copies that lack it get it under its own stamp, as a repair would bring it.
+        /// The value as it was read. Replicas that lack it receive it with its original timestamp,
+        /// as in read repair.
         value: Object,
     },
 }
 
 impl Draft {
-    /// The object that is written under `stamp`; of a deadline nothing else.
+    /// Returns the object to write with timestamp `stamp`. For an expiry, this excludes the value.
     pub fn stamped(&self, stamp: Stamp) -> Object {
         match self {
             Draft::Value { body, at_ms: None } => Object::value(stamp, body.clone()),
@@ -85,7 +88,7 @@ impl Draft {
         }
     }
 
-    /// Bytes of its values.
+    /// Returns the size of the contained value in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             Draft::Value { body, .. } => body.len(),
@@ -97,7 +100,7 @@ impl Draft {
         }
     }
 
-    /// The same with all that a copy needs which lacks the value that a deadline is for.
+    /// Like [`Draft::stamped`], but an expiry includes its value, for replicas that lack it.
     pub fn whole(&self, stamp: Stamp) -> Object {
         let mut whole = self.stamped(stamp);
         if let Draft::Deadline { value, .. } = self {
@@ -114,95 +117,98 @@ impl Draft {
     }
 }
 
-/// What a replica says to a put.
+/// A replica's reply to a put.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// It is stored as durably as the node promises, with every key hint that came along.
+    /// The write and any accompanying key hints are stored, as durably as the node guarantees.
     Stored,
-    /// Refused: it holds this, which is at or above what was sent. What is held covers the write.
+    /// Rejected: the replica stores this timestamp, which is at or above the write's. The stored
+    /// version covers the write.
     Newer(Stamp),
-    /// Refused: it takes nothing stamped at or below this, and need not hold anything newer (it is catching up, or it
-    /// reaped a deletion). The write is missing there.
+    /// Rejected: the replica accepts no write at or below this timestamp, because it is catching up
+    /// or has reaped a tombstone. It may store nothing newer, so it still lacks the write.
     Floor(Stamp),
-    /// Not stored: it lacks the value that the deadline is for, or the birth that a part names is dead there.
+    /// Not stored: the replica lacks the value that the expiry applies to, or considers the
+    /// element's collection version deleted.
     Lacks,
-    /// Declined for another reason.
+    /// Rejected for another reason.
     Refused(Refusal),
 }
 
-/// All that can happen to a put.
+/// An input to the put state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// Go.
+    /// Starts the request.
     Begin,
-    /// A replica answered.
+    /// A replica replied.
     Answer {
-        /// Who.
+        /// The replying node.
         node: NodeName,
-        /// Which ask it answers.
+        /// The ID of the request that this replies to.
         ask: Ask,
-        /// What it said.
+        /// The reply.
         answer: Answer,
     },
-    /// An ask will not be answered.
+    /// A request will receive no reply.
     Unreachable {
-        /// By whom.
+        /// The unreachable node.
         node: NodeName,
-        /// Which ask.
+        /// The ID of the request.
         ask: Ask,
-        /// Whether some of it may have arrived; false only when the connection was refused before anything was sent.
+        /// Whether the request may have arrived. `false` only if the connection was refused before
+        /// anything was sent.
         sent: bool,
     },
     /// A newer ring was adopted.
     Preflist(Preflist),
-    /// [`Put::next_tick_ms`] has come.
+    /// The time returned by [`Put::next_tick_ms`] was reached.
     Tick,
 }
 
-/// How much of a write a replica is sent.
+/// Selects how much of a write is sent to a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extent {
-    /// What is written.
+    /// Only the write itself.
     Draft,
-    /// The same with all that a copy needs which lacks the value that a deadline is for.
+    /// The write and, for an expiry, the value that it applies to.
     Whole,
 }
 
-/// All that a put may wish for.
+/// An action that the driver must perform for a put.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Ask a replica to store the object, fenced with [`Put::ring`].
+    /// Send the object to a replica, fenced with [`Put::ring`].
     Send {
-        /// Whom.
+        /// The destination node.
         to: NodeName,
-        /// An owner stores it as its own; a fallback stores it as a hint that is a copy.
+        /// An owner stores the object in its replica; a fallback stores it as a hint.
         role: Role,
-        /// To be named by the answer.
+        /// The request ID, which the reply must carry.
         ask: Ask,
         /// Which [`Put::object`] to store.
         extent: Extent,
-        /// Owners that the receiver keeps a hint for, in the same batch as the data. A fallback's copy is their hint; an
-        /// owner notes only the key.
+        /// The owners for which the receiver stores a hint, in the same batch as the data. On a
+        /// fallback, the object is the hint; an owner records only the key.
         hint_for: Vec<NodeName>,
     },
-    /// Owners turned out not to have stored the write, and nobody keeps a hint for them yet: the whole [`Put::object`] is what
-    /// they lack. Asked for without an answer.
+    /// Store a hint for owners that missed the write and have no hint yet. They need
+    /// [`Put::object`] with [`Extent::Whole`]. No reply is expected.
     Hint {
-        /// Who is to keep one.
+        /// The node that stores the hint.
         to: NodeName,
-        /// A fallback keeps a copy; an owner, which has stored the write, notes only the key.
+        /// A fallback stores the object. An owner already has the write and records only the key.
         role: Role,
-        /// For whom.
+        /// The owners that missed the write.
         missing: Vec<NodeName>,
     },
-    /// Nothing more will come: the machine can be dropped.
+    /// No more effects will follow; the state machine can be dropped.
     Finished,
 }
 
-/// What a step wishes for; room for what one asks of three replicas.
+/// The effects of one step. Stored inline for up to three replicas.
 pub type Effects = SmallVec<[Effect; 4]>;
 
-/// One put, delete or deadline.
+/// A quorum write of a value, tombstone or expiry.
 #[derive(Debug, Clone)]
 pub struct Put {
     state: State,
@@ -216,8 +222,8 @@ enum State {
 }
 
 impl Put {
-    /// A put of `draft` under `stamp`, coordinated by `me` and routed by `preflist` (whose first n places take part).
-    /// Nothing happens before [`Event::Begin`].
+    /// Creates a put of `draft` with timestamp `stamp`, coordinated by `me`, over the first n
+    /// positions of `preflist`. It does nothing until [`Event::Begin`].
     pub fn new(
         policy: PutPolicy,
         preflist: &Arc<Preflist>,
@@ -225,9 +231,9 @@ impl Put {
         stamp: Stamp,
         me: NodeName,
     ) -> Put {
-        let state = match Row::of(preflist, policy.n, policy.timeout_ms) {
-            Some(row) => State::Fast(FastPut {
-                row,
+        let state = match FastTracker::of(preflist, policy.n, policy.timeout_ms) {
+            Some(tracker) => State::Fast(FastPut {
+                tracker,
                 policy,
                 draft,
                 stamp,
@@ -240,8 +246,11 @@ impl Put {
         Put { state }
     }
 
-    /// Takes an event and appends what is to be done; the caller's answer, if this decides it, which is told first. It is
-    /// decided once. `now_ms` is any clock that does not go back; `clock` is this node's, for stamps above one that refused.
+    /// Handles `event` and appends the resulting actions to `effects`.
+    ///
+    /// Returns the result in the one step that decides the request; the driver should deliver it
+    /// before performing the effects. `now_ms` can come from any monotonic clock. `clock` is the
+    /// local HLC, used to restamp a rejected write.
     pub fn step(
         &mut self,
         now_ms: u64,
@@ -268,26 +277,26 @@ impl Put {
                 },
             ) => fast.stored(&node, ask, effects).map(Ok),
             (Some(begun_ms), event) => {
-                self.state = State::Full(Box::new(fast.grow(begun_ms, clock)));
+                self.state = State::Full(Box::new(fast.to_full(begun_ms, clock)));
                 self.step(now_ms, event, clock, effects)
             }
         }
     }
 
-    /// Whether it is still on the fast path.
+    /// Returns whether the put is still on the fast path.
     pub fn is_fast(&self) -> bool {
         matches!(self.state, State::Fast(_))
     }
 
-    /// The ring that its sends are routed by.
+    /// Returns the ID of the ring used to route requests.
     pub fn ring(&self) -> RingId {
         match &self.state {
-            State::Fast(fast) => fast.row.preflist().ring,
+            State::Fast(fast) => fast.tracker.preflist().ring,
             State::Full(full) => full.ring(),
         }
     }
 
-    /// What is sent, under the stamp of its last round.
+    /// Returns the object to send, with the timestamp of the current round.
     pub fn object(&self, extent: Extent) -> Object {
         match &self.state {
             State::Fast(fast) => fast.draft.object(fast.stamp, extent),
@@ -295,42 +304,43 @@ impl Put {
         }
     }
 
-    /// The asks whose answers are under way.
+    /// Returns the requests that are awaiting a reply.
     pub fn awaited(&self) -> Awaited<'_> {
         match &self.state {
             State::Fast(fast) if fast.begun_ms.is_none() => Awaited::new(),
-            State::Fast(fast) => fast.row.awaited(),
+            State::Fast(fast) => fast.tracker.awaited(),
             State::Full(full) => full.awaited(),
         }
     }
 
-    /// When it wants a [`Event::Tick`], unless something else happens before; none when it waits for nothing.
+    /// Returns when the next [`Event::Tick`] is due, or `None` if no timer is needed. Any event can
+    /// change this time.
     pub fn next_tick_ms(&self) -> Option<u64> {
         match &self.state {
-            State::Fast(fast) if fast.row.is_complete() => None,
+            State::Fast(fast) if fast.tracker.is_complete() => None,
             State::Fast(fast) => Some(fast.begun_ms?.saturating_add(fast.policy.timeout_ms)),
             State::Full(full) => full.next_tick_ms(),
         }
     }
 }
 
-/// A put to which nothing has happened but that owners have stored it.
+/// The state of a put that has so far seen only acknowledgements from owners.
 #[derive(Debug, Clone)]
 struct FastPut {
-    row: Row,
+    tracker: FastTracker,
     policy: PutPolicy,
     draft: Draft,
     stamp: Stamp,
     me: NodeName,
     begun_ms: Option<u64>,
-    /// The caller has its answer.
+    /// Whether the result was returned to the caller.
     is_decided: bool,
 }
 
 impl FastPut {
     fn begin(&mut self, now_ms: u64, effects: &mut Effects) {
         self.begun_ms = Some(now_ms);
-        effects.extend(self.row.asks().map(|(to, ask)| Effect::Send {
+        effects.extend(self.tracker.asks().map(|(to, ask)| Effect::Send {
             to: to.clone(),
             role: Role::Owner,
             ask,
@@ -340,39 +350,40 @@ impl FastPut {
     }
 
     fn stored(&mut self, node: &NodeName, ask: Ask, effects: &mut Effects) -> Option<PutOutcome> {
-        if !self.row.count(node, ask) {
+        if !self.tracker.count(node, ask) {
             return None;
         }
-        if self.row.is_complete() {
+        if self.tracker.is_complete() {
             effects.push(Effect::Finished);
         }
         let w = usize::from(self.policy.w);
         let needed = Tally {
             places: w,
             owners: usize::from(self.policy.pw),
-            nodes: w.min(self.row.nodes()),
+            nodes: w.min(self.tracker.nodes()),
         };
-        if self.is_decided || !self.row.tally().meets(&needed) {
+        if self.is_decided || !self.tracker.tally().meets(&needed) {
             return None;
         }
         self.is_decided = true;
         Some(PutOutcome {
             reason: FINISHED,
             stamp: self.stamp,
-            replicas: self.row.results(&ResultWord::Ok),
+            replicas: self.tracker.results(&ResultWord::Ok),
         })
     }
 
-    /// The full machine after the same events. Their effects were carried out already.
-    fn grow(&self, begun_ms: u64, clock: &Clock) -> FullPut {
+    /// Builds the full state machine by replaying the events so far. The resulting effects were
+    /// already performed and are discarded.
+    fn to_full(&self, begun_ms: u64, clock: &Clock) -> FullPut {
         let (draft, me) = (self.draft.clone(), self.me.clone());
-        let mut full = FullPut::new(self.policy, self.row.preflist(), draft, self.stamp, me);
-        let mut carried_out = Effects::new();
-        full.step(begun_ms, Event::Begin, clock, &mut carried_out);
-        for (node, ask) in self.row.answered() {
+        let mut full = FullPut::new(self.policy, self.tracker.preflist(), draft, self.stamp, me);
+        let mut discarded = Effects::new();
+        full.step(begun_ms, Event::Begin, clock, &mut discarded);
+        for (node, ask) in self.tracker.answered() {
             let answer = Answer::Stored;
             let event = Event::Answer { node, ask, answer };
-            full.step(begun_ms, event, clock, &mut carried_out);
+            full.step(begun_ms, event, clock, &mut discarded);
         }
         full
     }

@@ -1,11 +1,12 @@
-//! Finds the replicas that are behind what was read.
+//! Finds the replicas that need read repair.
 
 use rkv_ring::NodeName;
 
 use crate::object::Version;
 
-/// The nodes among `answers` that lack something of `merged`, in their order. One that holds nothing lacks all of it; one
-/// whose digest is equal lacks nothing, whether or not it has let the body of an ended value go.
+/// Returns the nodes in `answers` that do not cover `merged`, in their original order. A node that
+/// stores nothing is included. A node with an equal digest is not, even if it has dropped the body
+/// of an expired value.
 pub fn behind<'a>(
     answers: impl IntoIterator<Item = (&'a NodeName, Option<&'a Version>)>,
     merged: &Version,
@@ -25,9 +26,8 @@ mod tests {
     use crate::clock::Stamp;
     use crate::object::{Deadline, Object};
 
-    /// Lost without it: a replica that missed a write never gets it, or equal ones are written for nothing.
     #[test]
-    fn older_and_absent_are_behind_and_equal_is_not() {
+    fn only_older_and_missing_replicas_need_repair() {
         let stamp = |time| Stamp {
             time,
             boot: 1,

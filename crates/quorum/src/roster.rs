@@ -1,7 +1,8 @@
-//! The replicas that a request has asked, and the state of each.
+//! Tracks the state of each replica involved in a request.
 //!
-//! Put and get share it: owners grouped by node, fallbacks that stand in, numbered requests so that a late answer is never
-//! taken for the answer to a later one, pauses for busy replicas, and a newer ring on its way.
+//! Put and get share this module. It groups owner positions by node, assigns fallbacks, backs off
+//! from busy replicas and follows ring changes. Requests are numbered, so that a late reply is
+//! never mistaken for the reply to a later request.
 
 use rkv_ring::{NodeName, Partition, Preflist, RingId};
 use smallvec::SmallVec;
@@ -9,85 +10,87 @@ use smallvec::SmallVec;
 use crate::outcome::{ErrorKind, ReplicaResult, Replicas, ResultWord};
 use crate::tally::{Role, Tally};
 
-/// The first pause before a busy replica is asked again; each further one is twice as long.
-const FIRST_PAUSE_MS: u64 = 10;
-/// The longest pause.
-const LONGEST_PAUSE_MS: u64 = 640;
+/// Initial backoff before a busy replica is retried. It doubles with each retry.
+const MIN_BACKOFF_MS: u64 = 10;
+/// Maximum backoff.
+const MAX_BACKOFF_MS: u64 = 640;
 
-/// The number of one ask within its request: the answer bears it, so that it counts for what was asked.
+/// The ID of one replica request within a get or put. The reply carries the same ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ask(pub u32);
 
-/// How a replica declines.
+/// The reason why a replica rejected a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
-    /// By this ring, which is the replica's, it does not answer for the slot.
+    /// The replica does not own the slot according to its ring, which has this ID.
     NotOwner(RingId),
-    /// The write was under way there when, by this ring, the slot moved: it may be held, and counts for nothing.
+    /// The slot moved, under this ring, while the write was in progress. The write may be stored
+    /// but does not count.
     Moved(RingId),
-    /// It has an older ring than the request and could not catch up in time.
+    /// The replica's ring is older than the request's, and it could not catch up in time.
     Behind,
-    /// Its mailbox is full. An answer, not a death: it is asked again.
+    /// The replica's mailbox is full. The replica is alive, so the request is retried.
     Busy,
-    /// It could not.
+    /// The operation failed on the replica.
     Failed {
-        /// Why, for people.
+        /// A human-readable reason.
         message: String,
-        /// Whether a write may have reached its disk all the same.
+        /// Whether a write may nevertheless have reached the replica's disk.
         maybe_applied: bool,
     },
 }
 
-/// How one node stands towards the request.
+/// The progress of the request on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Standing<A> {
-    /// To be asked.
+pub(crate) enum Status<A> {
+    /// A request is ready to be sent.
     Idle,
-    /// To be asked only if the others do not do.
-    Spared,
-    /// Known to be down: not asked.
+    /// Queried only if the other replicas do not suffice.
+    Deferred,
+    /// Known to be down, and therefore not contacted.
     Down,
-    /// Asked.
+    /// A request is in flight.
     Pending,
-    /// To be asked again.
+    /// Backing off before a retry.
     Paused { until_ms: u64, busy: bool },
-    /// It pointed to a newer ring: the request waits for that.
+    /// The node reported a newer ring, which the request now waits for.
     Misrouted,
-    /// It answered.
+    /// The node replied.
     Answered(A),
-    /// It failed.
+    /// The operation failed on the node.
     Failed {
         message: String,
         maybe_applied: bool,
     },
-    /// It could not be reached, or fell silent after it had been.
+    /// The node was unreachable, or the connection was lost after sending.
     Lost { sent: bool },
 }
 
-/// One node in the request.
+/// The state of one node in one role.
 #[derive(Debug, Clone)]
-pub(crate) struct Seat<A> {
+pub(crate) struct ReplicaState<A> {
     pub(crate) node: NodeName,
     pub(crate) role: Role,
-    /// The places that it answers for by the ring in use; a fallback: the one that it stands in for. Empty once a newer
-    /// ring names it no more: then nothing of it counts, but what it was sent is not forgotten.
+    /// The positions that the node holds in the current ring, or the one that a fallback
+    /// substitutes for. Empty once a newer ring excludes the node: its replies then no longer
+    /// count, but the requests sent to it are still tracked.
     pub(crate) places: SmallVec<[u8; 4]>,
-    pub(crate) standing: Standing<A>,
-    /// Asks that have left for it, not counting those known never to have arrived.
+    pub(crate) status: Status<A>,
+    /// Number of requests sent, excluding those known not to have arrived.
     pub(crate) sends: u32,
-    /// An ask was given up for a later one while nobody knew its end.
+    /// Whether an earlier, superseded request may have been applied.
     pub(crate) unsure: bool,
     ask: Ask,
     pauses: u32,
 }
 
-impl<A> Seat<A> {
-    fn new(node: NodeName, role: Role, up: bool) -> Seat<A> {
-        Seat {
+impl<A> ReplicaState<A> {
+    fn new(node: NodeName, role: Role, up: bool) -> ReplicaState<A> {
+        ReplicaState {
             node,
             role,
             places: SmallVec::new(),
-            standing: if up { Standing::Idle } else { Standing::Down },
+            status: if up { Status::Idle } else { Status::Down },
             sends: 0,
             unsure: false,
             ask: Ask(0),
@@ -95,66 +98,69 @@ impl<A> Seat<A> {
         }
     }
 
-    /// Whether the ring in use names it.
+    /// Returns whether the node holds a position in the current ring.
     pub(crate) fn counts(&self) -> bool {
         !self.places.is_empty()
     }
 
-    /// Whether an answer that counts may still come.
+    /// Returns whether a reply that counts can still arrive.
     pub(crate) fn is_open(&self) -> bool {
-        use Standing::*;
+        use Status::*;
         let may_answer = matches!(
-            self.standing,
-            Idle | Spared | Pending | Paused { .. } | Misrouted
+            self.status,
+            Idle | Deferred | Pending | Paused { .. } | Misrouted
         );
         self.counts() && may_answer
     }
 
-    /// Whether it is asked only if the others do not do.
-    pub(crate) fn is_spared(&self) -> bool {
-        matches!(self.standing, Standing::Spared)
+    /// Returns whether the node is queried only if the others do not suffice.
+    pub(crate) fn is_deferred(&self) -> bool {
+        matches!(self.status, Status::Deferred)
     }
 
-    /// Whether an answer is under way.
+    /// Returns whether a request is in flight.
     pub(crate) fn is_pending(&self) -> bool {
-        matches!(self.standing, Standing::Pending)
+        matches!(self.status, Status::Pending)
     }
 
-    /// Whether it is to be asked now.
+    /// Returns whether a request should be sent now.
     pub(crate) fn is_due(&self) -> bool {
-        self.counts() && matches!(self.standing, Standing::Idle)
+        self.counts() && matches!(self.status, Status::Idle)
     }
 
     fn is_misrouted(&self) -> bool {
-        matches!(self.standing, Standing::Misrouted)
+        matches!(self.status, Status::Misrouted)
     }
 
-    /// Whether it is an owner that somebody has to stand in for.
-    pub(crate) fn is_vacant(&self) -> bool {
-        use Standing::*;
-        self.role == Role::Owner && matches!(self.standing, Down | Lost { .. } | Failed { .. })
+    /// Returns whether the node is an unavailable owner that needs a fallback.
+    pub(crate) fn needs_fallback(&self) -> bool {
+        use Status::*;
+        self.role == Role::Owner && matches!(self.status, Down | Lost { .. } | Failed { .. })
     }
 
     pub(crate) fn answer(&self) -> Option<&A> {
-        match &self.standing {
-            Standing::Answered(answer) if self.counts() => Some(answer),
+        match &self.status {
+            Status::Answered(answer) if self.counts() => Some(answer),
             _ => None,
         }
     }
 
-    /// To be asked again; whatever the last ask's end, its answer counts no more.
-    pub(crate) fn ask_again(&mut self) {
+    /// Schedules a new request. Any reply to the previous one no longer counts.
+    pub(crate) fn retry(&mut self) {
         self.unsure |= matches!(
-            self.standing,
-            Standing::Pending | Standing::Answered(_) | Standing::Lost { sent: true }
+            self.status,
+            Status::Pending | Status::Answered(_) | Status::Lost { sent: true }
         );
-        self.standing = Standing::Idle;
+        self.status = Status::Idle;
     }
 }
 
-/// Which of these owners, each with the number of its places, are asked to make `needed`: `first` if it is one of them, of the
-/// others each in its `turn`, but those last that are slow, and these are not relied on.
-pub(crate) fn chosen(
+/// Selects enough of `owners`, given with their numbers of positions, to reach `needed`. Returns
+/// one flag per owner.
+///
+/// `first` is preferred if it is an owner, and the others are rotated by `turn`. Slow owners come
+/// last and do not count towards `needed`.
+pub(crate) fn select_owners(
     owners: &[(&NodeName, usize)],
     needed: &Tally,
     first: &NodeName,
@@ -183,127 +189,133 @@ pub(crate) fn chosen(
     chosen
 }
 
-/// The asks of a request whose answers are under way.
+/// The replica requests of a get or put that are awaiting a reply.
 pub type Awaited<'a> = SmallVec<[(&'a NodeName, Ask); 3]>;
 
-/// Everyone in one request.
+/// The state of all replicas involved in one request.
 #[derive(Debug, Clone)]
-pub(crate) struct Roster<A> {
+pub(crate) struct ReplicaTracker<A> {
     pub(crate) ring: RingId,
-    pub(crate) seats: SmallVec<[Seat<A>; 3]>,
+    pub(crate) states: SmallVec<[ReplicaState<A>; 3]>,
     partition: Partition,
-    /// Nodes that may stand in, best first; those that do have a seat.
+    /// Candidate fallbacks in order of preference. Those in use also have a `ReplicaState`.
     fallbacks: Vec<NodeName>,
     n: usize,
     asks: u32,
 }
 
-impl<A> Roster<A> {
-    /// The first `n` places of the preference list.
-    pub(crate) fn new(preflist: &Preflist, n: u8) -> Roster<A> {
-        let mut roster = Roster {
+impl<A> ReplicaTracker<A> {
+    /// Creates a tracker for the first `n` positions of the preference list.
+    pub(crate) fn new(preflist: &Preflist, n: u8) -> ReplicaTracker<A> {
+        let mut tracker = ReplicaTracker {
             ring: preflist.ring,
-            seats: SmallVec::new(),
+            states: SmallVec::new(),
             partition: preflist.partition,
             fallbacks: Vec::new(),
             n: usize::from(n),
             asks: 0,
         };
-        roster.seat(preflist);
-        roster
+        tracker.add_owners(preflist);
+        tracker
     }
 
-    fn seat(&mut self, preflist: &Preflist) {
+    fn add_owners(&mut self, preflist: &Preflist) {
         for place in preflist.places.iter().take(self.n) {
-            let mut seats = self.seats.iter();
-            let known = |seat: &Seat<A>| seat.role == Role::Owner && seat.node == place.node;
-            let index = seats.position(known).unwrap_or_else(|| {
-                // What the node may have stored for another is a hint, not a copy of its own: it is asked for that now.
-                let stood_in = self.seats.iter_mut().filter(|seat| seat.node == place.node);
-                stood_in.for_each(|seat| seat.places.clear());
-                self.seats
-                    .push(Seat::new(place.node.clone(), Role::Owner, place.up));
-                self.seats.len() - 1
+            let mut states = self.states.iter();
+            let known =
+                |state: &ReplicaState<A>| state.role == Role::Owner && state.node == place.node;
+            let index = states.position(known).unwrap_or_else(|| {
+                // Anything that the node stored as a fallback is only a hint, so it must be
+                // contacted again as an owner.
+                let as_fallback = self
+                    .states
+                    .iter_mut()
+                    .filter(|state| state.node == place.node);
+                as_fallback.for_each(|state| state.places.clear());
+                self.states
+                    .push(ReplicaState::new(place.node.clone(), Role::Owner, place.up));
+                self.states.len() - 1
             });
-            let seat = &mut self.seats[index];
-            seat.places.push(place.replica);
-            if matches!(seat.standing, Standing::Misrouted | Standing::Down) {
-                seat.standing = if place.up {
-                    Standing::Idle
-                } else {
-                    Standing::Down
-                };
+            let state = &mut self.states[index];
+            state.places.push(place.replica);
+            if matches!(state.status, Status::Misrouted | Status::Down) {
+                state.status = if place.up { Status::Idle } else { Status::Down };
             }
         }
         self.fallbacks.clone_from(&preflist.fallbacks);
     }
 
-    /// Follows a newer ring: who is in it and has answered keeps its answer, who was refused for the ring's sake is
-    /// asked again, and who is in it no more counts no more.
+    /// Adopts a newer ring. Nodes that remain owners keep their replies, requests that were
+    /// rejected as misrouted are retried, and former owners no longer count.
     pub(crate) fn follow(&mut self, preflist: &Preflist) {
         if preflist.ring == self.ring || self.ring.supersedes(&preflist.ring) {
             return;
         }
         self.ring = preflist.ring;
-        for seat in &mut self.seats {
-            match seat.role {
-                Role::Owner => seat.places.clear(),
-                Role::Fallback if seat.is_misrouted() => seat.ask_again(),
+        for state in &mut self.states {
+            match state.role {
+                Role::Owner => state.places.clear(),
+                Role::Fallback if state.is_misrouted() => state.retry(),
                 Role::Fallback => {}
             }
         }
-        self.seat(preflist);
+        self.add_owners(preflist);
     }
 
-    /// The same of a request that is not decided: an owner that answers for more places than before is asked again. What their
-    /// former owners acknowledged it has only since: a read has not seen that yet, and a write that it stored may lie below it.
+    /// Like [`Self::follow`], for an undecided request: also retries owners that gained positions.
+    /// Such an owner may have received the former owner's data only after replying, so a read may
+    /// have missed that data and a write may be ordered below it.
     pub(crate) fn reroute(&mut self, preflist: &Preflist) {
         let before: SmallVec<[usize; 3]> =
-            self.seats.iter().map(|seat| seat.places.len()).collect();
+            self.states.iter().map(|state| state.places.len()).collect();
         self.follow(preflist);
-        for (seat, places) in self.seats.iter_mut().zip(before) {
-            let was_asked = matches!(seat.standing, Standing::Pending | Standing::Answered(_));
-            if was_asked && seat.places.len() > places {
-                seat.ask_again();
+        for (state, places) in self.states.iter_mut().zip(before) {
+            let was_asked = matches!(state.status, Status::Pending | Status::Answered(_));
+            if was_asked && state.places.len() > places {
+                state.retry();
             }
         }
     }
 
-    /// The node's seats: two when it stood in for an owner and a newer ring made it one.
-    pub(crate) fn seats_of<'a>(&'a self, node: &'a NodeName) -> impl Iterator<Item = &'a Seat<A>> {
-        self.seats.iter().filter(move |seat| seat.node == *node)
+    /// Returns the states of `node`. There are two if a newer ring turned a fallback into an owner.
+    pub(crate) fn states_of<'a>(
+        &'a self,
+        node: &'a NodeName,
+    ) -> impl Iterator<Item = &'a ReplicaState<A>> {
+        self.states.iter().filter(move |state| state.node == *node)
     }
 
-    /// The best fallback that is not in the request yet.
+    /// Returns the most preferred fallback that is not yet in use.
     pub(crate) fn unused_fallback(&self) -> Option<&NodeName> {
         self.fallbacks
             .iter()
-            .find(|node| self.seats_of(node).next().is_none())
+            .find(|node| self.states_of(node).next().is_none())
     }
 
-    /// Fallbacks in the request or ready to be.
+    /// Returns the number of fallbacks, used or unused.
     pub(crate) fn fallbacks(&self) -> usize {
         self.fallbacks.len()
     }
 
-    /// Seats the next fallback for `place`; none is left, or who it is.
-    pub(crate) fn stand_in(&mut self, place: u8) -> Option<NodeName> {
+    /// Assigns the next fallback to position `place` and returns it, or `None` if none is left.
+    pub(crate) fn add_fallback(&mut self, place: u8) -> Option<NodeName> {
         let node = self.unused_fallback()?.clone();
-        let mut seat = Seat::new(node.clone(), Role::Fallback, true);
-        seat.places.push(place);
-        self.seats.push(seat);
+        let mut state = ReplicaState::new(node.clone(), Role::Fallback, true);
+        state.places.push(place);
+        self.states.push(state);
         Some(node)
     }
 
-    /// Places whose owner answers nothing and for which nobody stands in who is asked or has given a `good` answer.
+    /// Returns the positions, with their owners, where the owner is unavailable and no fallback is
+    /// outstanding or has given a `good` reply.
     pub(crate) fn uncovered(&self, good: impl Fn(&A) -> bool) -> SmallVec<[(NodeName, u8); 2]> {
         let mut uncovered = SmallVec::new();
-        for owner in self.seats.iter().filter(|seat| seat.is_vacant()) {
+        for owner in self.states.iter().filter(|state| state.needs_fallback()) {
             let covered = |place| {
-                self.seats.iter().any(|seat| {
-                    seat.role == Role::Fallback
-                        && seat.places.contains(place)
-                        && (seat.is_open() || seat.answer().is_some_and(&good))
+                self.states.iter().any(|state| {
+                    state.role == Role::Fallback
+                        && state.places.contains(place)
+                        && (state.is_open() || state.answer().is_some_and(&good))
                 })
             };
             let places = owner.places.iter().filter(|place| !covered(place));
@@ -312,21 +324,22 @@ impl<A> Roster<A> {
         uncovered
     }
 
-    /// The seat that `ask` was sent to, if it is still awaited.
-    pub(crate) fn awaited(&mut self, node: &NodeName, ask: Ask) -> Option<&mut Seat<A>> {
-        let awaited = |seat: &Seat<A>| seat.ask == ask && seat.is_pending();
-        self.seats
+    /// Returns the replica that `ask` was sent to, if its reply is still awaited.
+    pub(crate) fn awaited(&mut self, node: &NodeName, ask: Ask) -> Option<&mut ReplicaState<A>> {
+        let awaited = |state: &ReplicaState<A>| state.ask == ask && state.is_pending();
+        self.states
             .iter_mut()
-            .find(|seat| seat.node == *node && awaited(seat))
+            .find(|state| state.node == *node && awaited(state))
     }
 
-    /// All asks that are still awaited.
+    /// Returns all requests that are awaiting a reply.
     pub(crate) fn pending(&self) -> Awaited<'_> {
-        let pending = self.seats.iter().filter(|seat| seat.is_pending());
-        pending.map(|seat| (&seat.node, seat.ask)).collect()
+        let pending = self.states.iter().filter(|state| state.is_pending());
+        pending.map(|state| (&state.node, state.ask)).collect()
     }
 
-    /// Spares whoever is not needed to make `needed`, before anybody is asked: see [`chosen`].
+    /// Defers the owners that are not required to reach `needed`. Must be called before the first
+    /// request is sent. See [`select_owners`].
     pub(crate) fn spare(
         &mut self,
         needed: &Tally,
@@ -334,127 +347,135 @@ impl<A> Roster<A> {
         turn: usize,
         is_slow: impl Fn(&NodeName) -> bool,
     ) {
-        let due = self.seats.iter().filter(|seat| seat.is_due());
-        let due: SmallVec<[_; 3]> = due.map(|seat| (&seat.node, seat.places.len())).collect();
-        let chosen = chosen(&due, needed, first, turn, is_slow);
+        let due = self.states.iter().filter(|state| state.is_due());
+        let due: SmallVec<[_; 3]> = due.map(|state| (&state.node, state.places.len())).collect();
+        let chosen = select_owners(&due, needed, first, turn, is_slow);
         drop(due);
-        let due = self.seats.iter_mut().filter(|seat| seat.is_due());
-        for (seat, is_chosen) in due.zip(chosen) {
+        let due = self.states.iter_mut().filter(|state| state.is_due());
+        for (state, is_chosen) in due.zip(chosen) {
             if !is_chosen {
-                seat.standing = Standing::Spared;
+                state.status = Status::Deferred;
             }
         }
     }
 
-    /// Nobody is spared any more.
-    pub(crate) fn spare_nobody(&mut self) {
-        for seat in self.seats.iter_mut().filter(|seat| seat.is_spared()) {
-            seat.standing = Standing::Idle;
+    /// Makes all deferred owners ready to be queried.
+    pub(crate) fn activate_deferred(&mut self) {
+        for state in self.states.iter_mut().filter(|state| state.is_deferred()) {
+            state.status = Status::Idle;
         }
     }
 
-    /// Marks the seat at `index` as asked.
+    /// Marks a request to the replica at `index` as sent, and returns its ID.
     pub(crate) fn ask(&mut self, index: usize) -> Ask {
         self.asks += 1;
-        let seat = &mut self.seats[index];
-        seat.ask = Ask(self.asks);
-        seat.sends += 1;
-        seat.standing = Standing::Pending;
-        seat.ask
+        let state = &mut self.states[index];
+        state.ask = Ask(self.asks);
+        state.sends += 1;
+        state.status = Status::Pending;
+        state.ask
     }
 
-    /// Takes a refusal of `ask`.
+    /// Handles a rejection of `ask`.
     pub(crate) fn refuse(&mut self, now_ms: u64, node: &NodeName, ask: Ask, refusal: Refusal) {
         let ring = self.ring;
-        let Some(seat) = self.awaited(node, ask) else {
+        let Some(state) = self.awaited(node, ask) else {
             return;
         };
-        let pause_ms = FIRST_PAUSE_MS << seat.pauses.min(10);
-        let until_ms = now_ms.saturating_add(pause_ms.min(LONGEST_PAUSE_MS));
-        seat.unsure |= matches!(refusal, Refusal::Moved(_));
-        seat.standing = match refusal {
+        let pause_ms = MIN_BACKOFF_MS << state.pauses.min(10);
+        let until_ms = now_ms.saturating_add(pause_ms.min(MAX_BACKOFF_MS));
+        state.unsure |= matches!(refusal, Refusal::Moved(_));
+        state.status = match refusal {
             Refusal::NotOwner(theirs) | Refusal::Moved(theirs) if theirs.supersedes(&ring) => {
-                Standing::Misrouted
+                Status::Misrouted
             }
-            Refusal::NotOwner(_) | Refusal::Moved(_) | Refusal::Behind => Standing::Paused {
+            Refusal::NotOwner(_) | Refusal::Moved(_) | Refusal::Behind => Status::Paused {
                 until_ms,
                 busy: false,
             },
-            Refusal::Busy => Standing::Paused {
+            Refusal::Busy => Status::Paused {
                 until_ms,
                 busy: true,
             },
             Refusal::Failed {
                 message,
                 maybe_applied,
-            } => Standing::Failed {
+            } => Status::Failed {
                 message,
                 maybe_applied,
             },
         };
-        seat.pauses += 1;
+        state.pauses += 1;
     }
 
-    /// `ask` did not arrive, or nobody knows whether it did.
+    /// Records that `ask` will get no reply. `sent` is whether it may have arrived.
     pub(crate) fn lose(&mut self, node: &NodeName, ask: Ask, sent: bool) {
-        if let Some(seat) = self.awaited(node, ask) {
-            seat.sends -= u32::from(!sent);
-            seat.standing = Standing::Lost { sent };
+        if let Some(state) = self.awaited(node, ask) {
+            state.sends -= u32::from(!sent);
+            state.status = Status::Lost { sent };
         }
     }
 
-    /// Ends the pauses that are over.
+    /// Makes replicas whose backoff has elapsed ready for a retry.
     pub(crate) fn wake(&mut self, now_ms: u64) {
-        for seat in &mut self.seats {
-            if matches!(seat.standing, Standing::Paused { until_ms, .. } if until_ms <= now_ms) {
-                seat.standing = Standing::Idle;
+        for state in &mut self.states {
+            if matches!(state.status, Status::Paused { until_ms, .. } if until_ms <= now_ms) {
+                state.status = Status::Idle;
             }
         }
     }
 
-    /// When the next pause is over.
+    /// Returns the time at which the next backoff ends.
     pub(crate) fn next_wake_ms(&self) -> Option<u64> {
-        let paused = |seat: &Seat<A>| match seat.standing {
-            Standing::Paused { until_ms, .. } if seat.counts() => Some(until_ms),
+        let paused = |state: &ReplicaState<A>| match state.status {
+            Status::Paused { until_ms, .. } if state.counts() => Some(until_ms),
             _ => None,
         };
-        self.seats.iter().filter_map(paused).min()
+        self.states.iter().filter_map(paused).min()
     }
 
-    /// Counts the seats that the ring in use names and that satisfy `good`.
-    pub(crate) fn tally(&self, good: impl Fn(&Seat<A>) -> bool) -> Tally {
+    /// Counts the replicas that hold a position in the current ring and satisfy `good`.
+    pub(crate) fn tally(&self, good: impl Fn(&ReplicaState<A>) -> bool) -> Tally {
         let mut tally = Tally::default();
-        for seat in self.seats.iter().filter(|seat| seat.counts() && good(seat)) {
-            tally.count(seat.role, seat.places.len());
+        for state in self
+            .states
+            .iter()
+            .filter(|state| state.counts() && good(state))
+        {
+            tally.count(state.role, state.places.len());
         }
         tally
     }
 
-    /// Whether a newer ring is awaited, which may name others.
+    /// Returns whether the request is waiting for a newer ring, which may have other owners.
     pub(crate) fn is_misrouted(&self) -> bool {
-        self.seats
+        self.states
             .iter()
-            .any(|seat| seat.counts() && seat.is_misrouted())
+            .any(|state| state.counts() && state.is_misrouted())
     }
 
-    /// Whether all that are still asked are busy, and there are such.
+    /// Returns whether at least one replica is outstanding and all outstanding replicas are busy.
     pub(crate) fn is_busy(&self) -> bool {
-        let mut open = self.seats.iter().filter(|seat| seat.is_open()).peekable();
-        let busy = |s: &Seat<A>| matches!(s.standing, Standing::Paused { busy: true, .. });
+        let mut open = self
+            .states
+            .iter()
+            .filter(|state| state.is_open())
+            .peekable();
+        let busy = |s: &ReplicaState<A>| matches!(s.status, Status::Paused { busy: true, .. });
         open.peek().is_some() && open.all(busy)
     }
 
-    /// Why nodes could not do as they were asked, in words; each reason once, behind those who gave it.
+    /// Returns each distinct failure message once, prefixed with the nodes that reported it.
     pub(crate) fn reasons(&self) -> Vec<String> {
         let mut reasons: Vec<(&str, Vec<&NodeName>)> = Vec::new();
-        for seat in &self.seats {
-            let Standing::Failed { message, .. } = &seat.standing else {
+        for state in &self.states {
+            let Status::Failed { message, .. } = &state.status else {
                 continue;
             };
             match reasons.iter_mut().find(|(reason, _)| reason == message) {
-                Some((_, nodes)) if nodes.contains(&&seat.node) => {}
-                Some((_, nodes)) => nodes.push(&seat.node),
-                None => reasons.push((message, vec![&seat.node])),
+                Some((_, nodes)) if nodes.contains(&&state.node) => {}
+                Some((_, nodes)) => nodes.push(&state.node),
+                None => reasons.push((message, vec![&state.node])),
             }
         }
         let worded = |(reason, nodes): (&str, Vec<&NodeName>)| {
@@ -464,31 +485,32 @@ impl<A> Roster<A> {
         reasons.into_iter().map(worded).collect()
     }
 
-    /// One entry a place for all that answered, n at most; then `good` answers of owners before those of fallbacks, and
-    /// these before the rest. Of a request that failed, `failed` says how, and those that did not answer are listed too.
+    /// Returns at most n results, one per position that replied. If there are more, `good` replies
+    /// of owners are preferred, then those of fallbacks, then the rest. For a failed request,
+    /// `failed` is the error kind, and replicas that did not reply are included.
     pub(crate) fn results(
         &self,
         failed: Option<ErrorKind>,
         word: impl Fn(&A) -> ResultWord,
-        good: impl Fn(&Seat<A>) -> bool,
+        good: impl Fn(&ReplicaState<A>) -> bool,
     ) -> Replicas {
         let mut results = Replicas::new();
-        let rank = |seat: &Seat<A>| match (good(seat), seat.role) {
+        let rank = |state: &ReplicaState<A>| match (good(state), state.role) {
             (true, Role::Owner) => 0,
             (true, Role::Fallback) => 1,
             (false, Role::Owner) => 2,
             (false, Role::Fallback) => 3,
         };
         for wanted in 0..=3 {
-            for seat in self.seats.iter().filter(|seat| rank(seat) == wanted) {
-                let Some(result) = seat.word(failed, &word) else {
+            for state in self.states.iter().filter(|state| rank(state) == wanted) {
+                let Some(result) = state.word(failed, &word) else {
                     continue;
                 };
-                results.extend(seat.places.iter().map(|&replica| ReplicaResult {
-                    node: seat.node.clone(),
+                results.extend(state.places.iter().map(|&replica| ReplicaResult {
+                    node: state.node.clone(),
                     partition: self.partition,
                     replica,
-                    role: seat.role,
+                    role: state.role,
                     result: result.clone(),
                 }));
             }
@@ -499,27 +521,27 @@ impl<A> Roster<A> {
     }
 }
 
-impl<A> Seat<A> {
+impl<A> ReplicaState<A> {
     fn word(
         &self,
         failed: Option<ErrorKind>,
         word: impl Fn(&A) -> ResultWord,
     ) -> Option<ResultWord> {
         let error = |text: &str| Some(ResultWord::Error(text.to_owned()));
-        match &self.standing {
-            Standing::Idle | Standing::Spared => None,
-            Standing::Pending => match failed? {
+        match &self.status {
+            Status::Idle | Status::Deferred => None,
+            Status::Pending => match failed? {
                 ErrorKind::Timeout | ErrorKind::Busy => Some(ResultWord::Timeout),
-                // The request failed before its time was over.
+                // The request failed before its deadline.
                 _ => error("not waited for"),
             },
-            Standing::Down | Standing::Lost { .. } if failed.is_none() => None,
-            Standing::Down | Standing::Lost { .. } => error("unreachable"),
-            Standing::Paused { busy: true, .. } => Some(ResultWord::Busy),
-            Standing::Paused { busy: false, .. } => error("its ring is behind"),
-            Standing::Misrouted => error("not an owner"),
-            Standing::Failed { message, .. } => error(message),
-            Standing::Answered(answer) => Some(word(answer)),
+            Status::Down | Status::Lost { .. } if failed.is_none() => None,
+            Status::Down | Status::Lost { .. } => error("unreachable"),
+            Status::Paused { busy: true, .. } => Some(ResultWord::Busy),
+            Status::Paused { busy: false, .. } => error("its ring is behind"),
+            Status::Misrouted => error("not an owner"),
+            Status::Failed { message, .. } => error(message),
+            Status::Answered(answer) => Some(word(answer)),
         }
     }
 }

@@ -1,20 +1,21 @@
-//! Counts answers towards a quorum.
+//! Counts replies towards a quorum.
 //!
-//! An owner's answer counts once for each place that it holds among the first n of the row: in a cluster of fewer than n
-//! nodes one node holds several. A fallback's answer counts once. A put also needs distinct nodes, as many as were
-//! reachable when it began, so that three places on one disk are not taken for three copies.
+//! An owner's reply counts once for each of the first n replica positions that it holds. In a
+//! cluster with fewer than n nodes, a node can hold several. A fallback's reply counts once. A put
+//! also needs w distinct nodes, or as many as were reachable at its start if that is fewer, so that
+//! three positions on one disk are not mistaken for three replicas.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// In which capacity a node answers.
+/// The role in which a node takes part in a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// It stands in the row.
+    /// The node is in the partition's replica set.
     #[serde(rename = "primary")]
     Owner,
-    /// It stands in for an owner that does not answer.
+    /// The node substitutes for an unavailable owner.
     #[serde(rename = "fallback")]
     Fallback,
 }
@@ -28,19 +29,20 @@ impl fmt::Display for Role {
     }
 }
 
-/// Answers counted so far, or asked for.
+/// Reply counts, either received or required.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tally {
-    /// Places answered for.
+    /// Number of replica positions.
     pub places: usize,
-    /// How many of them by owners.
+    /// Number of those positions that are served by owners.
     pub owners: usize,
-    /// Distinct nodes that answered.
+    /// Number of distinct nodes.
     pub nodes: usize,
 }
 
 impl Tally {
-    /// Counts the answer of one more node, which holds `places` places of the row if it is an owner.
+    /// Counts a reply from one more node. `places` is the number of positions that an owner holds,
+    /// and is ignored for a fallback.
     pub fn count(&mut self, role: Role, places: usize) {
         self.nodes += 1;
         match role {
@@ -52,12 +54,13 @@ impl Tally {
         }
     }
 
-    /// Whether these are at least as many as `needed`, by every measure.
+    /// Returns whether every count is at least that in `needed`.
     pub fn meets(&self, needed: &Tally) -> bool {
         self.places >= needed.places && self.owners >= needed.owners && self.nodes >= needed.nodes
     }
 
-    /// How many there are of how many needed, in a measure that falls short; in places when none does.
+    /// Returns the actual and required value of the first count that falls short, or of the
+    /// positions if none does.
     pub fn of(&self, needed: &Tally) -> (usize, usize) {
         let measures = [
             (self.places, needed.places),
@@ -73,9 +76,8 @@ impl Tally {
 mod tests {
     use super::*;
 
-    /// Lost without it: n=3 w=3 fails on a single node, or one node's three places pass for three nodes.
     #[test]
-    fn owners_count_by_place_and_fallbacks_once() {
+    fn owners_count_per_position_and_fallbacks_once() {
         let needed = |places, owners, nodes| Tally {
             places,
             owners,
@@ -85,7 +87,7 @@ mod tests {
         tally.count(Role::Owner, 2);
         assert_eq!(tally, needed(2, 2, 1));
         assert!(tally.meets(&needed(2, 2, 1)) && !tally.meets(&needed(2, 0, 2)));
-        assert_eq!(tally.of(&needed(2, 0, 2)), (1, 2), "nodes are lacking");
+        assert_eq!(tally.of(&needed(2, 0, 2)), (1, 2), "too few nodes");
         tally.count(Role::Fallback, 2);
         assert_eq!(tally, needed(3, 2, 2));
         assert!(tally.meets(&needed(3, 2, 2)) && !tally.meets(&needed(3, 3, 2)));

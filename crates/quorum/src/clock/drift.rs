@@ -1,4 +1,4 @@
-//! Judges this node's wall clock by those of its peers.
+//! Detects drift of the local wall clock by comparing it with the peers' clocks.
 
 use std::collections::BTreeMap;
 
@@ -6,36 +6,38 @@ use rkv_ring::NodeName;
 
 use super::LOGICAL_BITS;
 
-/// By so much a peer may look late merely because its message waited: in a queue, or for this node.
-const LONGEST_WAIT_MS: i64 = 5_000;
-/// Peers that still look late after this time are believed.
-const DOUBT_MS: u64 = 1_000;
+/// Maximum apparent lag of a peer that is attributed to message delay, such as time spent in a
+/// queue or waiting for a stalled local node.
+const MAX_MESSAGE_DELAY_MS: i64 = 5_000;
+/// Time after which a peer's persistent lag counts as real drift and not as message delay.
+const LAG_CONFIRMATION_MS: u64 = 1_000;
 
-/// Whether this node's clock is fit to stamp writes, judged by its peers'.
+/// Tracks the peers' clock offsets to decide whether the local clock may timestamp writes.
 #[derive(Debug, Clone)]
 pub struct Drift {
     max_drift_ms: u64,
-    /// How far each peer's clock is ahead of ours, at its last message.
+    /// How far each peer's clock was ahead of the local clock in its latest message.
     offsets_ms: BTreeMap<NodeName, i64>,
-    /// The middle one of them, twice, or the two middle ones.
+    /// The two middle offsets, which are equal if the number of peers is odd.
     middle_ms: (i64, i64),
     median_ms: i64,
-    /// How far this node's hybrid time is ahead of its wall.
+    /// How far local hybrid time is ahead of the local wall clock.
     lead_ms: i64,
-    /// How far the peers' median is ahead of this node's wall. Stays when none is heard any more.
+    /// How far the peers' median is ahead of the local wall clock. Retained if no peer is left.
     behind_ms: i64,
-    /// Whether two peers or more have agreed that this node's wall is off, and none that is heard has denied it since.
+    /// Whether at least two peers showed the local wall clock to be wrong, and no peer has
+    /// contradicted that since.
     is_outvoted: bool,
-    /// How far the wall was ahead of the monotonic clock when both were last looked at.
+    /// Wall-clock time minus monotonic time, as of the last tick.
     wall_ahead_ms: Option<i64>,
-    /// When a peer first looked late, by this node's wall, since the clocks last agreed.
-    doubted_at_ms: Option<u64>,
-    /// Whether messages that waited no longer explain that the clocks differ.
-    is_beyond_doubt: bool,
+    /// Wall-clock time at which a peer first appeared to lag since the clocks last agreed.
+    lagging_since_ms: Option<u64>,
+    /// Whether the clock difference can no longer be explained by message delay.
+    is_drift_confirmed: bool,
 }
 
 impl Drift {
-    /// No peer heard yet.
+    /// Creates a tracker with no peers.
     pub fn new(max_drift_ms: u64) -> Drift {
         Drift {
             max_drift_ms,
@@ -46,20 +48,21 @@ impl Drift {
             behind_ms: 0,
             is_outvoted: false,
             wall_ahead_ms: None,
-            doubted_at_ms: None,
-            is_beyond_doubt: false,
+            lagging_since_ms: None,
+            is_drift_confirmed: false,
         }
     }
 
-    /// A message came from `peer` with its [reading](super::Clock::reading), when ours was `own_time` and the wall showed `wall_ms`. Its time
-    /// on the way counts as drift, which makes a peer look late by that much.
+    /// Records the [reading](super::Clock::reading) in a message from `peer`, received at local
+    /// hybrid time `own_time` and wall-clock time `wall_ms`. Transit time is indistinguishable from
+    /// drift and makes the peer appear to lag.
     pub fn observe(&mut self, peer: &NodeName, peer_time: u64, own_time: u64, wall_ms: u64) {
         let ms = |time: u64| (time >> LOGICAL_BITS) as i64;
         let offset_ms = ms(peer_time) - ms(own_time);
         let lead_ms = ms(own_time) - wall_ms as i64;
         if offset_ms < -(self.max_drift_ms as i64) {
-            let since_ms = *self.doubted_at_ms.get_or_insert(wall_ms);
-            self.is_beyond_doubt |= wall_ms.abs_diff(since_ms) >= DOUBT_MS;
+            let since_ms = *self.lagging_since_ms.get_or_insert(wall_ms);
+            self.is_drift_confirmed |= wall_ms.abs_diff(since_ms) >= LAG_CONFIRMATION_MS;
         }
         if self.lead_ms != lead_ms {
             self.lead_ms = lead_ms;
@@ -73,37 +76,41 @@ impl Drift {
         self.find_median();
     }
 
-    /// `peer` is gone, and so is its vote.
+    /// Removes the offset of `peer`, so that it no longer affects the median.
     pub fn forget(&mut self, peer: &NodeName) {
         self.offsets_ms.remove(peer);
         self.find_median();
     }
 
-    /// Time passes: the monotonic clock shows `now_ms`, the wall `wall_ms`, and hybrid time is `own_time`. Returns whether the
-    /// wall was set since the last call. Then what is known of the peers is reckoned anew, and is to be asked for.
+    /// Handles a tick at monotonic time `now_ms`, wall-clock time `wall_ms` and hybrid time
+    /// `own_time`. Returns whether the wall clock was stepped since the last call. If so, the
+    /// stored offsets are adjusted, and the caller should request new readings from the peers.
     pub fn passes(&mut self, now_ms: u64, wall_ms: u64, own_time: u64) -> bool {
         let ahead_ms = wall_ms as i64 - now_ms as i64;
         let by_ms = ahead_ms - self.wall_ahead_ms.replace(ahead_ms).unwrap_or(ahead_ms);
         let is_set = by_ms.unsigned_abs() > self.max_drift_ms / 2;
         if is_set {
             let lead_ms = (own_time >> LOGICAL_BITS) as i64 - wall_ms as i64;
-            // Hybrid time does not go back with the wall.
+            // Hybrid time does not follow the wall clock backwards.
             let hybrid_by_ms = by_ms + lead_ms - self.lead_ms;
             self.lead_ms = lead_ms;
             for offset_ms in self.offsets_ms.values_mut() {
                 *offset_ms -= hybrid_by_ms;
             }
             self.behind_ms -= by_ms;
-            self.is_beyond_doubt = true;
+            self.is_drift_confirmed = true;
             self.find_median();
         }
         is_set
     }
 
-    /// Whether hybrid time is further ahead of the wall than drift explains: the wall was set back. Then the clock is to be
-    /// [set back](super::Clock::set_back) too, which is reckoned with from now on. Hybrid time is all that peers hear of a clock: were it left
-    /// ahead, clocks that were wrong together would find each other right, and those that are right wrong, for as long as they
-    /// had been ahead. A node alone misleads nobody, and its stamps go on rising.
+    /// Returns whether hybrid time leads the wall clock by more than drift can explain, which means
+    /// that the wall clock was set back. The caller must then [set back](super::Clock::set_back)
+    /// the clock; the stored offsets are adjusted on that assumption.
+    ///
+    /// Peers see only hybrid time. If it stayed ahead, nodes that shared a clock error would
+    /// outvote the correct nodes until their wall clocks caught up. A node without peers cannot
+    /// mislead others, so this returns `false` and its timestamps keep increasing.
     pub fn is_left_ahead(&mut self) -> bool {
         let bound_ms = 2 * self.max_drift_ms as i64;
         let is_ahead = !self.offsets_ms.is_empty() && self.lead_ms > bound_ms;
@@ -133,24 +140,28 @@ impl Drift {
             let (low, high) = self.middle_ms;
             self.behind_ms = 0i64.clamp(low + self.lead_ms, high + self.lead_ms);
         }
-        // Hybrid time follows a peer that is ahead as far as drift goes, so the peers' may be that much ahead of their walls.
+        // Hybrid time follows a fast peer by up to the maximum drift, so the peers' readings may be
+        // that far ahead of their wall clocks.
         let is_wall_off = self.behind_ms.unsigned_abs() > 2 * self.max_drift_ms;
         let is_off = is_wall_off || self.median_ms.unsigned_abs() > self.max_drift_ms;
         self.is_outvoted = is_off && (self.is_outvoted || self.offsets_ms.len() >= 2);
         if !is_off {
-            (self.doubted_at_ms, self.is_beyond_doubt) = (None, false);
+            (self.lagging_since_ms, self.is_drift_confirmed) = (None, false);
         }
     }
 
-    /// How far the peers' median is ahead of this node's wall clock. Hybrid time, by which clocks are compared otherwise, stands
-    /// still when that is set back.
+    /// Returns how far the peers' median is ahead of the local wall clock. The other comparisons
+    /// use hybrid time, which stalls when the wall clock is set back.
     pub fn behind_ms(&self) -> i64 {
         self.behind_ms
     }
 
-    /// What is to be added to this node's wall to judge by it what has ended: 0, unless two peers or more have found that it is
-    /// off. Of two nodes that differ nobody knows who is right, and each goes by its own. Also 0 while this node
-    /// [may stamp](Drift::may_stamp): deadlines that it writes are reckoned from the corrected wall.
+    /// Returns the offset to add to the local wall clock when checking for expiry.
+    ///
+    /// It is 0 unless at least two peers have shown the clock to be wrong: if two nodes disagree,
+    /// neither is known to be right, and each uses its own clock. It is also 0 while this node [may
+    /// timestamp writes](Drift::may_stamp), because new expiry times are computed from the
+    /// corrected clock.
     pub fn correction_ms(&self) -> i64 {
         match self.is_outvoted && !self.may_stamp() {
             true => self.behind_ms,
@@ -158,8 +169,9 @@ impl Drift {
         }
     }
 
-    /// How far the peers' median is ahead of this node. Between the two middle ones of an even number this node is
-    /// given the benefit of the doubt: of two peers that differ, one that agrees with it is enough. 0 without peers.
+    /// Returns how far the peers' median is ahead of this node, or 0 without peers. For an even
+    /// number of peers, the median is the value closest to 0 between the two middle offsets, so it
+    /// is enough that one of two peers agrees with this node.
     pub fn median_ms(&self) -> i64 {
         match self.is_outvoted {
             true => self.behind_ms,
@@ -167,15 +179,16 @@ impl Drift {
         }
     }
 
-    /// Whether this node's clock is known to agree with its peers'.
+    /// Returns whether the local clock is known to agree with the peers' clocks.
     pub fn may_coordinate(&self) -> bool {
         !self.is_outvoted && self.median_ms.unsigned_abs() <= self.max_drift_ms
     }
 
-    /// Whether this node may stamp writes: also while its peers may only look late. Merges never ask: what is stamped is stamped.
+    /// Returns whether this node may timestamp writes. This includes the period in which the peers'
+    /// lag could be message delay. Merges accept existing timestamps without this check.
     pub fn may_stamp(&self) -> bool {
         self.may_coordinate()
-            || !self.is_beyond_doubt && (-LONGEST_WAIT_MS..0).contains(&self.median_ms())
+            || !self.is_drift_confirmed && (-MAX_MESSAGE_DELAY_MS..0).contains(&self.median_ms())
     }
 }
 
@@ -184,9 +197,8 @@ mod tests {
     use super::*;
     use crate::clock::{Clock, at};
 
-    /// Lost without it: a node with a wrong clock goes on stamping, or one wrong peer stops all the others.
     #[test]
-    fn the_median_of_the_peers_judges() {
+    fn drift_is_measured_against_peer_median() {
         let judged = |offsets: &[i64]| {
             let mut drift = Drift::new(500);
             for (i, offset) in offsets.iter().enumerate() {
@@ -209,10 +221,8 @@ mod tests {
         assert!(drift.may_coordinate());
     }
 
-    /// Lost without it: a node whose clock is off shows what has ended, or hides what lives; or of two nodes the one that is right
-    /// follows the other.
     #[test]
-    fn who_is_outvoted_goes_by_its_peers() {
+    fn outvoted_node_corrects_its_clock_by_peer_median() {
         const HOUR: i64 = 3_600_000;
         let (b, c) = (NodeName::from("b"), NodeName::from("c"));
         let true_ms = 10 * HOUR as u64;
@@ -224,24 +234,26 @@ mod tests {
             drift.observe(&c, at(true_ms), at(wall_ms), wall_ms);
             assert_eq!(drift.correction_ms(), -off_ms);
             drift.forget(&c);
-            assert_eq!(drift.correction_ms(), -off_ms, "it is off still");
+            assert_eq!(drift.correction_ms(), -off_ms, "still outvoted");
             let mut alone = drift.clone();
             alone.forget(&b);
-            assert_eq!(alone.correction_ms(), -off_ms, "nobody has denied it");
+            assert_eq!(
+                alone.correction_ms(),
+                -off_ms,
+                "no peer has contradicted it"
+            );
             assert!(!alone.passes(5, wall_ms, at(wall_ms)));
             assert!(alone.passes(5, true_ms, at(true_ms)));
             assert_eq!(alone.correction_ms(), 0);
             assert!(!drift.passes(5, wall_ms, at(wall_ms)));
             assert!(drift.passes(5, true_ms, at(true_ms)));
-            assert_eq!(drift.correction_ms(), 0, "it was set right");
+            assert_eq!(drift.correction_ms(), 0, "the clock was corrected");
             assert!(drift.may_coordinate());
         }
     }
 
-    /// Lost without it: a clock that is set while its node runs counts until each peer has spoken again; or one that is set back
-    /// counts for ever, for hybrid time does not go back.
     #[test]
-    fn a_jump_is_known_at_once() {
+    fn wall_clock_step_is_detected_without_new_messages() {
         const HOUR: u64 = 3_600_000;
         let true_ms = 10 * HOUR;
         let mut drift = Drift::new(500);
@@ -258,9 +270,8 @@ mod tests {
         assert_eq!(drift.correction_ms(), HOUR as i64);
     }
 
-    /// Lost without it: a node that stamped a write while its clock was an hour ahead takes none for an hour after it was set right.
     #[test]
-    fn a_clock_that_is_set_right_is_followed_back() {
+    fn hybrid_time_follows_corrected_wall_clock_backwards() {
         const HOUR: u64 = 3_600_000;
         let (mut drift, clock, true_ms) = (Drift::new(500), Clock::new(1, 500), 10 * HOUR);
         let wild = clock.now(true_ms + HOUR);
@@ -277,9 +288,8 @@ mod tests {
         assert_ne!(stamps[1], wild);
     }
 
-    /// Lost without it: two nodes that both stamped while their clocks were ahead keep each other there.
     #[test]
-    fn two_that_are_left_ahead_both_go_back() {
+    fn two_nodes_with_hybrid_time_ahead_both_reset() {
         const TRUE_MS: u64 = 36_000_000;
         for (own, other) in [(1_754_000, 3_571_000), (3_571_000, 1_754_000)] {
             let mut drift = Drift::new(500);
@@ -290,9 +300,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: all clocks of a cluster are an hour ahead and set right, and no node takes writes for that hour.
     #[test]
-    fn clocks_that_were_wrong_together_go_back_together() {
+    fn cluster_recovers_after_shared_clock_error_is_corrected() {
         const HOUR: u64 = 3_600_000;
         let true_ms = 10 * HOUR;
         let left_ahead = at(true_ms + HOUR);
@@ -308,9 +317,8 @@ mod tests {
         assert_eq!(drift.correction_ms(), 0);
     }
 
-    /// Lost without it: one wild peer, which all hybrid clocks follow as far as drift goes, makes everybody doubt its own wall.
     #[test]
-    fn a_wild_peer_outvotes_nobody() {
+    fn single_faulty_peer_does_not_outvote_local_clock() {
         let mut drift = Drift::new(500);
         drift.observe(&"wild".into(), at(99_000_000), at(1_000_500), 1_000_000);
         drift.observe(&"b".into(), at(1_000_500), at(1_000_500), 1_000_000);
@@ -318,27 +326,38 @@ mod tests {
         assert_eq!(drift.correction_ms(), 0);
     }
 
-    /// Lost without it: a node that stood still for a moment takes what waited for it for the time of day, and refuses writes.
     #[test]
-    fn messages_that_waited_stop_no_write() {
-        let hear = |drift: &mut Drift, wall_ms: u64, late_ms: u64| {
+    fn delayed_messages_do_not_block_writes() {
+        let receive = |drift: &mut Drift, wall_ms: u64, late_ms: u64| {
             for peer in ["b", "c"] {
                 drift.observe(&peer.into(), at(wall_ms - late_ms), at(wall_ms), wall_ms);
             }
             let is_corrected = drift.correction_ms() != 0;
-            assert_ne!(is_corrected, drift.may_stamp(), "deadlines would be early");
+            assert_ne!(is_corrected, drift.may_stamp(), "keys would expire early");
             (drift.may_coordinate(), drift.may_stamp())
         };
         let mut drift = Drift::new(500);
-        assert_eq!(hear(&mut drift, 100_000, 590), (false, true));
-        assert_eq!(hear(&mut drift, 100_010, 1), (true, true));
-        assert_eq!(hear(&mut drift, 103_000, 2_000), (false, true), "anew");
-        assert_eq!(hear(&mut drift, 104_000, 2_000), (false, false), "it lasts");
-        assert_eq!(hear(&mut drift, 105_000, 0), (true, true));
-        assert_eq!(hear(&mut drift, 106_000, 60_000), (false, false), "no wait");
-        assert_eq!(hear(&mut drift, 107_000, 0), (true, true));
+        assert_eq!(receive(&mut drift, 100_000, 590), (false, true));
+        assert_eq!(receive(&mut drift, 100_010, 1), (true, true));
+        assert_eq!(
+            receive(&mut drift, 103_000, 2_000),
+            (false, true),
+            "new delay"
+        );
+        assert_eq!(
+            receive(&mut drift, 104_000, 2_000),
+            (false, false),
+            "persistent"
+        );
+        assert_eq!(receive(&mut drift, 105_000, 0), (true, true));
+        assert_eq!(
+            receive(&mut drift, 106_000, 60_000),
+            (false, false),
+            "too long"
+        );
+        assert_eq!(receive(&mut drift, 107_000, 0), (true, true));
         drift.passes(0, 107_000, at(107_000));
         assert!(drift.passes(0, 109_000, at(109_000)));
-        assert!(!drift.may_stamp(), "the wall was set");
+        assert!(!drift.may_stamp(), "the wall clock was stepped");
     }
 }

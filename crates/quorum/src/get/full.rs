@@ -1,11 +1,12 @@
 //! The full state machine of a quorum read, for everything that the fast path does not handle.
 //!
-//! It asks all owners that are up, or only as many as r needs and the others if those do not suffice ([`super::Get::spare`]).
-//! Fallbacks are asked only when the owners that are up cannot make r. A fallback counts when it has the object, never when
-//! it has nothing; the answer of a copy that is catching up is merged and does not count.
+//! It queries all owners that are up, or initially only as many as r requires
+//! ([`super::Get::spare`]). Fallbacks are queried only if the available owners cannot reach r. A
+//! fallback's reply counts only if it contains an object. The reply of a replica that is catching
+//! up is merged but does not count.
 //!
-//! After it has answered, the machine waits for the remaining replicas until the deadline, then repairs the owners that
-//! were behind.
+//! After returning its result, the state machine waits for the remaining replies until the deadline
+//! and then repairs stale owners.
 
 use rkv_ring::{NodeName, Preflist, RingId};
 
@@ -14,49 +15,49 @@ use crate::object::{Kind, Object, Version};
 use crate::outcome::{ErrorKind, FINISHED, GetOutcome, QuorumError, ResultWord};
 use crate::policy::{GetPolicy, majority};
 use crate::repair::behind;
-use crate::roster::{Ask, Awaited, Roster, Seat, Standing};
+use crate::roster::{Ask, Awaited, ReplicaState, ReplicaTracker, Status};
 use crate::tally::Role;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     New,
-    Asking,
+    Collecting,
     Lingering,
     Finished,
 }
 
-/// What an answer held, without its body.
+/// A replica's reply, without the object's body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct View {
     version: Option<Version>,
     catching_up: bool,
 }
 
-/// One get.
+/// A quorum read that has left, or never entered, the fast path.
 #[derive(Debug, Clone)]
 pub(crate) struct FullGet {
     policy: GetPolicy,
-    roster: Roster<View>,
+    tracker: ReplicaTracker<View>,
     merged: Option<Object>,
     deadline_ms: u64,
     phase: Phase,
-    /// Until then somebody is spared, unless the others turn out not to do; `None`: nobody is.
-    sparing_until_ms: Option<u64>,
-    /// Known faults, for tests of the checks.
+    /// The time at which the deferred owners are queried at the latest. `None` if there are none.
+    hedge_at_ms: Option<u64>,
+    /// Injected bugs, for testing the checkers.
     pub(super) absence_votes: bool,
     pub(super) never_hedges: bool,
 }
 
 impl FullGet {
-    /// A get routed by `preflist`, whose first n places take part. Nothing happens before [`Event::Begin`].
+    /// See [`super::Get::new`].
     pub(crate) fn new(policy: GetPolicy, preflist: &Preflist) -> FullGet {
         FullGet {
             policy,
-            roster: Roster::new(preflist, policy.n),
+            tracker: ReplicaTracker::new(preflist, policy.n),
             merged: None,
             deadline_ms: 0,
             phase: Phase::New,
-            sparing_until_ms: None,
+            hedge_at_ms: None,
             absence_votes: false,
             never_hedges: false,
         }
@@ -70,30 +71,30 @@ impl FullGet {
         is_slow: impl Fn(&NodeName) -> bool,
     ) {
         let needed = self.policy.needed();
-        self.roster.spare(&needed, first, turn, is_slow);
+        self.tracker.spare(&needed, first, turn, is_slow);
     }
 
-    /// Whether it has begun and owners are spared still.
+    /// See [`super::Get::is_sparing`].
     pub(crate) fn is_sparing(&self) -> bool {
-        self.sparing_until_ms.is_some()
+        self.hedge_at_ms.is_some()
     }
 
     pub(crate) fn awaited(&self) -> Awaited<'_> {
-        self.roster.pending()
+        self.tracker.pending()
     }
 
-    /// The ring that its sends are routed by.
+    /// See [`super::Get::ring`].
     pub(crate) fn ring(&self) -> RingId {
-        self.roster.ring
+        self.tracker.ring
     }
 
-    /// When it wants a [`Event::Tick`], unless something else happens before; none when it waits for nothing.
+    /// See [`super::Get::next_tick_ms`].
     pub(crate) fn next_tick_ms(&self) -> Option<u64> {
         let wake = match self.phase {
             Phase::New | Phase::Finished => return None,
-            Phase::Asking => {
-                let wake = self.roster.next_wake_ms().into_iter();
-                wake.chain(self.sparing_until_ms).min()
+            Phase::Collecting => {
+                let wake = self.tracker.next_wake_ms().into_iter();
+                wake.chain(self.hedge_at_ms).min()
             }
             Phase::Lingering => None,
         };
@@ -111,36 +112,36 @@ impl FullGet {
         match (self.phase, event) {
             (Phase::New, Event::Begin) => decided = self.begin(now_ms, effects).map(Err),
             (Phase::New | Phase::Finished, _) => return None,
-            (_, event) => self.take(now_ms, event),
+            (_, event) => self.on_event(now_ms, event),
         }
         let late = now_ms >= self.deadline_ms;
-        if self.phase == Phase::Asking {
+        if self.phase == Phase::Collecting {
             self.hedge(now_ms);
             decided = self.decide(late);
         }
-        if self.phase == Phase::Asking {
+        if self.phase == Phase::Collecting {
             self.send(effects);
         }
-        // Once answered, nobody is asked again: only answers that are under way are awaited.
-        let awaits = |seat: &Seat<View>| seat.counts() && seat.is_pending();
-        if self.phase == Phase::Lingering && (late || !self.roster.seats.iter().any(awaits)) {
+        // After the result is returned, nothing is retried; only in-flight replies are awaited.
+        let awaits = |state: &ReplicaState<View>| state.counts() && state.is_pending();
+        if self.phase == Phase::Lingering && (late || !self.tracker.states.iter().any(awaits)) {
             self.repair(effects);
             self.finish(effects);
         }
         decided
     }
 
-    /// Goes on only if r can be reached.
+    /// Starts the request. Returns an error if too few replicas are reachable for r or pr.
     fn begin(&mut self, now_ms: u64, effects: &mut Effects) -> Option<QuorumError> {
         self.deadline_ms = now_ms.saturating_add(self.policy.timeout_ms);
-        let is_sparing = self.roster.seats.iter().any(Seat::is_spared);
+        let is_sparing = self.tracker.states.iter().any(ReplicaState::is_deferred);
         let hedges = is_sparing && !self.never_hedges;
-        self.sparing_until_ms = hedges.then(|| now_ms.saturating_add(HEDGE_MS));
-        self.phase = Phase::Asking;
+        self.hedge_at_ms = hedges.then(|| now_ms.saturating_add(HEDGE_MS));
+        self.phase = Phase::Collecting;
         let needed = self.policy.needed();
-        let up = self.roster.tally(|seat| !seat.is_vacant());
-        let down = self.roster.tally(Seat::is_vacant);
-        let reachable = up.places + down.places.min(self.roster.fallbacks());
+        let up = self.tracker.tally(|state| !state.needs_fallback());
+        let down = self.tracker.tally(ReplicaState::needs_fallback);
+        let reachable = up.places + down.places.min(self.tracker.fallbacks());
         if reachable >= needed.places && up.owners >= needed.owners {
             return None;
         }
@@ -157,43 +158,43 @@ impl FullGet {
         Some(error)
     }
 
-    /// Asks those who were spared too, when the others cannot make r or take long over it.
+    /// Activates the deferred owners if the others cannot reach r or the hedge delay has elapsed.
     fn hedge(&mut self, now_ms: u64) {
-        let Some(until_ms) = self.sparing_until_ms else {
+        let Some(until_ms) = self.hedge_at_ms else {
             return;
         };
         let counts = self.counting();
-        let may_count = |seat: &Seat<View>| {
-            seat.is_due() || (seat.counts() && seat.is_pending()) || counts(seat)
+        let may_count = |state: &ReplicaState<View>| {
+            state.is_due() || (state.counts() && state.is_pending()) || counts(state)
         };
-        if now_ms >= until_ms || !self.roster.tally(may_count).meets(&self.policy.needed()) {
-            self.roster.spare_nobody();
-            self.sparing_until_ms = None;
+        if now_ms >= until_ms || !self.tracker.tally(may_count).meets(&self.policy.needed()) {
+            self.tracker.activate_deferred();
+            self.hedge_at_ms = None;
         }
     }
 
-    fn take(&mut self, now_ms: u64, event: Event) {
+    fn on_event(&mut self, now_ms: u64, event: Event) {
         match event {
             Event::Begin => {}
             Event::Answer { node, ask, answer } => match answer {
-                Answer::Found(object) => self.hear(&node, ask, Some(object), false),
-                Answer::NotFound => self.hear(&node, ask, None, false),
-                Answer::CatchingUp(object) => self.hear(&node, ask, object, true),
-                Answer::Refused(refusal) => self.roster.refuse(now_ms, &node, ask, refusal),
+                Answer::Found(object) => self.on_reply(&node, ask, Some(object), false),
+                Answer::NotFound => self.on_reply(&node, ask, None, false),
+                Answer::CatchingUp(object) => self.on_reply(&node, ask, object, true),
+                Answer::Refused(refusal) => self.tracker.refuse(now_ms, &node, ask, refusal),
             },
-            Event::Unreachable { node, ask } => self.roster.lose(&node, ask, true),
-            Event::Preflist(preflist) => self.roster.reroute(&preflist),
-            Event::Tick if now_ms < self.deadline_ms => self.roster.wake(now_ms),
+            Event::Unreachable { node, ask } => self.tracker.lose(&node, ask, true),
+            Event::Preflist(preflist) => self.tracker.reroute(&preflist),
+            Event::Tick if now_ms < self.deadline_ms => self.tracker.wake(now_ms),
             Event::Tick => {}
         }
     }
 
-    fn hear(&mut self, node: &NodeName, ask: Ask, object: Option<Object>, catching_up: bool) {
-        let Some(seat) = self.roster.awaited(node, ask) else {
+    fn on_reply(&mut self, node: &NodeName, ask: Ask, object: Option<Object>, catching_up: bool) {
+        let Some(state) = self.tracker.awaited(node, ask) else {
             return;
         };
         let version = object.as_ref().map(|object| *object.version());
-        seat.standing = Standing::Answered(View {
+        state.status = Status::Answered(View {
             version,
             catching_up,
         });
@@ -207,27 +208,27 @@ impl FullGet {
     fn decide(&mut self, late: bool) -> Option<Result<GetOutcome, QuorumError>> {
         let needed = self.policy.needed();
         let counts = self.counting();
-        let answered = self.roster.tally(counts);
+        let answered = self.tracker.tally(counts);
         if answered.meets(&needed) || self.is_absent_everywhere(is_absent) {
             self.phase = Phase::Lingering;
             return Some(Ok(GetOutcome {
                 reason: FINISHED,
                 object: self.merged.clone(),
-                replicas: self.roster.results(None, |view| self.word(view), counts),
+                replicas: self.tracker.results(None, |view| self.word(view), counts),
             }));
         }
-        let kind = if late && self.roster.is_busy() {
+        let kind = if late && self.tracker.is_busy() {
             ErrorKind::Busy
         } else if late {
             ErrorKind::Timeout
         } else {
-            let may_count = |seat: &Seat<View>| seat.is_open() || counts(seat);
-            if !self.roster.tally(may_count).meets(&needed) {
-                self.stand_in();
+            let may_count = |state: &ReplicaState<View>| state.is_open() || counts(state);
+            if !self.tracker.tally(may_count).meets(&needed) {
+                self.add_fallback();
             }
-            if self.roster.tally(may_count).meets(&needed)
-                || self.is_absent_everywhere(|seat| seat.is_open() || is_absent(seat))
-                || self.roster.is_misrouted()
+            if self.tracker.tally(may_count).meets(&needed)
+                || self.is_absent_everywhere(|state| state.is_open() || is_absent(state))
+                || self.tracker.is_misrouted()
             {
                 return None;
             }
@@ -236,39 +237,41 @@ impl FullGet {
         Some(Err(self.fail(kind, answered.of(&needed))))
     }
 
-    /// Whether every place of the row is such; with `is_absent`, an answer whatever `notfound_ok` says.
-    fn is_absent_everywhere(&self, such: impl Fn(&Seat<View>) -> bool) -> bool {
+    /// Returns whether no object was seen and all n owner positions satisfy `predicate`. With
+    /// `is_absent`, this is a valid "not found" result regardless of `notfound_ok`.
+    fn is_absent_everywhere(&self, predicate: impl Fn(&ReplicaState<View>) -> bool) -> bool {
         let owners = self
-            .roster
-            .tally(|seat| seat.role == Role::Owner && such(seat))
+            .tracker
+            .tally(|state| state.role == Role::Owner && predicate(state))
             .owners;
         self.merged.is_none() && owners == usize::from(self.policy.n)
     }
 
-    /// Seats a fallback for each place whose owner answers nothing. No more of them than n: hints lie with the first
-    /// in the walk's order, and who holds none proves nothing.
-    fn stand_in(&mut self) {
-        for (_, place) in self.roster.uncovered(|view| view.version.is_some()) {
+    /// Adds a fallback for each position with an unavailable owner. At most n fallbacks are
+    /// queried: hints are stored on the first ones in ring order, and an empty reply proves
+    /// nothing.
+    fn add_fallback(&mut self) {
+        for (_, place) in self.tracker.uncovered(|view| view.version.is_some()) {
             let asked = self
-                .roster
-                .seats
+                .tracker
+                .states
                 .iter()
-                .filter(|seat| seat.role == Role::Fallback);
+                .filter(|state| state.role == Role::Fallback);
             if asked.count() < usize::from(self.policy.n) {
-                self.roster.stand_in(place);
+                self.tracker.add_fallback(place);
             }
         }
     }
 
     fn send(&mut self, effects: &mut Effects) {
-        for index in 0..self.roster.seats.len() {
-            let seat = &self.roster.seats[index];
-            if seat.is_due() {
-                let (to, role) = (seat.node.clone(), seat.role);
+        for index in 0..self.tracker.states.len() {
+            let state = &self.tracker.states[index];
+            if state.is_due() {
+                let (to, role) = (state.node.clone(), state.role);
                 effects.push(Effect::Send {
                     to,
                     role,
-                    ask: self.roster.ask(index),
+                    ask: self.tracker.ask(index),
                 });
             }
         }
@@ -277,17 +280,17 @@ impl FullGet {
     fn fail(&mut self, kind: ErrorKind, counted: (usize, usize)) -> QuorumError {
         let counts = self.counting();
         let replicas = self
-            .roster
+            .tracker
             .results(Some(kind), |view| self.word(view), counts);
         self.phase = Phase::Lingering;
-        let reasons = self.roster.reasons();
+        let reasons = self.tracker.reasons();
         QuorumError::new(kind, false, counted, false, replicas).because(reasons)
     }
 
-    /// Whose answer counts for r.
-    fn counting(&self) -> impl Fn(&Seat<View>) -> bool + Copy + use<> {
+    /// Returns a predicate that selects the replicas whose replies count towards r.
+    fn counting(&self) -> impl Fn(&ReplicaState<View>) -> bool + Copy + use<> {
         let (notfound_ok, absence_votes) = (self.policy.notfound_ok, self.absence_votes);
-        move |seat| counts_for_r(seat, notfound_ok, absence_votes)
+        move |state| counts_for_r(state, notfound_ok, absence_votes)
     }
 
     fn repair(&mut self, effects: &mut Effects) {
@@ -295,10 +298,10 @@ impl FullGet {
             return;
         };
         let owners = self
-            .roster
-            .seats
+            .tracker
+            .states
             .iter()
-            .filter(|seat| seat.role == Role::Owner);
+            .filter(|state| state.role == Role::Owner);
         let answers =
             owners.filter_map(|s| s.answer().map(|view| (&s.node, view.version.as_ref())));
         for to in behind(answers, merged.version()).cloned() {
@@ -326,15 +329,16 @@ impl FullGet {
     }
 }
 
-fn counts_for_r(seat: &Seat<View>, notfound_ok: bool, absence_votes: bool) -> bool {
-    seat.answer().is_some_and(|view| match view.version {
+fn counts_for_r(state: &ReplicaState<View>, notfound_ok: bool, absence_votes: bool) -> bool {
+    state.answer().is_some_and(|view| match view.version {
         Some(_) => !view.catching_up,
-        None => !view.catching_up && notfound_ok && (seat.role == Role::Owner || absence_votes),
+        None => !view.catching_up && notfound_ok && (state.role == Role::Owner || absence_votes),
     })
 }
 
-fn is_absent(seat: &Seat<View>) -> bool {
-    seat.answer()
+fn is_absent(state: &ReplicaState<View>) -> bool {
+    state
+        .answer()
         .is_some_and(|view| !view.catching_up && view.version.is_none())
 }
 

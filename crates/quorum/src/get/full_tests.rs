@@ -1,4 +1,4 @@
-//! Quorum reads as short conversations: events on the left, the machine's effects on the right.
+//! Scripted tests of quorum reads. Each step feeds in an event and checks the rendered effects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ fn ring(epoch: u64) -> RingId {
     }
 }
 
-/// Places as letters, a capital one being down; then the fallbacks.
+/// Builds a preference list with one letter per node. Upper case means that the node is down.
 fn preflist(epoch: u64, places: &str, fallbacks: &str) -> Preflist {
     let name = |c: char| NodeName::from(c.to_ascii_lowercase().to_string());
     let place = |(replica, c): (u8, char)| Place {
@@ -63,7 +63,7 @@ fn time_of(object: &Object) -> u64 {
     object.version().stamp().unwrap().time
 }
 
-struct Talk {
+struct Script {
     get: FullGet,
     now_ms: u64,
     asks: BTreeMap<NodeName, Ask>,
@@ -83,10 +83,10 @@ fn outcome(decided: Result<GetOutcome, QuorumError>) -> String {
     }
 }
 
-impl Talk {
-    fn of(policy: GetPolicy, places: &str, fallbacks: &str) -> Talk {
+impl Script {
+    fn of(policy: GetPolicy, places: &str, fallbacks: &str) -> Script {
         let get = FullGet::new(policy, &preflist(1, places, fallbacks));
-        Talk {
+        Script {
             get,
             now_ms: 5000,
             asks: BTreeMap::new(),
@@ -100,12 +100,12 @@ impl Talk {
     fn step(&mut self, event: Event) -> String {
         let mut effects = Effects::new();
         let decided = self.get.step(self.now_ms, event, &mut effects);
-        let mut said: Vec<String> = decided.map(outcome).into_iter().collect();
-        said.extend(effects.into_iter().map(|effect| self.told(effect)));
-        said.join(", ")
+        let mut output: Vec<String> = decided.map(outcome).into_iter().collect();
+        output.extend(effects.into_iter().map(|effect| self.render(effect)));
+        output.join(", ")
     }
 
-    fn told(&mut self, effect: Effect) -> String {
+    fn render(&mut self, effect: Effect) -> String {
         match effect {
             Effect::Send { to, role, ask } => {
                 self.asks.insert(to.clone(), ask);
@@ -119,7 +119,7 @@ impl Talk {
         }
     }
 
-    fn says(&mut self, node: &str, answer: Answer) -> String {
+    fn reply(&mut self, node: &str, answer: Answer) -> String {
         let ask = self.asks[&NodeName::from(node)];
         self.step(Event::Answer {
             node: node.into(),
@@ -129,7 +129,7 @@ impl Talk {
     }
 
     fn refuses(&mut self, node: &str, refusal: Refusal) -> String {
-        self.says(node, Answer::Refused(refusal))
+        self.reply(node, Answer::Refused(refusal))
     }
 
     fn lost(&mut self, node: &str) -> String {
@@ -146,57 +146,53 @@ impl Talk {
     }
 }
 
-/// Lost without it: the plain get, and repairs of replicas that agree.
 #[test]
-fn two_of_three_are_enough_and_agreement_needs_no_repair() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "de");
+fn two_of_three_suffice_and_equal_replicas_are_not_repaired() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "de");
     assert_eq!(t.begin(), "a, b, c");
-    assert_eq!(t.says("b", found(7)), "");
-    assert_eq!(t.says("b", found(7)), "", "an answer counts once");
-    assert_eq!(t.says("a", found(7)), "7 [a0:ok b1:ok]");
-    assert_eq!(t.says("c", found(7)), "end");
-    let mut none = Talk::of(policy(3, 2, 0), "abc", "");
+    assert_eq!(t.reply("b", found(7)), "");
+    assert_eq!(t.reply("b", found(7)), "", "a reply counts once");
+    assert_eq!(t.reply("a", found(7)), "7 [a0:ok b1:ok]");
+    assert_eq!(t.reply("c", found(7)), "end");
+    let mut none = Script::of(policy(3, 2, 0), "abc", "");
     none.begin();
-    none.says("a", Answer::NotFound);
+    none.reply("a", Answer::NotFound);
     assert_eq!(
-        none.says("c", Answer::NotFound),
+        none.reply("c", Answer::NotFound),
         "none [a0:notfound c2:notfound]"
     );
-    assert_eq!(none.says("b", Answer::NotFound), "end");
+    assert_eq!(none.reply("b", Answer::NotFound), "end");
 }
 
-/// Lost without it: a one-node cluster waits for answers that nobody owes.
 #[test]
-fn one_node_in_three_places_answers_for_all() {
-    let mut t = Talk::of(policy(3, 3, 3), "aaa", "");
+fn single_node_replies_for_all_three_positions() {
+    let mut t = Script::of(policy(3, 3, 3), "aaa", "");
     assert_eq!(t.begin(), "a");
-    assert_eq!(t.says("a", found(7)), "7 [a0:ok a1:ok a2:ok], end");
+    assert_eq!(t.reply("a", found(7)), "7 [a0:ok a1:ok a2:ok], end");
 }
 
-/// Lost without it: the newest is read but the others stay old.
 #[test]
-fn the_newest_wins_and_the_others_are_repaired() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+fn newest_version_wins_and_stale_replicas_are_repaired() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
-    t.says("a", found(7));
-    assert_eq!(t.says("b", Answer::NotFound), "7 [a0:ok b1:notfound]");
-    assert_eq!(t.says("c", found(9)), "repair a@9, repair b@9, end");
-    let mut stale = Talk::of(policy(3, 2, 0), "abc", "");
+    t.reply("a", found(7));
+    assert_eq!(t.reply("b", Answer::NotFound), "7 [a0:ok b1:notfound]");
+    assert_eq!(t.reply("c", found(9)), "repair a@9, repair b@9, end");
+    let mut stale = Script::of(policy(3, 2, 0), "abc", "");
     stale.begin();
-    stale.says("a", found(7));
-    assert_eq!(stale.says("b", found(9)), "9 [a0:stale b1:ok]");
-    assert_eq!(stale.at(1000), "repair a@9, end", "c is not asked in vain");
+    stale.reply("a", found(7));
+    assert_eq!(stale.reply("b", found(9)), "9 [a0:stale b1:ok]");
+    assert_eq!(stale.at(1000), "repair a@9, end", "c never replied");
 }
 
-/// Lost without it: a deleted key is found again on the replica that missed the deletion.
 #[test]
-fn a_deletion_is_something_held() {
+fn tombstone_counts_as_found_and_overrides_older_value() {
     let tombstone = Object::tombstone(Stamp {
         time: 9,
         boot: 1,
         seq: 0,
     });
-    let mut t = Talk::of(
+    let mut t = Script::of(
         GetPolicy {
             notfound_ok: false,
             ..policy(3, 2, 0)
@@ -205,87 +201,86 @@ fn a_deletion_is_something_held() {
         "",
     );
     t.begin();
-    t.says("a", found(7));
+    t.reply("a", found(7));
     assert_eq!(
-        t.says("b", Answer::Found(tombstone)),
+        t.reply("b", Answer::Found(tombstone)),
         "9 [a0:stale b1:notfound]"
     );
-    assert_eq!(t.says("c", Answer::NotFound), "repair a@9, repair c@9, end");
+    assert_eq!(
+        t.reply("c", Answer::NotFound),
+        "repair a@9, repair c@9, end"
+    );
 }
 
-/// Lost without it: a copy that was emptied says "not found" of what is acknowledged.
 #[test]
-fn a_copy_that_is_catching_up_is_merged_and_never_counts() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+fn catching_up_replica_is_merged_but_not_counted() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
-    assert_eq!(t.says("a", Answer::CatchingUp(Some(value(9)))), "");
-    assert_eq!(t.says("b", found(7)), "");
-    let said = t.says("c", found(7));
+    assert_eq!(t.reply("a", Answer::CatchingUp(Some(value(9)))), "");
+    assert_eq!(t.reply("b", found(7)), "");
+    let output = t.reply("c", found(7));
     assert_eq!(
-        said,
+        output,
         "9 [a0:error: catching up b1:stale c2:stale], repair b@9, repair c@9, end"
     );
-    let mut two = Talk::of(policy(3, 2, 0), "abc", "");
+    let mut two = Script::of(policy(3, 2, 0), "abc", "");
     two.begin();
-    two.says("a", Answer::CatchingUp(None));
-    two.says("b", found(7));
+    two.reply("a", Answer::CatchingUp(None));
+    two.reply("b", found(7));
     let short = "TRYAGAIN 1 of 2 answered, repair a@7, end";
     assert_eq!(
-        two.says("c", Answer::CatchingUp(None))
+        two.reply("c", Answer::CatchingUp(None))
             .replace("repair c@7, ", ""),
         short
     );
 }
 
-/// Lost without it: a fallback that never had the key answers for an owner that has.
 #[test]
-fn a_fallback_counts_with_an_object_and_never_with_its_absence() {
-    let mut t = Talk::of(policy(3, 2, 0), "abC", "de");
+fn fallback_counts_only_if_it_returns_an_object() {
+    let mut t = Script::of(policy(3, 2, 0), "abC", "de");
     assert_eq!(t.begin(), "a, b", "two owners are enough");
     assert_eq!(t.lost("b"), "d fallback, e fallback");
-    assert_eq!(t.says("a", Answer::NotFound), "");
-    assert_eq!(t.says("d", Answer::NotFound), "");
+    assert_eq!(t.reply("a", Answer::NotFound), "");
+    assert_eq!(t.reply("d", Answer::NotFound), "");
     assert_eq!(
-        t.says("e", found(7)),
+        t.reply("e", found(7)),
         "7 [a0:notfound d1:notfound e2:ok], repair a@7, end"
     );
-    let mut none = Talk::of(policy(3, 2, 0), "aBC", "d");
+    let mut none = Script::of(policy(3, 2, 0), "aBC", "d");
     assert_eq!(none.begin(), "a, d fallback");
-    none.says("a", found(7));
+    none.reply("a", found(7));
     assert_eq!(
-        none.says("d", Answer::NotFound),
+        none.reply("d", Answer::NotFound),
         "TRYAGAIN 1 of 2 answered, end"
     );
 }
 
-/// Lost without it: absence counts although the keyspace says that it does not, or nothing is ever absent.
 #[test]
-fn absence_that_does_not_count_needs_the_whole_row() {
+fn without_notfound_ok_absence_requires_all_owners() {
     let strict = GetPolicy {
         notfound_ok: false,
         ..policy(3, 2, 0)
     };
-    let mut t = Talk::of(strict, "abc", "d");
+    let mut t = Script::of(strict, "abc", "d");
     t.begin();
-    t.says("a", Answer::NotFound);
-    assert_eq!(t.says("b", Answer::NotFound), "");
-    let said = t.says("c", Answer::NotFound);
-    assert_eq!(said, "none [a0:notfound b1:notfound c2:notfound], end");
-    let mut one = Talk::of(strict, "abc", "");
+    t.reply("a", Answer::NotFound);
+    assert_eq!(t.reply("b", Answer::NotFound), "");
+    let output = t.reply("c", Answer::NotFound);
+    assert_eq!(output, "none [a0:notfound b1:notfound c2:notfound], end");
+    let mut one = Script::of(strict, "abc", "");
     one.begin();
-    one.says("a", Answer::NotFound);
-    one.says("b", Answer::NotFound);
-    let said = one.says("c", found(7));
+    one.reply("a", Answer::NotFound);
+    one.reply("b", Answer::NotFound);
+    let output = one.reply("c", found(7));
     assert_eq!(
-        said,
+        output,
         "TRYAGAIN 1 of 2 answered, repair a@7, repair b@7, end"
     );
 }
 
-/// Lost without it: a get that cannot succeed is sent, or waits for its timeout.
 #[test]
-fn too_few_is_said_at_once() {
-    let none = |policy, places, fallbacks| Talk::of(policy, places, fallbacks).begin();
+fn fails_immediately_if_quorum_is_unreachable() {
+    let none = |policy, places, fallbacks| Script::of(policy, places, fallbacks).begin();
     let reach = "replicas can be reached; nothing was sent, end";
     assert_eq!(
         none(policy(3, 3, 0), "abC", ""),
@@ -299,7 +294,7 @@ fn too_few_is_said_at_once() {
         none(policy(3, 1, 3), "abC", "d"),
         format!("NOREPLICAS 2 of 3 {reach}")
     );
-    let mut t = Talk::of(policy(3, 3, 0), "abc", "");
+    let mut t = Script::of(policy(3, 3, 0), "abc", "");
     t.begin();
     let failed = Refusal::Failed {
         message: "broken".to_owned(),
@@ -310,16 +305,15 @@ fn too_few_is_said_at_once() {
         "TRYAGAIN 0 of 3 answered; a: broken",
         "the others are awaited"
     );
-    t.says("b", found(7));
-    assert_eq!(t.says("c", found(8)), "repair b@8, end");
+    t.reply("b", found(7));
+    assert_eq!(t.reply("c", found(8)), "repair b@8, end");
 }
 
-/// Lost without it: a silent owner holds a get for ever.
 #[test]
-fn the_deadline_ends_it() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+fn fails_at_deadline() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
-    t.says("a", found(7));
+    t.reply("a", found(7));
     assert_eq!(
         (t.at(999), t.get.next_tick_ms()),
         (String::new(), Some(6000))
@@ -328,10 +322,9 @@ fn the_deadline_ends_it() {
     assert_eq!(t.get.next_tick_ms(), None);
 }
 
-/// Lost without it: overload looks like death, or is asked again at once.
 #[test]
-fn the_busy_are_asked_again() {
-    let mut t = Talk::of(policy(1, 1, 0), "a", "");
+fn busy_replica_is_retried_after_backoff() {
+    let mut t = Script::of(policy(1, 1, 0), "a", "");
     t.begin();
     assert_eq!(t.refuses("a", Refusal::Busy), "");
     assert_eq!(t.get.next_tick_ms(), Some(5010));
@@ -340,25 +333,23 @@ fn the_busy_are_asked_again() {
     assert_eq!(t.at(1000), "BUSY 0 of 1 answered, end");
 }
 
-/// Lost without it: a get that was routed by an old ring fails.
 #[test]
-fn a_newer_ring_re_routes_what_was_refused() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+fn newer_ring_reroutes_rejected_requests() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
-    t.says("a", found(7));
+    t.reply("a", found(7));
     t.refuses("b", Refusal::NotOwner(ring(2)));
     assert_eq!(t.refuses("c", Refusal::NotOwner(ring(2))), "");
     assert_eq!(t.step(Event::Preflist(preflist(2, "dbe", ""))), "b, d, e");
-    assert_eq!(t.says("b", found(7)), "", "a is an owner no more");
-    assert_eq!(t.says("e", found(7)), "7 [b1:ok e2:ok]");
-    assert_eq!(t.says("d", Answer::NotFound), "repair d@7, end");
+    assert_eq!(t.reply("b", found(7)), "", "a is no longer an owner");
+    assert_eq!(t.reply("e", found(7)), "7 [b1:ok e2:ok]");
+    assert_eq!(t.reply("d", Answer::NotFound), "repair d@7, end");
 }
 
-/// Lost without it: a get that spares owners fails, or waits for its timeout, where one that asks all is answered.
 #[test]
-fn who_was_spared_is_asked_when_the_others_do_not_do() {
+fn deferred_owner_is_queried_when_others_cannot_reach_r() {
     let sparing = |turn| {
-        let mut t = Talk::of(policy(3, 2, 0), "abc", "d");
+        let mut t = Script::of(policy(3, 2, 0), "abc", "d");
         t.get.spare(&"b".into(), turn, |_| false);
         t
     };
@@ -368,14 +359,17 @@ fn who_was_spared_is_asked_when_the_others_do_not_do() {
     let mut t = sparing(0);
     t.begin();
     assert_eq!(t.get.next_tick_ms(), Some(5000 + HEDGE_MS));
-    t.says("a", found(7));
-    assert_eq!(t.says("b", found(8)), "8 [a0:stale b1:ok], repair a@8, end");
-    type Step = fn(&mut Talk) -> String;
+    t.reply("a", found(7));
+    assert_eq!(
+        t.reply("b", found(8)),
+        "8 [a0:stale b1:ok], repair a@8, end"
+    );
+    type Step = fn(&mut Script) -> String;
     let steps: [(&str, Step); 6] = [
         ("lost", |t| t.lost("a")),
         ("busy", |t| t.refuses("a", Refusal::Busy)),
         ("behind", |t| t.refuses("a", Refusal::Behind)),
-        ("emptied", |t| t.says("a", Answer::CatchingUp(None))),
+        ("emptied", |t| t.reply("a", Answer::CatchingUp(None))),
         ("slow", |t| t.at(HEDGE_MS)),
         ("moved", |t| t.refuses("a", Refusal::NotOwner(ring(2)))),
     ];
@@ -383,46 +377,45 @@ fn who_was_spared_is_asked_when_the_others_do_not_do() {
         let mut t = sparing(0);
         t.begin();
         assert_eq!(t.at(HEDGE_MS - 1), "");
-        let said = step(&mut t);
-        assert_eq!(said, "c", "{why}");
-        t.says("b", found(7));
-        let said = t.says("c", found(7));
-        assert!(said.starts_with("7 ["), "{why}: {said}");
+        let output = step(&mut t);
+        assert_eq!(output, "c", "{why}");
+        t.reply("b", found(7));
+        let output = t.reply("c", found(7));
+        assert!(output.starts_with("7 ["), "{why}: {output}");
     }
-    let mut strict = Talk::of(policy(3, 2, 3), "abc", "");
+    let mut strict = Script::of(policy(3, 2, 3), "abc", "");
     strict.get.spare(&"b".into(), 0, |_| false);
     assert_eq!(strict.begin(), "a, b, c", "all three are needed");
-    let mut down = Talk::of(policy(3, 2, 0), "aBc", "");
+    let mut down = Script::of(policy(3, 2, 0), "aBc", "");
     down.get.spare(&"b".into(), 0, |_| false);
-    assert_eq!(down.begin(), "a, c", "who is down is not counted on");
+    assert_eq!(down.begin(), "a, c", "a down owner is not chosen");
     let mut moved = sparing(0);
     moved.begin();
     let newer = Event::Preflist(preflist(2, "abd", ""));
-    assert_eq!(moved.step(newer), "d", "whom a newer ring names is asked");
+    assert_eq!(moved.step(newer), "d", "a new owner is queried");
     for (slow, asked) in [("a", "b, c"), ("c", "a, b"), ("ac", "a, b, c")] {
-        let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+        let mut t = Script::of(policy(3, 2, 0), "abc", "");
         let is_slow = |node: &NodeName| slow.contains(node.as_str());
         t.get.spare(&"b".into(), 0, is_slow);
         assert_eq!(t.begin(), asked, "{slow} is not relied on");
     }
 }
 
-/// Lost without it: an answer given before its node took another's place over is counted for that place too.
 #[test]
-fn who_answers_for_more_places_is_asked_again() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+fn owner_that_gains_positions_is_queried_again() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
-    t.says("a", found(7));
+    t.reply("a", found(7));
     assert_eq!(t.step(Event::Preflist(preflist(2, "aba", ""))), "a");
-    assert_eq!(t.says("a", found(8)), "8 [a0:ok a2:ok]");
+    assert_eq!(t.reply("a", found(8)), "8 [a0:ok a2:ok]");
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(3000))]
 
-    /// Lost without it: some order of events counts what does not count, answers twice, or never ends.
+    /// Verifies that a get counts only valid replies, returns exactly one result and terminates.
     #[test]
-    fn any_order_of_events_keeps_the_promises(
+    fn invariants_hold_for_any_event_order(
         places in "[abcABC][abcABC][abcABC]", fallbacks in "d?e?", next in "[abdABD][abdABD][abdABD]",
         r in 1..4u8, pr in 0..3u8, notfound_ok: bool, spares in prop::option::of(0..4usize),
         script in prop::collection::vec((0..12u8, any::<prop::sample::Index>(), 0..40u64), 0..40),
@@ -436,7 +429,7 @@ proptest! {
         if let Some(turn) = spares {
             get.spare(&"b".into(), turn, |node| node.as_str() == "c");
         }
-        let mut under_way: Vec<(NodeName, Role, Ask)> = Vec::new();
+        let mut in_flight: Vec<(NodeName, Role, Ask)> = Vec::new();
         let mut counted: BTreeSet<(NodeName, Role)> = BTreeSet::new();
         let mut absent: BTreeSet<NodeName> = BTreeSet::new();
         let mut newest = None;
@@ -458,9 +451,9 @@ proptest! {
                 done += 1;
             }
             for effect in effects.drain(..) {
-                prop_assert_eq!(finished, 0, "nothing comes after the end");
+                prop_assert_eq!(finished, 0, "effect after Finished");
                 match effect {
-                    Effect::Send { to, role, ask } => under_way.push((to, role, ask)),
+                    Effect::Send { to, role, ask } => in_flight.push((to, role, ask)),
                     Effect::Repair { object, .. } => {
                         prop_assert_eq!(Some(time_of(&object)), newest);
                     }
@@ -474,9 +467,9 @@ proptest! {
             let event = match kind {
                 0 => Event::Tick,
                 1 => Event::Preflist(preflist(2, &alike(&next), "e")),
-                _ if under_way.is_empty() => continue,
+                _ if in_flight.is_empty() => continue,
                 _ => {
-                    let (node, role, ask) = under_way.swap_remove(which.index(under_way.len()));
+                    let (node, role, ask) = in_flight.swap_remove(which.index(in_flight.len()));
                     let answer = match kind {
                         2 => Answer::NotFound,
                         3 => Answer::CatchingUp(ms.is_multiple_of(2).then(|| value(ms))),
@@ -489,7 +482,7 @@ proptest! {
                         }
                         _ => found(ms),
                     };
-                    let awaited = finished == 0 && get.roster.awaited(&node, ask).is_some();
+                    let awaited = finished == 0 && get.tracker.awaited(&node, ask).is_some();
                     match &answer {
                         Answer::Found(_) => {
                             counted.insert((node.clone(), role));

@@ -1,24 +1,34 @@
-//! Hashes, sets, sorted sets and strings in parts: what an object is to one.
+//! Merge rules for hashes, sets, sorted sets and multi-element strings.
 //!
-//! A key's object is the **head** of its collection: it has one more register, the highest [`Birth`]. Each field or member is an
-//! object of its own, a **part**, and names the birth that it was written under. A head's value register is the **floor**:
-//! births at or below its time are dead, and so are all parts that name them. Births and floors compare by time alone;
-//! whoever writes one after seeing another is a tick above.
+//! ```text
+//! key           metadata record ("head"):  delete watermark, expiry, collection version
+//! key, field 1  element ("part"):          collection version, timestamp, value
+//! key, field 2  element ("part"):          collection version, timestamp, value
+//! ```
 //!
-//! A **text** is a string in parts: a number that is counted at several nodes, or values that were written side by side. What SET wrote lies
-//! beneath its parts, in the head's value register. It has one deadline with them, and whoever begins it anew puts the floor above both.
+//! The key's own object is the collection's metadata record. It has one extra register, the highest
+//! collection version ([`Birth`]). Each field or member is a separate object that records the
+//! collection version it was written under. The metadata record's value register acts as the delete
+//! watermark ("floor"): versions at or below its time are deleted, together with all their
+//! elements. Versions and watermarks compare by time only, and a writer that has seen one writes
+//! the next at least a tick later.
 //!
-//! So every register is a maximum and a part is there or not by what it says itself: it does not matter in which order heads
-//! and parts arrive, nor how often.
+//! A multi-element string ("text") is a counter incremented on several nodes, or a set of siblings.
+//! The value written by SET is its base value and stays in the metadata record's value register.
+//! The base value and the elements share one expiry time, and a writer that recreates the string
+//! raises the watermark above both.
+//!
+//! Every register is thus a maximum, and an element's visibility depends only on the version that
+//! it records. Metadata records and elements can arrive in any order and any number of times.
 
 use super::{Deadline, Kind, Object, Version};
 use crate::clock::Stamp;
 
-/// What a collection's parts are.
+/// The type of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Collection {
-    /// Parts that make one string. What they are its keyspace says.
+    /// A multi-element string: a counter or a set of siblings, depending on the keyspace.
     Text = 0,
     /// Fields with values.
     Hash = 1,
@@ -29,7 +39,7 @@ pub enum Collection {
 }
 
 impl Collection {
-    /// The type of this number.
+    /// Returns the type with the discriminant `number`, or `None` if there is none.
     pub fn of(number: u8) -> Option<Collection> {
         let all = [
             Collection::Text,
@@ -40,7 +50,7 @@ impl Collection {
         all.into_iter().find(|it| *it as u8 == number)
     }
 
-    /// What TYPE calls it.
+    /// Returns the name that the TYPE command reports.
     pub fn as_str(self) -> &'static str {
         match self {
             Collection::Text => "string",
@@ -51,17 +61,19 @@ impl Collection {
     }
 }
 
-/// When a collection was begun. Of two at one time the type decides, so that all copies choose the same.
+/// A collection version: the time at which the collection was created, and its type. The type
+/// breaks ties, so that all replicas choose the same version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Birth {
     /// Hybrid time.
     pub time: u64,
-    /// What was begun.
+    /// The type of the collection.
     pub of: Collection,
 }
 
 impl Birth {
-    /// What a deadline names that is for a collection begun then. No write has this stamp.
+    /// Returns the timestamp by which an expiry refers to this collection version. No write has
+    /// this timestamp.
     pub fn as_stamp(self) -> Stamp {
         Stamp {
             time: self.time,
@@ -71,36 +83,38 @@ impl Birth {
     }
 }
 
-/// What an object is to a collection.
+/// An object's role in a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Link {
-    /// Nothing: the key never was one.
+    /// The key has never been a collection.
     #[default]
     None,
-    /// The key's own object.
+    /// The collection's metadata record.
     Head {
-        /// The highest birth, dead or alive.
+        /// The highest collection version seen, whether live or deleted.
         birth: Birth,
-        /// The deadline held has passed, and this copy has let the bodies of the parts go. Of no concern to others.
+        /// Whether the stored expiry time has passed and this replica has purged the element
+        /// values. This is local state and is excluded from the digest.
         has_ended: bool,
     },
-    /// A field or member, written under this birth.
+    /// A field or member, written under this collection version.
     Part(Birth),
 }
 
-/// Under which birth parts are to be written, by what a quorum has read of their key.
+/// The collection version to write elements under, based on a quorum read of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Under {
-    /// This one: the collection lives.
+    /// The collection exists and has this version.
     Birth(Birth),
-    /// A new one, and all up to this stamp is dead; none: nothing was there.
+    /// A new version is needed, with this delete watermark. `None` if the key had no stored state.
     New(Option<Stamp>),
-    /// None: the key is a string, or a collection of another type.
+    /// The key is a string or a collection of another type.
     Other,
 }
 
 impl Version {
-    /// The head of a collection begun at the time of `stamp`, above all that `floor` kills.
+    /// Returns the metadata record of a collection created at the time of `stamp`, with the delete
+    /// watermark `floor`.
     pub fn of_birth(of: Collection, stamp: Stamp, floor: Option<Stamp>) -> Version {
         let birth = Birth {
             time: stamp.time,
@@ -116,7 +130,8 @@ impl Version {
         }
     }
 
-    /// The highest birth that a head knows, or the one that a part names.
+    /// Returns the highest collection version in a metadata record, or the version that an element
+    /// was written under.
     pub fn birth(&self) -> Option<Birth> {
         match self.link {
             Link::None => None,
@@ -124,12 +139,12 @@ impl Version {
         }
     }
 
-    /// Whether it is a field or member, and no key.
+    /// Returns whether this is an element (a field or member) and not a key's own object.
     pub fn is_part(&self) -> bool {
         matches!(self.link, Link::Part(_))
     }
 
-    /// The collection that the key is, whatever its deadline says: its birth is above the floor.
+    /// Returns the key's collection version if it is above the delete watermark. Ignores expiry.
     pub fn collection(&self) -> Option<Birth> {
         match self.link {
             Link::Head { birth, .. } if birth.time > self.floor() => Some(birth),
@@ -137,30 +152,32 @@ impl Version {
         }
     }
 
-    /// The same at `now_ms`. Whether anything is in it only its parts tell.
+    /// Like [`Version::collection`], but returns `None` if the collection has expired at `now_ms`.
+    /// The collection may be empty; only its elements can show that.
     pub fn collection_at(&self, now_ms: u64) -> Option<Birth> {
         let has_ended = |at_ms: u64| at_ms <= now_ms;
         self.collection()
             .filter(|_| !self.ends_ms().is_some_and(has_ended))
     }
 
-    /// The time of the value register.
+    /// Returns the delete watermark, which is the time of the value register.
     fn floor(&self) -> u64 {
         self.stamp().map_or(0, |stamp| stamp.time)
     }
 
-    /// Whether the key is a string in parts, whatever its deadline says.
+    /// Returns whether the key is a multi-element string. Ignores expiry.
     pub fn is_text(&self) -> bool {
         let of = self.collection().map(|birth| birth.of);
         of == Some(Collection::Text)
     }
 
-    /// Whether what SET wrote lies beneath the parts of a text.
+    /// Returns whether the key is a multi-element string with a base value written by SET.
     pub fn has_value_beneath(&self) -> bool {
         self.is_text() && self.kind() == Some(Kind::Value)
     }
 
-    /// The deadline, if it is one for a collection that the floor has not killed. A text ends with what lies beneath it.
+    /// Returns the expiry if it applies to a collection version above the delete watermark. A
+    /// multi-element string also inherits the expiry of its base value.
     fn deadline_of_births(&self) -> Option<&Deadline> {
         let is_beneath = |of: Stamp| {
             self.is_text() && self.stamp() == Some(of) && self.kind() != Some(Kind::Tombstone)
@@ -172,22 +189,23 @@ impl Version {
         self.deadline.as_ref().filter(lives)
     }
 
-    /// Births up to this time end with `deadline`. Of a text all do that were seen: who began it at the same time as others has joined them,
-    /// and whoever begins another one puts the floor above them.
+    /// Returns the time up to which collection versions expire with `deadline`. For a multi-element
+    /// string this includes every version seen: concurrent creators share one string, and a writer
+    /// that recreates it raises the watermark above them.
     fn ends_up_to(&self, deadline: &Deadline) -> u64 {
         let joined = self.collection().filter(|_| self.is_text());
         let joined = joined.map_or(0, |birth| birth.time);
         deadline.stamp.time.max(joined)
     }
 
-    /// The deadline in force for the collection: births later than it are not its.
+    /// Returns the expiry of the current collection, or `None` if the collection was created later.
     pub(super) fn deadline_of_collection(&self) -> Option<&Deadline> {
         let birth = self.collection()?;
         self.deadline_of_births()
             .filter(|deadline| birth.time <= self.ends_up_to(deadline))
     }
 
-    /// Births at or below this time are dead at `now_ms`.
+    /// Returns the time at or below which collection versions are deleted or expired at `now_ms`.
     pub fn buries(&self, now_ms: u64) -> u64 {
         let passed = |deadline: &&Deadline| deadline.at_ms.is_some_and(|at_ms| at_ms <= now_ms);
         let ended = self.deadline_of_births().filter(passed);
@@ -195,7 +213,8 @@ impl Version {
             .max(ended.map_or(0, |deadline| self.ends_up_to(deadline)))
     }
 
-    /// Since when what was born at `birth` is dead at `now_ms`, in unix milliseconds; none: it lives.
+    /// Returns the Unix time in milliseconds at which version `birth` was deleted or expired, or
+    /// `None` if it is still live at `now_ms`.
     pub fn buried_ms(&self, birth: Birth, now_ms: u64) -> Option<u64> {
         if birth.time <= self.floor() {
             return self.stamp().map(|floor| floor.wall_ms());
@@ -205,13 +224,14 @@ impl Version {
         (birth.time <= self.ends_up_to(ended)).then(|| at_ms.max(ended.stamp.wall_ms()))
     }
 
-    /// Whether the collection has ended, and this copy has let the bodies of its parts go.
+    /// Returns whether the collection has expired and this replica has purged its element values.
     pub fn has_ended(&self) -> bool {
-        self.has_let_go() && self.deadline_of_collection().is_some()
+        self.has_purged() && self.deadline_of_collection().is_some()
     }
 
-    /// The same, whether or not the deadline held is still one for what is there.
-    fn has_let_go(&self) -> bool {
+    /// Like [`Version::has_ended`], but does not check that the expiry applies to the current
+    /// version.
+    fn has_purged(&self) -> bool {
         matches!(
             self.link,
             Link::Head {
@@ -221,8 +241,11 @@ impl Version {
         )
     }
 
-    /// Whether `part` is there at `now_ms`, this being its key's head: its own birth is alive, its type that of the collection,
-    /// and it was not deleted. Its own stamp says nothing, nor whether it names the head's birth.
+    /// Returns whether the element `part` is visible at `now_ms` under this metadata record.
+    ///
+    /// It is visible if its collection version is live, its type matches the collection's, and it
+    /// was not deleted. Its own timestamp is irrelevant, and its version need not equal the
+    /// record's.
     pub fn holds(&self, part: &Version, now_ms: u64) -> bool {
         let (Some(whole), Link::Part(birth)) = (self.collection(), part.link) else {
             return false;
@@ -231,13 +254,15 @@ impl Version {
         is_value && birth.of == whole.of && birth.time > self.buries(now_ms)
     }
 
-    /// Whether a part written under `birth` is dead at `now_ms`, or of another type than what lives here.
+    /// Returns whether an element written under `birth` must be rejected at `now_ms`, because that
+    /// version is deleted, expired or superseded by a live collection of another type.
     pub fn rejects(&self, birth: Birth, now_ms: u64) -> bool {
         let is_other = |whole: Birth| whole.of != birth.of && whole > birth;
         birth.time <= self.buries(now_ms) || self.collection_at(now_ms).is_some_and(is_other)
     }
 
-    /// Under which birth to write parts of a collection of type `of`, where a quorum has read this head.
+    /// Returns the version under which to write elements of type `of`. `self` must be the metadata
+    /// record returned by a quorum read.
     pub fn under(&self, of: Collection, now_ms: u64) -> Under {
         match self.collection_at(now_ms) {
             Some(birth) if birth.of == of => Under::Birth(birth),
@@ -247,7 +272,7 @@ impl Version {
         }
     }
 
-    /// The highest of all that it names: a floor there leaves nothing alive.
+    /// Returns the lowest delete watermark that deletes everything this record refers to.
     pub fn all_seen(&self) -> Option<Stamp> {
         let birth = self.birth().map(|birth| Stamp::last_of(birth.time));
         let ended = self.deadline_of_births();
@@ -255,7 +280,8 @@ impl Version {
         self.stamp().max(birth).max(ended)
     }
 
-    /// What a deadline for that which is held now is to name; none: nothing that could end.
+    /// Returns the timestamp that a new expiry for the current value or collection must refer to,
+    /// or `None` if there is nothing to expire.
     pub fn ending(&self) -> Option<Stamp> {
         match self.collection() {
             Some(birth) => Some(birth.as_stamp()),
@@ -265,7 +291,7 @@ impl Version {
 }
 
 impl Object {
-    /// The head of a new collection: see [`Version::of_birth`].
+    /// Creates the metadata record of a new collection. See [`Version::of_birth`].
     pub fn birth(of: Collection, stamp: Stamp, floor: Option<Stamp>) -> Object {
         Object {
             version: Version::of_birth(of, stamp, floor),
@@ -273,8 +299,9 @@ impl Object {
         }
     }
 
-    /// The head of a text begun at the time of `stamp` above what `self` has in its value register: that stays. A deadline that was written
-    /// later than it stays where it is.
+    /// Creates the metadata record of a multi-element string at the time of `stamp`, with the value
+    /// of `self` as its base value. An expiry that was written separately from that value is not
+    /// copied; it stays on the replicas that store it.
     pub fn begun_above(&self, stamp: Stamp) -> Object {
         let own = |deadline: &Deadline| Some(deadline.of) == self.version.stamp();
         let deadline = self.version.deadline.filter(own);
@@ -289,7 +316,7 @@ impl Object {
         }
     }
 
-    /// A part written under `birth`; none: it is deleted.
+    /// Creates an element of collection version `birth`, or its tombstone if `body` is `None`.
     pub fn part(birth: Birth, stamp: Stamp, body: Option<bytes::Bytes>) -> Object {
         let kind = match body {
             Some(_) => Kind::Value,
@@ -305,7 +332,9 @@ impl Object {
         }
     }
 
-    /// Lets the body of a part go that is dead since `at_ms`. It keeps its digest: copies do so at different times.
+    /// Purges the value of an element whose collection was deleted or expired at `at_ms`. Returns
+    /// whether anything changed. The digest stays the same, because replicas purge at different
+    /// times.
     pub fn bury(&mut self, at_ms: u64) -> bool {
         match &mut self.version.value {
             Some((_, kind @ Kind::Value)) if matches!(self.version.link, Link::Part(_)) => {
@@ -319,13 +348,13 @@ impl Object {
 }
 
 impl Deadline {
-    /// Whether it is for a collection, and not for a string.
+    /// Returns whether this expiry applies to a collection and not to a plain value.
     fn is_for_birth(&self) -> bool {
         (self.of.boot, self.of.seq) == (0, 0)
     }
 }
 
-/// The same part in two copies: the later write, whole.
+/// Merges two versions of an element: the later write wins.
 pub(super) fn later_part(one: &Version, other: &Version) -> Version {
     let rank = |it: &Version| (it.is_part(), it.value, it.birth());
     match rank(other) > rank(one) {
@@ -334,15 +363,16 @@ pub(super) fn later_part(one: &Version, other: &Version) -> Version {
     }
 }
 
-/// What two heads know of births. `merged` has both other registers.
+/// Merges the collection version registers of two metadata records. `merged` contains the merged
+/// value and expiry registers.
 pub(super) fn later_link(one: &Version, other: &Version, merged: &Version) -> Link {
     let birth = match one.birth().max(other.birth()) {
         Some(birth) => birth,
         None => return Link::None,
     };
-    // What a copy did about one deadline says nothing about another.
-    let has_let_go = |it: &Version| it.has_let_go() && it.deadline == merged.deadline;
-    let has_ended = merged.deadline.is_some() && (has_let_go(one) || has_let_go(other));
+    // The purge flag is valid only for the expiry under which it was set.
+    let has_purged = |it: &Version| it.has_purged() && it.deadline == merged.deadline;
+    let has_ended = merged.deadline.is_some() && (has_purged(one) || has_purged(other));
     Link::Head { birth, has_ended }
 }
 

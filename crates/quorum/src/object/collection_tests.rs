@@ -1,4 +1,5 @@
-//! Collections that merge: the laws of their registers, the five rules one by one, and copies beside a plain model.
+//! Tests of collection merging: the merge laws, the five rules in `ALGORITHM.md`, and a comparison
+//! of three replicas with a sequential model.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,8 @@ fn holds(head: &Object, part: &Object) -> bool {
     head.version().holds(part.version(), 0)
 }
 
-/// Heads over few times, so that registers meet: some of births, floors, strings and deadlines.
+/// Generates metadata records from few times, so that versions, watermarks, values and expiries
+/// collide.
 fn head() -> impl Strategy<Value = Object> {
     let birth = (1..9u64, 0..4u8);
     let value = (0..9u64, any::<bool>());
@@ -67,7 +69,7 @@ fn head() -> impl Strategy<Value = Object> {
                 }
             }
             if of_birth > 0 {
-                // What a stamp wrote follows from the stamp.
+                // The content is a function of the timestamp.
                 let at_ms = (end % 3 > 0).then_some(end * 10);
                 object.merge(&ending(of_birth.min(end), end, at_ms));
             }
@@ -79,7 +81,7 @@ fn head() -> impl Strategy<Value = Object> {
     )
 }
 
-/// Parts over few stamps; what a stamp wrote follows from the stamp.
+/// Generates elements from few timestamps. The content is a function of the timestamp.
 fn part() -> impl Strategy<Value = Object> {
     (1..9u64, any::<bool>()).prop_map(|(stamp, buried)| {
         let body = (stamp % 3 > 0).then(|| Bytes::from(format!("{stamp}")));
@@ -109,33 +111,30 @@ fn obeys(a: &Object, b: &Object, c: &Object) -> Result<(), TestCaseError> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(3000))]
 
-    /// Lost without it: copies that saw the same births, floors and deadlines in another order never become equal.
     #[test]
-    fn heads_commute_associate_and_repeat(a in head(), b in head(), c in head()) {
+    fn metadata_merge_is_commutative_associative_and_idempotent(a in head(), b in head(), c in head()) {
         obeys(&a, &b, &c)?;
     }
 
-    /// Lost without it: the same of fields.
     #[test]
-    fn parts_commute_associate_and_repeat(a in part(), b in part(), c in part()) {
+    fn element_merge_is_commutative_associative_and_idempotent(a in part(), b in part(), c in part()) {
         obeys(&a, &b, &c)?;
     }
 }
 
-/// Lost without it: a field that a DEL killed is back with the next hash, or two who begin a hash at once lose each other's fields.
 #[test]
-fn rule_1_a_part_lives_by_its_own_birth() {
+fn rule_1_element_visibility_depends_on_its_own_version() {
     let (one, other) = (hash(5), hash(6));
     let both = merged(&one, &other);
     assert!(
         holds(&both, &field(5, 7)) && holds(&both, &field(6, 7)),
-        "both began it"
+        "created concurrently"
     );
     let anew = merged(&merged(&both, &Object::tombstone(at(8))), &hash(9));
     assert!(!holds(&anew, &field(5, 7)) && holds(&anew, &field(9, 10)));
     assert!(
         !holds(&anew, &field(6, 11)),
-        "its own stamp is no reason to live"
+        "a later timestamp does not revive it"
     );
     let set = Object::birth(Collection::Set, at(7), None);
     assert!(
@@ -146,9 +145,8 @@ fn rule_1_a_part_lives_by_its_own_birth() {
     assert!(!holds(&anew, &gone));
 }
 
-/// Lost without it: who begins a collection after one has ended, or was emptied, has fields of that one.
 #[test]
-fn rule_2_a_new_birth_buries_all_that_was_seen() {
+fn rule_2_new_version_deletes_all_versions_seen() {
     let under = |head: &Object, of| head.version().under(of, 100);
     let lives = hash(5);
     assert_eq!(under(&lives, Collection::Hash), Under::Birth(birth(5)));
@@ -157,15 +155,15 @@ fn rule_2_a_new_birth_buries_all_that_was_seen() {
         under(&Object::value(at(6), Bytes::new()), Collection::Hash),
         Under::Other
     );
-    // It ended at 50, and all that was born until the stamp 9 with it.
+    // It expired at 50, together with all versions up to time 9.
     let ended = merged(&lives, &ending(5, 9, Some(50)));
     let Under::New(floor) = under(&ended, Collection::Hash) else {
-        panic!("it has ended");
+        panic!("the collection should have expired");
     };
     let anew = merged(&ended, &Object::birth(Collection::Hash, at(10), floor));
     assert_eq!(anew.version().collection_at(100), Some(birth(10)));
     assert!(!holds(&anew, &field(5, 6)) && holds(&anew, &field(10, 11)));
-    // An emptied set gives way to a hash, and its members never come back.
+    // A hash replaces an emptied set, and the set's members never reappear.
     let set = Object::birth(Collection::Set, at(5), None);
     let next = Object::birth(Collection::Hash, at(7), set.version().all_seen());
     let again = Object::birth(Collection::Set, at(9), next.version().all_seen());
@@ -177,9 +175,8 @@ fn rule_2_a_new_birth_buries_all_that_was_seen() {
     assert!(holds(&set, &member) && !holds(&merged(&merged(&set, &next), &again), &member));
 }
 
-/// Lost without it: DEL leaves what a faster clock began, and EXPIRE ends a hash that was begun after it.
 #[test]
-fn rule_3_what_ends_a_collection_is_above_it() {
+fn rule_3_delete_and_expiry_are_ordered_after_the_version() {
     let lives = hash(9);
     for kills in [Object::tombstone(at(4)), Object::value(at(4), Bytes::new())] {
         assert_eq!(
@@ -197,21 +194,20 @@ fn rule_3_what_ends_a_collection_is_above_it() {
         (ended.version().buries(49), ended.version().buries(50)),
         (0, 12)
     );
-    // One that was begun beside it ends too, a later one does not.
+    // A concurrently created version expires too; a later one does not.
     let beside = merged(&ended, &hash(11));
     assert_eq!(beside.version().ends_ms(), Some(50));
     let later = merged(&ended, &hash(13));
     assert_eq!(later.version().ends_ms(), None);
     assert!(later.version().holds(field(13, 14).version(), 60));
     assert!(!later.version().holds(field(9, 14).version(), 60));
-    // A floor above the birth that a deadline saw takes the deadline along.
+    // A watermark above the version that an expiry refers to also discards the expiry.
     let deleted = merged(&ended, &Object::tombstone(at(10)));
     assert_eq!(merged(&deleted, &hash(11)).version().ends_ms(), None);
 }
 
-/// Lost without it: a field that was written beside a DEL lies in a copy for good, or is acknowledged and never seen.
 #[test]
-fn rule_4_a_copy_refuses_what_it_knows_to_be_dead() {
+fn rule_4_replica_rejects_elements_of_deleted_versions() {
     let rejects = |head: &Object, born: u64, now_ms| head.version().rejects(birth(born), now_ms);
     assert!(!rejects(&hash(5), 5, 0) && !rejects(&hash(5), 4, 0) && !rejects(&hash(5), 6, 0));
     let deleted = merged(&hash(5), &Object::tombstone(at(7)));
@@ -220,12 +216,14 @@ fn rule_4_a_copy_refuses_what_it_knows_to_be_dead() {
     assert!(!rejects(&ended, 5, 49) && rejects(&ended, 5, 50));
     let set = Object::birth(Collection::Set, at(7), None);
     assert!(rejects(&merged(&hash(5), &set), 5, 0));
-    assert!(!rejects(&set, 8, 0), "its own head is on its way");
+    assert!(
+        !rejects(&set, 8, 0),
+        "its metadata record is still in flight"
+    );
 }
 
-/// Lost without it: of a birth and a floor at one time some copies take the one for higher, others the other.
 #[test]
-fn rule_5_births_and_floors_compare_by_time() {
+fn rule_5_versions_and_watermarks_compare_by_time_only() {
     let floor = |boot| {
         Object::tombstone(Stamp {
             time: 5,
@@ -243,9 +241,8 @@ fn rule_5_births_and_floors_compare_by_time() {
     }
 }
 
-/// Lost without it: a copy that let the fields of an ended hash go is repaired for it, or counts it still.
 #[test]
-fn letting_go_of_bodies_changes_no_digest() {
+fn purging_values_does_not_change_digests() {
     let ended = merged(&hash(5), &ending(5, 6, Some(50)));
     let mut shrunk = ended.clone();
     assert!(!shrunk.shrink(49) && shrunk.shrink(50) && !shrunk.shrink(50));
@@ -259,27 +256,27 @@ fn letting_go_of_bodies_changes_no_digest() {
     assert_eq!(
         merged(&part, &field(5, 6)),
         field(5, 6),
-        "who reads it has the body of another copy"
+        "a merge restores the body from another replica"
     );
 }
 
-// ---- copies beside a plain model -------------------------------------------------------------------------------------
+// ---- Comparison with a sequential model ----
 
-/// What a key is, plainly.
+/// The state of a key in the sequential model.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-struct Plain {
+struct Model {
     of: Option<Collection>,
     parts: BTreeMap<u8, u8>,
     ends_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Copy {
+struct Replica {
     head: Option<Object>,
     parts: BTreeMap<u8, Object>,
 }
 
-impl Copy {
+impl Replica {
     fn slot(&mut self, part: Option<u8>) -> Option<&mut Object> {
         match part {
             None => self.head.as_mut(),
@@ -296,18 +293,19 @@ impl Copy {
     }
 }
 
-/// Three copies of one key, of which any two answer. What the third was sent arrives late, twice, or in another order.
-struct Life {
-    copies: [Copy; 3],
+/// Three replicas of one key, of which any two form a quorum. Writes to the third can be lost,
+/// delayed, duplicated or reordered.
+struct Simulation {
+    replicas: [Replica; 3],
     late: Vec<(usize, Option<u8>, Object)>,
     random: u64,
     now_ms: u64,
-    /// Hybrid time of each coordinator: they are far apart, and only learn from what they see.
+    /// Hybrid time of each coordinator. The clocks are far apart and synchronise only through data.
     clocks: [u64; 3],
 }
 
-impl Life {
-    fn draw(&mut self, below: u64) -> u64 {
+impl Simulation {
+    fn random_below(&mut self, below: u64) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -315,21 +313,22 @@ impl Life {
     }
 
     fn two(&mut self) -> [usize; 2] {
-        let spared = self.draw(3) as usize;
+        let spared = self.random_below(3) as usize;
         [(spared + 1) % 3, (spared + 2) % 3]
     }
 
-    fn read(&mut self) -> Copy {
+    fn read(&mut self) -> Replica {
         let [one, other] = self.two();
-        let mut read = self.copies[one].clone();
-        let other = self.copies[other].clone();
+        let mut read = self.replicas[one].clone();
+        let other = self.replicas[other].clone();
         other.head.iter().for_each(|head| read.take(None, head));
         let parts = other.parts.iter();
         parts.for_each(|(part, object)| read.take(Some(*part), object));
         read
     }
 
-    /// A put: refused where something newer is held, and then stamped anew. `None`: a copy knows the part to be dead.
+    /// Performs a put, restamping it while a replica stores something newer. Returns `None` if a
+    /// replica rejects the element's collection version.
     fn put(
         &mut self,
         by: usize,
@@ -347,23 +346,23 @@ impl Life {
             };
             let object = make(stamp);
             for at in two {
-                let head = self.copies[at].head.as_ref().map(|head| *head.version());
+                let head = self.replicas[at].head.as_ref().map(|head| *head.version());
                 if object.version().is_part()
                     && let (Some(head), Some(birth)) = (head, object.version().birth())
                     && head.rejects(birth, self.now_ms)
                 {
                     return None;
                 }
-                let held = self.copies[at].slot(part).map(|held| *held.version());
+                let held = self.replicas[at].slot(part).map(|held| *held.version());
                 if let Some(newer) = held.and_then(|held| held.refuses(object.version())) {
                     self.clocks[by] = newer.time + 1;
                     continue 'again;
                 }
             }
             two.iter()
-                .for_each(|at| self.copies[*at].take(part, &object));
+                .for_each(|at| self.replicas[*at].take(part, &object));
             for at in 0..3 {
-                if self.draw(3) > 0 {
+                if self.random_below(3) > 0 {
                     self.late.push((at, part, object.clone()));
                 }
             }
@@ -371,28 +370,28 @@ impl Life {
         }
     }
 
-    fn plain(&mut self) -> Plain {
+    fn model(&mut self) -> Model {
         let (read, now_ms) = (self.read(), self.now_ms);
         let Some(head) = read.head else {
-            return Plain::default();
+            return Model::default();
         };
         let lives = |part: &Object| head.version().holds(part.version(), now_ms);
         let parts = read.parts.into_iter().filter(|(_, part)| lives(part));
         let parts: BTreeMap<u8, u8> = parts.map(|(name, part)| (name, part.body()[0])).collect();
         if parts.is_empty() {
-            return Plain::default();
+            return Model::default();
         }
-        Plain {
+        Model {
             of: head.version().collection_at(now_ms).map(|birth| birth.of),
             parts,
             ends_ms: head.version().ends_ms(),
         }
     }
 
-    /// HSET or SADD of a part; none: it is refused, as the key is something else.
+    /// Performs HSET or SADD. Does nothing if the key has another type.
     fn add(&mut self, by: usize, of: Collection, part: u8, value: u8) {
         loop {
-            let (is_empty, head) = (self.plain().of.is_none(), self.read().head);
+            let (is_empty, head) = (self.model().of.is_none(), self.read().head);
             let head = head.map(|head| *head.version()).unwrap_or_default();
             let under = match head.under(of, self.now_ms) {
                 Under::Other if is_empty => Under::New(head.all_seen()),
@@ -416,7 +415,8 @@ impl Life {
         }
     }
 
-    /// HDEL or SREM. It names a time of its own: copies may take the collection's birth for dead that were not told of a PERSIST.
+    /// Performs HDEL or SREM. The tombstone uses a fresh version time, because a replica that
+    /// missed a PERSIST may consider the collection's version expired.
     fn remove(&mut self, by: usize, part: u8) {
         loop {
             let Some(head) = self.read().head else { return };
@@ -435,16 +435,16 @@ impl Life {
         }
     }
 
-    fn step(&mut self, plain: &mut Plain) {
+    fn step(&mut self, model: &mut Model) {
         let (by, part, value) = (
-            self.draw(3) as usize,
-            self.draw(4) as u8,
-            self.draw(200) as u8,
+            self.random_below(3) as usize,
+            self.random_below(4) as u8,
+            self.random_below(200) as u8,
         );
-        if plain.ends_ms.is_some_and(|ends_ms| ends_ms <= self.now_ms) {
-            *plain = Plain::default();
+        if model.ends_ms.is_some_and(|ends_ms| ends_ms <= self.now_ms) {
+            *model = Model::default();
         }
-        match self.draw(12) {
+        match self.random_below(12) {
             action @ 0..6 => {
                 let of = if action < 4 {
                     Collection::Hash
@@ -452,29 +452,29 @@ impl Life {
                     Collection::Set
                 };
                 self.add(by, of, part, value);
-                if plain.of.is_none_or(|is| is == of) {
-                    plain.of = Some(of);
-                    plain.parts.insert(part, value);
+                if model.of.is_none_or(|is| is == of) {
+                    model.of = Some(of);
+                    model.parts.insert(part, value);
                 }
             }
             6..8 => {
                 self.remove(by, part);
-                plain.parts.remove(&part);
-                if plain.parts.is_empty() && plain.ends_ms.is_some() {
+                model.parts.remove(&part);
+                if model.parts.is_empty() && model.ends_ms.is_some() {
                     self.end(by, None);
                 }
-                if plain.parts.is_empty() {
-                    *plain = Plain::default();
+                if model.parts.is_empty() {
+                    *model = Model::default();
                 }
             }
             8 => {
                 self.put(by, 0, None, Object::tombstone);
-                *plain = Plain::default();
+                *model = Model::default();
             }
-            9 if plain.of.is_some() => {
+            9 if model.of.is_some() => {
                 let at_ms = (value % 4 > 0).then_some(self.now_ms + u64::from(value) / 8);
                 self.end(by, at_ms);
-                plain.ends_ms = at_ms;
+                model.ends_ms = at_ms;
             }
             10 => self.now_ms += u64::from(value) / 8,
             _ => self.clocks[by] += u64::from(value),
@@ -482,19 +482,19 @@ impl Life {
         self.arrive();
     }
 
-    /// Some of what is late arrives.
+    /// Delivers some of the delayed writes.
     fn arrive(&mut self) {
-        while self.draw(2) > 0 && !self.late.is_empty() {
-            let at = self.draw(self.late.len() as u64) as usize;
+        while self.random_below(2) > 0 && !self.late.is_empty() {
+            let at = self.random_below(self.late.len() as u64) as usize;
             let (copy, part, object) = self.late[at].clone();
-            if self.draw(4) > 0 {
+            if self.random_below(4) > 0 {
                 self.late.swap_remove(at);
             }
-            self.copies[copy].take(part, &object);
+            self.replicas[copy].take(part, &object);
         }
     }
 
-    /// EXPIRE or PERSIST of a collection that is there.
+    /// Performs EXPIRE or PERSIST on an existing collection.
     fn end(&mut self, by: usize, at_ms: Option<u64>) {
         let Some(head) = self.read().head else { return };
         let Some(of) = head.version().collection_at(self.now_ms) else {
@@ -509,31 +509,30 @@ impl Life {
     }
 }
 
-/// Lost without it: what any two of three copies tell is not what was done, as soon as messages are late and clocks apart.
 #[test]
-fn any_two_copies_read_as_a_plain_model() {
+fn quorum_reads_match_sequential_model() {
     for seed in 0..3_000 {
-        let mut life = Life {
-            copies: Default::default(),
+        let mut sim = Simulation {
+            replicas: Default::default(),
             late: Vec::new(),
             random: seed,
             now_ms: 1_000,
             clocks: [100, 200, 5_000],
         };
-        let mut plain = Plain::default();
+        let mut model = Model::default();
         for step in 0..40 {
-            life.step(&mut plain);
-            let mut expected = plain.clone();
+            sim.step(&mut model);
+            let mut expected = model.clone();
             if expected
                 .ends_ms
-                .is_some_and(|ends_ms| ends_ms <= life.now_ms)
+                .is_some_and(|ends_ms| ends_ms <= sim.now_ms)
             {
-                expected = Plain::default();
+                expected = Model::default();
             }
-            assert_eq!(life.plain(), expected, "seed {seed}, step {step}");
+            assert_eq!(sim.model(), expected, "seed {seed}, step {step}");
         }
     }
 }
 
-#[path = "text_tests.rs"]
-mod text;
+#[path = "counter_tests.rs"]
+mod counter;

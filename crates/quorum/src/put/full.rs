@@ -1,12 +1,21 @@
 //! The full state machine of a quorum write, for everything that the fast path does not handle.
 //!
-//! It asks all owners that are up. For an owner that is down it leaves a hint with the first messages: with a fallback
-//! outside the row the hint is a copy and counts for w; on another owner it is only the key, and does not count. When a
-//! replica holds something newer it refuses, and the put is stamped anew above that.
+//! ```text
+//! New --Begin--> Collecting --quorum, or UNKNOWN--> Lingering --no reply pending--> Finished
+//!                    |                                                                ^
+//!                    +------------------ failed, not applied ------------------------+
+//! ```
 //!
-//! After it has answered, the machine waits for the remaining replicas until the deadline, and leaves a hint for each owner
-//! that has not stored the write. A delete is a put of a tombstone. EXPIRE and PERSIST are puts of a deadline: a replica
-//! that has the value gets the deadline alone, one that says it lacks the value gets both.
+//! It writes to all owners that are up. The first requests also carry a hint for each owner that is
+//! down. On a fallback, the hint contains the object and counts towards w. On another owner, it
+//! contains only the key and does not count. A replica that stores a newer version rejects the
+//! write, which is then restamped above that version.
+//!
+//! After returning its result, the state machine waits for the remaining replies until the
+//! deadline, and leaves a hint for each owner that has not stored the write.
+//!
+//! A delete is a put of a tombstone. EXPIRE and PERSIST are puts of an expiry: it is sent on its
+//! own first, and together with the value if the replica reports that it lacks the value.
 
 use rkv_ring::{NodeName, Preflist, RingId};
 
@@ -15,21 +24,22 @@ use crate::clock::{Clock, Stamp};
 use crate::object::Object;
 use crate::outcome::{ErrorKind, FINISHED, PutOutcome, QuorumError, ResultWord};
 use crate::policy::{PutPolicy, majority};
-use crate::roster::{Ask, Awaited, Refusal, Roster, Seat, Standing};
+use crate::roster::{Ask, Awaited, Refusal, ReplicaState, ReplicaTracker, Status};
 use crate::tally::{Role, Tally};
 
-/// How often a put is stamped anew before it gives up. Each round is lost only to a write that came between.
+/// Maximum number of times that a put is restamped before it fails. Only a concurrent write can
+/// make another round necessary.
 pub const MAX_RESTAMPS: u8 = 4;
 
-/// How long a put that cannot succeed any more waits for replicas that may still say that they have not stored it either:
-/// when all disks are full, the last to say so decides between "was not applied" and "may have been".
-const LAST_WORDS_MS: u64 = 200;
+/// How long a put that can no longer succeed waits for outstanding rejections. If all disks are
+/// full, for example, the last rejection turns "may have been applied" into "was not applied".
+const REJECTION_WAIT_MS: u64 = 200;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
     New,
-    Asking,
-    /// Answered; `acked` says how.
+    Collecting,
+    /// The result was returned, and `acked` is whether it was a success.
     Lingering {
         acked: bool,
     },
@@ -37,44 +47,46 @@ enum Phase {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Says {
+enum Reply {
     Stored,
     Newer,
     Floor,
 }
 
-/// Who keeps a hint for an owner.
+/// A hint for an owner, and the node that stores it.
 #[derive(Debug, Clone)]
 struct Hint {
     owner: NodeName,
-    /// It counts once this node, in this capacity, has stored the write. None: it was asked for after the fact.
+    /// The hint is valid once this node has stored the write in this role. `None` if the hint was
+    /// requested separately, with [`Effect::Hint`].
     carrier: Option<(NodeName, Role)>,
 }
 
-/// One put, delete or deadline.
+/// A quorum write that has left, or never entered, the fast path.
 #[derive(Debug, Clone)]
 pub(crate) struct FullPut {
     policy: PutPolicy,
     me: NodeName,
     draft: Draft,
     stamp: Stamp,
-    roster: Roster<Says>,
+    tracker: ReplicaTracker<Reply>,
     hints: Vec<Hint>,
-    /// Nodes that lack the value which the deadline is for.
+    /// Nodes that lack the value that the expiry applies to.
     lacking: Vec<NodeName>,
     needed: Tally,
     restamps: u8,
-    /// It was refused once more after the last restamp.
-    beaten: bool,
+    /// Whether the write was rejected after the last allowed restamp, or is an element of a deleted
+    /// collection version.
+    is_superseded: bool,
     deadline_ms: u64,
-    /// It cannot succeed any more, and says so then at the latest. Nobody is asked meanwhile.
-    verdict_ms: Option<u64>,
+    /// If the put can no longer succeed, the latest time at which it reports the failure. No
+    /// requests are sent while this is set.
+    fail_at_ms: Option<u64>,
     phase: Phase,
 }
 
 impl FullPut {
-    /// A put of `draft` under `stamp`, coordinated by `me` and routed by `preflist` (whose first n places take part).
-    /// Nothing happens before [`Event::Begin`].
+    /// See [`super::Put::new`].
     pub(crate) fn new(
         policy: PutPolicy,
         preflist: &Preflist,
@@ -87,41 +99,41 @@ impl FullPut {
             me,
             draft,
             stamp,
-            roster: Roster::new(preflist, policy.n),
+            tracker: ReplicaTracker::new(preflist, policy.n),
             hints: Vec::new(),
             lacking: Vec::new(),
             needed: Tally::default(),
             restamps: 0,
-            beaten: false,
+            is_superseded: false,
             deadline_ms: 0,
-            verdict_ms: None,
+            fail_at_ms: None,
             phase: Phase::New,
         }
     }
 
-    /// The ring that its sends are routed by.
+    /// See [`super::Put::ring`].
     pub(crate) fn ring(&self) -> RingId {
-        self.roster.ring
+        self.tracker.ring
     }
 
     pub(crate) fn awaited(&self) -> Awaited<'_> {
-        self.roster.pending()
+        self.tracker.pending()
     }
 
-    /// When it wants a [`Event::Tick`], unless something else happens before; none when it waits for nothing.
+    /// See [`super::Put::next_tick_ms`].
     pub(crate) fn next_tick_ms(&self) -> Option<u64> {
         match self.phase {
             Phase::New | Phase::Finished => None,
             Phase::Lingering { acked: false } => Some(self.deadline_ms),
             _ => {
-                let wakes = [self.roster.next_wake_ms(), self.verdict_ms];
+                let wakes = [self.tracker.next_wake_ms(), self.fail_at_ms];
                 let next = wakes.into_iter().flatten().min();
                 Some(next.map_or(self.deadline_ms, |next| next.min(self.deadline_ms)))
             }
         }
     }
 
-    /// What is sent, under the stamp of its last round.
+    /// See [`super::Put::object`].
     pub(crate) fn object(&self, extent: Extent) -> Object {
         self.draft.object(self.stamp, extent)
     }
@@ -138,14 +150,14 @@ impl FullPut {
         match (self.phase, event) {
             (Phase::New, Event::Begin) => decided = self.begin(now_ms, effects).map(Err),
             (Phase::New | Phase::Finished, _) => return None,
-            (_, event) => self.take(now_ms, event, clock),
+            (_, event) => self.on_event(now_ms, event, clock),
         }
         let late = now_ms >= self.deadline_ms;
-        if self.phase == Phase::Asking {
+        if self.phase == Phase::Collecting {
             decided = self.decide(now_ms, effects);
         }
-        let is_asking = self.phase == Phase::Asking && self.verdict_ms.is_none();
-        if !late && (is_asking || self.phase == (Phase::Lingering { acked: true })) {
+        let is_collecting = self.phase == Phase::Collecting && self.fail_at_ms.is_none();
+        if !late && (is_collecting || self.phase == (Phase::Lingering { acked: true })) {
             self.send(effects);
         }
         if let Phase::Lingering { acked } = self.phase {
@@ -154,19 +166,20 @@ impl FullPut {
         decided
     }
 
-    /// Goes on only if w can be reached: else nothing is written at all.
+    /// Starts the request. Fails without sending anything if too few replicas are reachable for w
+    /// or pw.
     fn begin(&mut self, now_ms: u64, effects: &mut Effects) -> Option<QuorumError> {
         self.deadline_ms = now_ms.saturating_add(self.policy.timeout_ms);
-        self.phase = Phase::Asking;
-        let up = self.roster.tally(|seat| !seat.is_vacant());
-        let down = self.roster.tally(Seat::is_vacant);
+        self.phase = Phase::Collecting;
+        let up = self.tracker.tally(|state| !state.needs_fallback());
+        let down = self.tracker.tally(ReplicaState::needs_fallback);
         let (w, pw) = (usize::from(self.policy.w), usize::from(self.policy.pw));
         self.needed = Tally {
             places: w,
             owners: pw,
             nodes: w.min(up.nodes),
         };
-        let reachable = up.places + down.places.min(self.roster.fallbacks());
+        let reachable = up.places + down.places.min(self.tracker.fallbacks());
         if reachable >= w && up.owners >= pw {
             return None;
         }
@@ -182,78 +195,80 @@ impl FullPut {
         Some(self.fail(kind, counted, effects))
     }
 
-    fn take(&mut self, now_ms: u64, event: Event, clock: &Clock) {
+    fn on_event(&mut self, now_ms: u64, event: Event, clock: &Clock) {
         let late = now_ms >= self.deadline_ms;
         match event {
             Event::Begin => {}
-            Event::Answer { node, ask, answer } => self.hear(now_ms, &node, ask, answer, clock),
-            Event::Unreachable { node, ask, sent } => self.roster.lose(&node, ask, sent),
+            Event::Answer { node, ask, answer } => self.on_reply(now_ms, &node, ask, answer, clock),
+            Event::Unreachable { node, ask, sent } => self.tracker.lose(&node, ask, sent),
             Event::Preflist(preflist) if !late => match self.phase {
-                Phase::Asking => self.roster.reroute(&preflist),
-                _ => self.roster.follow(&preflist),
+                Phase::Collecting => self.tracker.reroute(&preflist),
+                _ => self.tracker.follow(&preflist),
             },
-            Event::Tick if !late => self.roster.wake(now_ms),
+            Event::Tick if !late => self.tracker.wake(now_ms),
             Event::Preflist(_) | Event::Tick => {}
         }
     }
 
-    /// An answer to an ask that was given up is for an earlier stamp, and counts for nothing.
-    fn hear(&mut self, now_ms: u64, node: &NodeName, ask: Ask, answer: Answer, clock: &Clock) {
-        let (says, beaten_by) = match answer {
-            Answer::Stored => (Says::Stored, None),
-            Answer::Newer(held) if held == self.stamp => (Says::Stored, None),
-            Answer::Newer(held) => (Says::Newer, Some(held)),
-            Answer::Floor(held) => (Says::Floor, Some(held)),
+    /// Handles a reply. A reply to a superseded request is for an earlier timestamp and is ignored.
+    fn on_reply(&mut self, now_ms: u64, node: &NodeName, ask: Ask, answer: Answer, clock: &Clock) {
+        let (reply, superseded_by) = match answer {
+            Answer::Stored => (Reply::Stored, None),
+            Answer::Newer(held) if held == self.stamp => (Reply::Stored, None),
+            Answer::Newer(held) => (Reply::Newer, Some(held)),
+            Answer::Floor(held) => (Reply::Floor, Some(held)),
             Answer::Lacks => return self.lacks(now_ms, node, ask),
-            Answer::Refused(refusal) => return self.roster.refuse(now_ms, node, ask, refusal),
+            Answer::Refused(refusal) => return self.tracker.refuse(now_ms, node, ask, refusal),
         };
-        let Some(seat) = self.roster.awaited(node, ask) else {
+        let Some(state) = self.tracker.awaited(node, ask) else {
             return;
         };
-        seat.standing = Standing::Answered(says);
-        if let Some(held) = beaten_by.filter(|_| now_ms < self.deadline_ms) {
+        state.status = Status::Answered(reply);
+        if let Some(held) = superseded_by.filter(|_| now_ms < self.deadline_ms) {
             self.restamp(held, clock);
         }
     }
 
-    /// Asks once more, with the value.
+    /// Handles [`Answer::Lacks`] by resending an expiry once, together with its value.
     fn lacks(&mut self, now_ms: u64, node: &NodeName, ask: Ask) {
         if matches!(self.draft, Draft::Part { .. }) {
-            // What it knows covers the write. Nobody is to store that in its place: the key is to be read anew.
-            if let Some(seat) = self.roster.awaited(node, ask) {
-                seat.standing = Standing::Answered(Says::Newer);
-                self.beaten = true;
+            // The replica's state covers the write. No fallback may store it instead; the caller
+            // has to read the key again.
+            if let Some(state) = self.tracker.awaited(node, ask) {
+                state.status = Status::Answered(Reply::Newer);
+                self.is_superseded = true;
             }
             return;
         }
         if self.lacking.contains(node) {
             let refusal = Refusal::Failed {
-                message: "it lacks the value that it was sent".to_owned(),
+                message: "the replica still lacks the value after it was resent".to_owned(),
                 maybe_applied: false,
             };
-            return self.roster.refuse(now_ms, node, ask, refusal);
+            return self.tracker.refuse(now_ms, node, ask, refusal);
         }
-        if let Some(seat) = self.roster.awaited(node, ask) {
-            seat.standing = Standing::Idle;
+        if let Some(state) = self.tracker.awaited(node, ask) {
+            state.status = Status::Idle;
             self.lacking.push(node.clone());
         }
     }
 
-    /// Asks everyone again under a stamp above `held`, also those that have stored the older one.
+    /// Restamps the write above `held` and resends it, even to replicas that stored the older one.
     fn restamp(&mut self, held: Stamp, clock: &Clock) {
-        if self.phase != Phase::Asking || self.verdict_ms.is_some() {
+        if self.phase != Phase::Collecting || self.fail_at_ms.is_some() {
             return;
         }
         if self.restamps == MAX_RESTAMPS {
-            self.beaten = true;
+            self.is_superseded = true;
             return;
         }
         self.restamps += 1;
         self.stamp = clock.after(&held.max(self.stamp));
-        // Also who is in the ring no more: it is not asked, but what it has stored is not this.
-        for seat in &mut self.roster.seats {
-            if matches!(seat.standing, Standing::Pending | Standing::Answered(_)) {
-                seat.ask_again();
+        // This includes former owners. They are not contacted again, but their acknowledgement of
+        // the older timestamp must not count.
+        for state in &mut self.tracker.states {
+            if matches!(state.status, Status::Pending | Status::Answered(_)) {
+                state.retry();
             }
         }
     }
@@ -264,29 +279,31 @@ impl FullPut {
         effects: &mut Effects,
     ) -> Option<Result<PutOutcome, QuorumError>> {
         let late = now_ms >= self.deadline_ms;
-        let stored = self.roster.tally(is_stored);
+        let stored = self.tracker.tally(is_stored);
         if stored.meets(&self.needed) {
             self.phase = Phase::Lingering { acked: true };
             return Some(Ok(PutOutcome {
                 reason: FINISHED,
                 stamp: self.stamp,
-                replicas: self.roster.results(None, word, is_stored),
+                replicas: self.tracker.results(None, word, is_stored),
             }));
         }
-        let kind = if self.beaten {
+        let kind = if self.is_superseded {
             ErrorKind::QuorumNotMet
-        } else if late && self.roster.is_busy() {
+        } else if late && self.tracker.is_busy() {
             ErrorKind::Busy
         } else if late {
             ErrorKind::Timeout
         } else {
-            self.stand_in();
-            let possible = self.roster.tally(|seat| seat.is_open() || is_stored(seat));
-            if possible.meets(&self.needed) || self.roster.is_misrouted() {
-                self.verdict_ms = None;
+            self.add_fallback();
+            let possible = self
+                .tracker
+                .tally(|state| state.is_open() || is_stored(state));
+            if possible.meets(&self.needed) || self.tracker.is_misrouted() {
+                self.fail_at_ms = None;
                 return None;
             }
-            if self.awaits_last_words(now_ms) {
+            if self.awaits_rejections(now_ms) {
                 return None;
             }
             ErrorKind::QuorumNotMet
@@ -302,54 +319,57 @@ impl FullPut {
         effects: &mut Effects,
     ) -> QuorumError {
         let maybe_applied = self.is_maybe_applied(true);
-        self.verdict_ms = None;
-        let replicas = self.roster.results(Some(kind), word, is_stored);
+        self.fail_at_ms = None;
+        let replicas = self.tracker.results(Some(kind), word, is_stored);
         if maybe_applied {
             self.phase = Phase::Lingering { acked: false };
         } else {
             self.finish(effects);
         }
-        let reasons = self.roster.reasons();
+        let reasons = self.tracker.reasons();
         QuorumError::new(kind, true, counted, maybe_applied, replicas).because(reasons)
     }
 
-    /// Whether it depends on answers that are about to come whether the write may have been applied.
-    fn awaits_last_words(&mut self, now_ms: u64) -> bool {
+    /// Returns whether to keep waiting because only pending replies make the outcome uncertain.
+    fn awaits_rejections(&mut self, now_ms: u64) -> bool {
         if self.is_maybe_applied(false) || !self.is_maybe_applied(true) {
             return false;
         }
-        let verdict_ms = self.verdict_ms.get_or_insert(now_ms + LAST_WORDS_MS);
-        now_ms < *verdict_ms
+        let fail_at_ms = self.fail_at_ms.get_or_insert(now_ms + REJECTION_WAIT_MS);
+        now_ms < *fail_at_ms
     }
 
-    /// "Not applied" is said only if each replica asked has refused or was never sent to. A refusal proves nothing about
-    /// an earlier copy of the same request, so a replica that was sent to twice may hold the write.
-    /// Without `pending`: whatever those say who have not answered.
+    /// Returns whether a replica may store the write.
+    ///
+    /// The write is "not applied" only if every replica rejected it or never received it. A
+    /// rejection proves nothing about an earlier attempt, so a replica that was sent the write
+    /// twice may store it. Replicas with a pending reply are considered only if `pending` is set.
     fn is_maybe_applied(&self, pending: bool) -> bool {
-        use Standing::*;
-        let may_hold = |seat: &Seat<Says>| match &seat.standing {
+        use Status::*;
+        let may_hold = |state: &ReplicaState<Reply>| match &state.status {
             Pending => pending,
-            Answered(Says::Stored) | Lost { sent: true } => true,
+            Answered(Reply::Stored) | Lost { sent: true } => true,
             Failed { maybe_applied, .. } => *maybe_applied,
-            Idle | Spared | Down | Paused { .. } | Misrouted | Lost { sent: false } => false,
-            Answered(Says::Newer | Says::Floor) => false,
+            Idle | Deferred | Down | Paused { .. } | Misrouted | Lost { sent: false } => false,
+            Answered(Reply::Newer | Reply::Floor) => false,
         };
         let sends = |node| {
-            self.roster
-                .seats_of(node)
-                .map(|seat| seat.sends)
+            self.tracker
+                .states_of(node)
+                .map(|state| state.sends)
                 .sum::<u32>()
         };
-        let mut asked = self.roster.seats.iter().filter(|seat| seat.sends > 0);
-        asked.any(|seat| seat.unsure || may_hold(seat) || sends(&seat.node) > 1)
+        let mut asked = self.tracker.states.iter().filter(|state| state.sends > 0);
+        asked.any(|state| state.unsure || may_hold(state) || sends(&state.node) > 1)
     }
 
-    /// Seats a fallback for each place whose owner answers nothing; where there is none, a hint rides on another send.
-    fn stand_in(&mut self) {
-        for (owner, place) in self.roster.uncovered(|says| *says == Says::Stored) {
-            let carrier = match self.roster.stand_in(place) {
+    /// Adds a fallback for each position with an unavailable owner. If no fallback is left, the
+    /// hint is piggybacked on another request.
+    fn add_fallback(&mut self) {
+        for (owner, place) in self.tracker.uncovered(|reply| *reply == Reply::Stored) {
+            let carrier = match self.tracker.add_fallback(place) {
                 Some(fallback) => Some((fallback, Role::Fallback)),
-                None if self.is_hinted(&owner, Seat::is_open) => None,
+                None if self.is_hinted(&owner, ReplicaState::is_open) => None,
                 None => self.carrier(),
             };
             if carrier.is_some() {
@@ -358,22 +378,23 @@ impl FullPut {
         }
     }
 
-    /// Who can take a hint along with what it is about to be sent: best a fallback, whose copy serves all owners, else
-    /// this node itself.
+    /// Picks a node with an unsent request to piggyback a hint on. Prefers a fallback, because its
+    /// copy can serve all owners, and then the local node.
     fn carrier(&self) -> Option<(NodeName, Role)> {
-        let due = self.roster.seats.iter().filter(|seat| seat.is_due());
-        let rank = |seat: &&Seat<Says>| (seat.role == Role::Owner, seat.node != self.me);
+        let due = self.tracker.states.iter().filter(|state| state.is_due());
+        let rank =
+            |state: &&ReplicaState<Reply>| (state.role == Role::Owner, state.node != self.me);
         due.min_by_key(rank)
-            .map(|seat| (seat.node.clone(), seat.role))
+            .map(|state| (state.node.clone(), state.role))
     }
 
     fn send(&mut self, effects: &mut Effects) {
-        for index in 0..self.roster.seats.len() {
-            let seat = &self.roster.seats[index];
-            if !seat.is_due() {
+        for index in 0..self.tracker.states.len() {
+            let state = &self.tracker.states[index];
+            if !state.is_due() {
                 continue;
             }
-            let (to, role) = (seat.node.clone(), seat.role);
+            let (to, role) = (state.node.clone(), state.role);
             let rides =
                 |(carrier, capacity): &(NodeName, Role)| *carrier == to && *capacity == role;
             let carried = self
@@ -385,7 +406,7 @@ impl FullPut {
                 true => Extent::Whole,
                 false => Extent::Draft,
             };
-            let ask = self.roster.ask(index);
+            let ask = self.tracker.ask(index);
             effects.push(Effect::Send {
                 to,
                 role,
@@ -396,31 +417,32 @@ impl FullPut {
         }
     }
 
-    /// Gives a hint to each owner that will not store the write any more, and ends when nobody is awaited.
+    /// Requests hints for owners that will no longer store the write, and finishes once no reply is
+    /// awaited.
     fn settle(&mut self, acked: bool, late: bool, effects: &mut Effects) {
-        // A failed put asks nobody again: only answers that are under way are awaited.
-        let awaits = |seat: &Seat<Says>| {
+        // A failed put retries nothing; only in-flight replies are awaited.
+        let awaits = |state: &ReplicaState<Reply>| {
             let may_come = if acked {
-                seat.is_open()
+                state.is_open()
             } else {
-                seat.is_pending()
+                state.is_pending()
             };
-            may_come && seat.counts() && !late
+            may_come && state.counts() && !late
         };
-        let covers = |seat: &Seat<Says>| {
-            matches!(seat.answer(), Some(Says::Stored | Says::Newer)) || awaits(seat)
+        let covers = |state: &ReplicaState<Reply>| {
+            matches!(state.answer(), Some(Reply::Stored | Reply::Newer)) || awaits(state)
         };
         let owners = self
-            .roster
-            .seats
+            .tracker
+            .states
             .iter()
             .filter(|s| s.role == Role::Owner && s.counts());
         let missing: Vec<NodeName> = owners
-            .filter(|seat| !covers(seat) && !self.is_hinted(&seat.node, awaits))
-            .map(|seat| seat.node.clone())
+            .filter(|state| !covers(state) && !self.is_hinted(&state.node, awaits))
+            .map(|state| state.node.clone())
             .collect();
         if !missing.is_empty()
-            && let Some((to, role)) = self.hint_keeper()
+            && let Some((to, role)) = self.hint_holder()
         {
             let hints = missing.iter().cloned().map(|owner| Hint {
                 owner,
@@ -429,40 +451,42 @@ impl FullPut {
             self.hints.extend(hints);
             effects.push(Effect::Hint { to, role, missing });
         }
-        if !self.roster.seats.iter().any(awaits) {
+        if !self.tracker.states.iter().any(awaits) {
             self.finish(effects);
         }
     }
 
-    /// Whether somebody keeps a hint for `owner`, or will if it `may` still store what it was sent.
-    fn is_hinted(&self, owner: &NodeName, may: impl Fn(&Seat<Says>) -> bool) -> bool {
-        // A copy outside the row stays a hint whatever the ring says since; a noted key is worth no more than its copy.
+    /// Returns whether a node stores a hint for `owner`, or satisfies `may` and could still do so.
+    fn is_hinted(&self, owner: &NodeName, may: impl Fn(&ReplicaState<Reply>) -> bool) -> bool {
+        // A hint on a fallback stays valid across ring changes. A key-only hint is valid only while
+        // its node is an owner that stores the write.
         let keeps = |(carrier, role): &(NodeName, Role)| {
-            let seats = self.roster.seats_of(carrier);
-            seats
-                .filter(|seat| seat.role == *role)
-                .any(|seat| match role {
-                    Role::Fallback => has_stored(seat) || may(seat),
-                    Role::Owner => is_stored(seat) || may(seat),
+            let states = self.tracker.states_of(carrier);
+            states
+                .filter(|state| state.role == *role)
+                .any(|state| match role {
+                    Role::Fallback => has_stored(state) || may(state),
+                    Role::Owner => is_stored(state) || may(state),
                 })
         };
         let mut hints = self.hints.iter().filter(|hint| hint.owner == *owner);
         hints.any(|hint| hint.carrier.as_ref().is_none_or(keeps))
     }
 
-    /// Who keeps a hint after the fact: a fallback that has the copy, else one that gets it now, else an owner that has
-    /// stored it, else one that had until a newer ring named others. Nobody, when nobody has: then nothing is spread.
-    fn hint_keeper(&self) -> Option<(NodeName, Role)> {
-        let rank = |seat: &&Seat<Says>| {
-            let former = !seat.counts();
-            (former, seat.role == Role::Owner, seat.node != self.me)
+    /// Picks the node for a separately requested hint. In order of preference: a fallback that has
+    /// stored the write, an unused fallback, an owner that has stored it, or a former owner that
+    /// has. Returns `None` if no node is known to store the write, so that it is not propagated.
+    fn hint_holder(&self) -> Option<(NodeName, Role)> {
+        let rank = |state: &&ReplicaState<Reply>| {
+            let former = !state.counts();
+            (former, state.role == Role::Owner, state.node != self.me)
         };
-        let stored = self.roster.seats.iter().filter(|seat| has_stored(seat));
+        let stored = self.tracker.states.iter().filter(|state| has_stored(state));
         let best = stored.min_by_key(rank)?;
         if best.role == Role::Fallback {
             return Some((best.node.clone(), Role::Fallback));
         }
-        if let Some(fallback) = self.roster.unused_fallback() {
+        if let Some(fallback) = self.tracker.unused_fallback() {
             return Some((fallback.clone(), Role::Fallback));
         }
         let role = if best.counts() {
@@ -479,21 +503,21 @@ impl FullPut {
     }
 }
 
-/// Whether it has stored the last round, by whatever ring.
-fn has_stored(seat: &Seat<Says>) -> bool {
-    seat.standing == Standing::Answered(Says::Stored)
+/// Returns whether the replica has stored the current round, under any ring.
+fn has_stored(state: &ReplicaState<Reply>) -> bool {
+    state.status == Status::Answered(Reply::Stored)
 }
 
-/// The same, and the ring in use names it.
-fn is_stored(seat: &Seat<Says>) -> bool {
-    seat.answer() == Some(&Says::Stored)
+/// Returns whether the replica has stored the current round and counts under the current ring.
+fn is_stored(state: &ReplicaState<Reply>) -> bool {
+    state.answer() == Some(&Reply::Stored)
 }
 
-fn word(says: &Says) -> ResultWord {
-    match says {
-        Says::Stored => ResultWord::Ok,
-        Says::Newer => ResultWord::Stale,
-        Says::Floor => ResultWord::Error("catching up".to_owned()),
+fn word(reply: &Reply) -> ResultWord {
+    match reply {
+        Reply::Stored => ResultWord::Ok,
+        Reply::Newer => ResultWord::Stale,
+        Reply::Floor => ResultWord::Error("catching up".to_owned()),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Quorum writes as short conversations: events on the left, the machine's effects on the right.
+//! Scripted tests of quorum writes. Each step feeds in an event and checks the rendered effects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ fn ring(epoch: u64) -> RingId {
     }
 }
 
-/// Places as letters, a capital one being down; then the fallbacks.
+/// Builds a preference list with one letter per node. Upper case means that the node is down.
 fn preflist(epoch: u64, places: &str, fallbacks: &str) -> Preflist {
     let name = |c: char| NodeName::from(c.to_ascii_lowercase().to_string());
     let place = |(replica, c): (u8, char)| Place {
@@ -50,7 +50,7 @@ fn stamp(time: u64) -> Stamp {
     }
 }
 
-struct Talk {
+struct Script {
     put: FullPut,
     clock: Clock,
     now_ms: u64,
@@ -68,15 +68,15 @@ fn outcome(decided: Result<PutOutcome, QuorumError>) -> String {
     }
 }
 
-impl Talk {
+impl Script {
     /// Node `a` coordinates.
-    fn of(policy: PutPolicy, places: &str, fallbacks: &str) -> Talk {
+    fn of(policy: PutPolicy, places: &str, fallbacks: &str) -> Script {
         let draft = Draft::Value {
             body: Bytes::from_static(b"x"),
             at_ms: None,
         };
         let preflist = preflist(1, places, fallbacks);
-        Talk {
+        Script {
             put: FullPut::new(policy, &preflist, draft, stamp(100), "a".into()),
             clock: Clock::new(9, 500),
             now_ms: 5000,
@@ -91,12 +91,12 @@ impl Talk {
     fn step(&mut self, event: Event) -> String {
         let mut effects = Effects::new();
         let decided = self.put.step(self.now_ms, event, &self.clock, &mut effects);
-        let mut said: Vec<String> = decided.map(outcome).into_iter().collect();
-        said.extend(effects.into_iter().map(|effect| self.told(effect)));
-        said.join(", ")
+        let mut output: Vec<String> = decided.map(outcome).into_iter().collect();
+        output.extend(effects.into_iter().map(|effect| self.render(effect)));
+        output.join(", ")
     }
 
-    fn told(&mut self, effect: Effect) -> String {
+    fn render(&mut self, effect: Effect) -> String {
         let list = |nodes: &[NodeName]| nodes.iter().map(NodeName::as_str).collect::<String>();
         match effect {
             Effect::Send {
@@ -132,8 +132,8 @@ impl Talk {
         asks[asks.len() - 1 - back]
     }
 
-    /// The node's answer to its last ask.
-    fn says(&mut self, node: &str, answer: Answer) -> String {
+    /// Delivers the node's reply to its latest request.
+    fn reply(&mut self, node: &str, answer: Answer) -> String {
         let ask = self.ask(node, 0);
         self.step(Event::Answer {
             node: node.into(),
@@ -143,11 +143,11 @@ impl Talk {
     }
 
     fn stored(&mut self, node: &str) -> String {
-        self.says(node, Answer::Stored)
+        self.reply(node, Answer::Stored)
     }
 
     fn refuses(&mut self, node: &str, refusal: Refusal) -> String {
-        self.says(node, Answer::Refused(refusal))
+        self.reply(node, Answer::Refused(refusal))
     }
 
     fn fails(&mut self, node: &str, maybe_applied: bool) -> String {
@@ -175,36 +175,33 @@ impl Talk {
     }
 }
 
-/// Lost without it: the plain put.
 #[test]
-fn two_of_three_are_enough_and_the_third_is_awaited() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "de");
+fn two_of_three_suffice_and_third_is_awaited() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "de");
     assert_eq!(t.put.next_tick_ms(), None);
     assert_eq!(t.begin(), "a@100, b@100, c@100");
     assert_eq!(t.put.next_tick_ms(), Some(6000));
     assert_eq!(t.stored("b"), "");
-    assert_eq!(t.stored("b"), "", "an answer counts once");
+    assert_eq!(t.stored("b"), "", "a reply counts once");
     assert_eq!(t.stored("a"), "ok@100 [a0:ok b1:ok]");
     assert_eq!(t.stored("c"), "end");
     assert_eq!((t.at(2000), t.put.next_tick_ms()), (String::new(), None));
 }
 
-/// Lost without it: n=3 w=3 fails on a single node, or the same disk is written three times.
 #[test]
-fn one_node_in_three_places_answers_once_for_all() {
-    let mut t = Talk::of(policy(3, 3, 3), "aaa", "");
+fn single_node_acknowledges_once_for_all_three_positions() {
+    let mut t = Script::of(policy(3, 3, 3), "aaa", "");
     assert_eq!(t.begin(), "a@100");
     assert_eq!(t.stored("a"), "ok@100 [a0:ok a1:ok a2:ok], end");
 }
 
-/// Lost without it: one node in two places acknowledges alone although another owner is up.
 #[test]
-fn as_many_distinct_nodes_as_there_were() {
-    let mut t = Talk::of(policy(3, 2, 0), "aab", "");
+fn quorum_requires_distinct_nodes_if_reachable() {
+    let mut t = Script::of(policy(3, 2, 0), "aab", "");
     assert_eq!(t.begin(), "a@100, b@100");
     assert_eq!(t.stored("a"), "");
     assert_eq!(t.stored("b"), "ok@100 [a0:ok a1:ok b2:ok], end");
-    let mut lost = Talk::of(policy(3, 2, 0), "aab", "");
+    let mut lost = Script::of(policy(3, 2, 0), "aab", "");
     lost.begin();
     lost.stored("a");
     let unknown = "UNKNOWN 1 of 2 answered; the write may have been applied";
@@ -212,28 +209,26 @@ fn as_many_distinct_nodes_as_there_were() {
         lost.lost("b", true).starts_with(unknown),
         "one of two nodes"
     );
-    let mut alone = Talk::of(policy(3, 2, 0), "aaB", "");
+    let mut alone = Script::of(policy(3, 2, 0), "aaB", "");
     assert_eq!(alone.begin(), "a@100 keys b");
     assert_eq!(alone.stored("a"), "ok@100 [a0:ok a1:ok], end");
 }
 
-/// Lost without it: a smaller n writes to owners that it was not to touch.
 #[test]
-fn a_smaller_n_narrows_to_the_first_places() {
-    let mut t = Talk::of(policy(1, 1, 1), "abc", "");
+fn smaller_n_uses_only_the_first_positions() {
+    let mut t = Script::of(policy(1, 1, 1), "abc", "");
     assert_eq!(t.begin(), "a@100");
     assert_eq!(t.stored("a"), "ok@100 [a0:ok], end");
 }
 
-/// Lost without it: an owner that is down misses the write for good.
 #[test]
-fn a_fallback_stands_in_and_keeps_the_hint() {
-    let mut t = Talk::of(policy(3, 3, 0), "aBc", "de");
+fn fallback_stores_hint_for_down_owner() {
+    let mut t = Script::of(policy(3, 3, 0), "aBc", "de");
     assert_eq!(t.begin(), "a@100, c@100, d@100 for b");
     assert_eq!(t.stored("a"), "");
     assert_eq!(t.stored("c"), "");
     assert_eq!(t.stored("d"), "ok@100 [a0:ok d1:ok c2:ok], end");
-    let mut dead = Talk::of(policy(3, 3, 0), "aBc", "de");
+    let mut dead = Script::of(policy(3, 3, 0), "aBc", "de");
     dead.begin();
     assert_eq!(
         dead.lost("d", true),
@@ -242,14 +237,13 @@ fn a_fallback_stands_in_and_keeps_the_hint() {
     );
 }
 
-/// Lost without it: on three nodes nothing is kept for the one that is down.
 #[test]
-fn without_a_fallback_an_owner_notes_the_key() {
-    let mut t = Talk::of(policy(3, 2, 0), "bCa", "");
-    assert_eq!(t.begin(), "b@100, a@100 keys c", "best the coordinator");
+fn owner_records_key_hint_if_there_is_no_fallback() {
+    let mut t = Script::of(policy(3, 2, 0), "bCa", "");
+    assert_eq!(t.begin(), "b@100, a@100 keys c", "prefers the coordinator");
     assert_eq!(t.stored("a"), "");
     assert_eq!(t.stored("b"), "ok@100 [b0:ok a2:ok], end");
-    let mut other = Talk::of(policy(3, 2, 0), "bcD", "");
+    let mut other = Script::of(policy(3, 2, 0), "bcD", "");
     assert_eq!(other.begin(), "b@100 keys d, c@100", "else the first owner");
     other.stored("c");
     assert_eq!(
@@ -258,19 +252,17 @@ fn without_a_fallback_an_owner_notes_the_key() {
     );
 }
 
-/// Lost without it: one fallback is left for two dead owners, and one of them gets no hint.
 #[test]
-fn a_copy_serves_all_owners_that_have_no_fallback_of_their_own() {
-    let mut t = Talk::of(policy(3, 2, 0), "aBC", "d");
+fn one_fallback_stores_hints_for_several_owners() {
+    let mut t = Script::of(policy(3, 2, 0), "aBC", "d");
     assert_eq!(t.begin(), "a@100, d@100 for bc");
     assert_eq!(t.stored("d"), "");
     assert_eq!(t.stored("a"), "ok@100 [a0:ok d1:ok], end");
 }
 
-/// Lost without it: something is written that can never be acknowledged.
 #[test]
-fn nothing_is_sent_when_too_few_are_there() {
-    let none = |policy, places, fallbacks| Talk::of(policy, places, fallbacks).begin();
+fn nothing_is_sent_if_quorum_is_unreachable() {
+    let none = |policy, places, fallbacks| Script::of(policy, places, fallbacks).begin();
     let reach = "replicas can be reached; nothing was sent, end";
     assert_eq!(
         none(policy(3, 3, 0), "abC", ""),
@@ -294,24 +286,22 @@ fn nothing_is_sent_when_too_few_are_there() {
     );
 }
 
-/// Lost without it: a fallback is taken for an owner where owners were asked for.
 #[test]
-fn only_owners_count_for_pw() {
-    let mut t = Talk::of(policy(3, 2, 2), "aBc", "d");
+fn only_owners_count_towards_pw() {
+    let mut t = Script::of(policy(3, 2, 2), "aBc", "d");
     t.begin();
     assert_eq!(t.stored("a"), "");
     assert_eq!(t.stored("d"), "");
     assert_eq!(t.stored("c"), "ok@100 [a0:ok d1:ok c2:ok], end");
 }
 
-/// Lost without it: a put that follows another loses to it because its node's clock is behind.
 #[test]
-fn a_refusal_restamps_and_asks_everyone_again() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+fn rejection_restamps_and_resends_to_all_replicas() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
     assert_eq!(t.stored("a"), "");
     assert_eq!(
-        t.says("b", Answer::Newer(stamp(500))),
+        t.reply("b", Answer::Newer(stamp(500))),
         "a@501, b@501, c@501"
     );
     let ask = t.ask("c", 1);
@@ -321,64 +311,60 @@ fn a_refusal_restamps_and_asks_everyone_again() {
         ask,
         answer,
     });
-    assert_eq!(late, "", "an answer for the older stamp counts for nothing");
+    assert_eq!(late, "", "a reply for the older timestamp is ignored");
     assert_eq!(t.stored("b"), "");
     assert_eq!(t.stored("c"), "ok@501 [b1:ok c2:ok]");
     assert_eq!(
-        t.says("a", Answer::Newer(stamp(900))),
+        t.reply("a", Answer::Newer(stamp(900))),
         "end",
-        "what it holds covers the write"
+        "the stored version covers the write"
     );
 }
 
-/// Lost without it: a retry that reaches a replica twice restamps for ever.
 #[test]
-fn holding_the_write_itself_is_having_stored_it() {
-    let mut t = Talk::of(policy(1, 1, 0), "a", "");
+fn replica_that_already_has_the_write_counts_as_stored() {
+    let mut t = Script::of(policy(1, 1, 0), "a", "");
     t.begin();
     assert_eq!(
-        t.says("a", Answer::Newer(stamp(100))),
+        t.reply("a", Answer::Newer(stamp(100))),
         "ok@100 [a0:ok], end"
     );
 }
 
-/// Lost without it: a put chases other writers for ever, or is called failed although it may win yet.
 #[test]
-fn four_rounds_are_enough() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+fn put_fails_as_unknown_after_four_restamps() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
     for round in 1..=4 {
         let time = 200 * round + 1;
-        let said = t.says("b", Answer::Newer(stamp(200 * round)));
-        assert_eq!(said, format!("a@{time}, b@{time}, c@{time}"));
+        let output = t.reply("b", Answer::Newer(stamp(200 * round)));
+        assert_eq!(output, format!("a@{time}, b@{time}, c@{time}"));
     }
     let unknown = "UNKNOWN 0 of 2 answered; the write may have been applied";
-    assert_eq!(t.says("b", Answer::Newer(stamp(9999))), unknown);
-    assert_eq!(t.stored("a"), "", "no fifth round, nor a second answer");
+    assert_eq!(t.reply("b", Answer::Newer(stamp(9999))), unknown);
+    assert_eq!(t.stored("a"), "", "no fifth round and no second result");
     assert_eq!(t.at(1000), "hint c at a primary, end");
 }
 
-/// Lost without it: a copy that takes nothing so old and holds nothing newer misses the write for good.
 #[test]
-fn a_floor_restamps_and_proves_nothing_held() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+fn watermark_rejection_restamps_and_needs_a_hint() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
     assert_eq!(
-        t.says("c", Answer::Floor(stamp(300))),
+        t.reply("c", Answer::Floor(stamp(300))),
         "a@301, b@301, c@301"
     );
     t.stored("a");
     assert_eq!(t.stored("b"), "ok@301 [a0:ok b1:ok]");
     assert_eq!(
-        t.says("c", Answer::Floor(stamp(400))),
+        t.reply("c", Answer::Floor(stamp(400))),
         "hint c at a primary, end"
     );
 }
 
-/// Lost without it: overload sets off fallbacks and hints, which are more load.
 #[test]
-fn the_busy_are_asked_again_with_longer_pauses() {
-    let mut t = Talk::of(policy(3, 3, 0), "abc", "de");
+fn busy_replica_is_retried_with_backoff_and_without_fallback() {
+    let mut t = Script::of(policy(3, 3, 0), "abc", "de");
     t.begin();
     t.stored("a");
     t.stored("c");
@@ -395,10 +381,9 @@ fn the_busy_are_asked_again_with_longer_pauses() {
     assert_eq!(t.stored("b"), "ok@100 [a0:ok b1:ok c2:ok], end");
 }
 
-/// Lost without it: BUSY is never told, or is told of a write that may be there.
 #[test]
-fn busy_to_the_end() {
-    let mut t = Talk::of(
+fn busy_is_returned_only_if_write_was_never_retried() {
+    let mut t = Script::of(
         PutPolicy {
             timeout_ms: 5,
             ..policy(1, 1, 0)
@@ -412,7 +397,7 @@ fn busy_to_the_end() {
         t.at(5),
         "BUSY 0 of 1 answered; the write was not applied, end"
     );
-    let mut twice = Talk::of(
+    let mut twice = Script::of(
         PutPolicy {
             timeout_ms: 15,
             ..policy(1, 1, 0)
@@ -428,14 +413,13 @@ fn busy_to_the_end() {
     assert_eq!(twice.at(15), format!("{unknown}, end"), "it was sent twice");
 }
 
-/// Lost without it: a request that was routed by an old ring fails, or counts who is an owner no more.
 #[test]
-fn a_newer_ring_re_routes_what_was_refused() {
-    let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+fn newer_ring_reroutes_rejected_requests() {
+    let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
     assert_eq!(t.stored("c"), "");
     assert_eq!(t.refuses("a", Refusal::NotOwner(ring(2))), "");
-    assert_eq!(t.lost("b", true), "", "a newer ring may still name others");
+    assert_eq!(t.lost("b", true), "", "a newer ring may add owners");
     assert_eq!(
         t.step(Event::Preflist(preflist(2, "bda", ""))),
         "a@100 keys b, d@100"
@@ -444,32 +428,30 @@ fn a_newer_ring_re_routes_what_was_refused() {
     assert_eq!(
         t.step(Event::Preflist(preflist(1, "abc", ""))),
         "",
-        "no way back"
+        "an older ring is ignored"
     );
     assert_eq!(
         t.stored("a"),
         "",
-        "c has stored it, but is an owner no more"
+        "c has stored it but is no longer an owner"
     );
     assert_eq!(t.stored("d"), "ok@100 [d1:ok a2:ok], end");
 }
 
-/// Lost without it: a put is acknowledged below one that was acknowledged before it began, by an owner that has taken over the
-/// place where that one lies.
+/// Verifies that a put cannot be acknowledged below an earlier put stored at a gained position.
 #[test]
-fn an_owner_of_more_places_is_asked_again() {
-    let mut t = Talk::of(policy(3, 2, 0), "bba", "");
+fn owner_that_gains_positions_is_sent_the_write_again() {
+    let mut t = Script::of(policy(3, 2, 0), "bba", "");
     t.begin();
     assert_eq!(t.stored("a"), "");
     let newer = t.step(Event::Preflist(preflist(2, "aba", "")));
     assert_eq!(newer, "a@100");
-    assert!(t.says("a", Answer::Newer(stamp(200))).starts_with("b@"));
+    assert!(t.reply("a", Answer::Newer(stamp(200))).starts_with("b@"));
 }
 
-/// Lost without it: a node that promoted a hint's keeper to owner takes the hint for its copy.
 #[test]
-fn a_fallback_that_becomes_an_owner_is_asked_for_a_copy() {
-    let mut t = Talk::of(policy(3, 3, 0), "abC", "d");
+fn fallback_that_becomes_owner_is_sent_the_write_again() {
+    let mut t = Script::of(policy(3, 3, 0), "abC", "d");
     assert_eq!(t.begin(), "a@100, b@100, d@100 for c");
     t.stored("a");
     t.stored("d");
@@ -478,14 +460,13 @@ fn a_fallback_that_becomes_an_owner_is_asked_for_a_copy() {
     assert_eq!(t.stored("d"), "ok@100 [a0:ok b1:ok d2:ok], end");
 }
 
-/// Lost without it: a write is called not applied that is on a disk or under way, or clients may never retry.
 #[test]
-fn not_applied_is_said_only_when_it_is_certain() {
+fn not_applied_is_reported_only_if_certain() {
     let last = |ends: &[&str]| {
-        let mut t = Talk::of(policy(3, 3, 0), "abc", "");
+        let mut t = Script::of(policy(3, 3, 0), "abc", "");
         t.begin();
         for (node, end) in ["a", "b", "c"].into_iter().zip(ends) {
-            let said = match *end {
+            let output = match *end {
                 "stored" => t.stored(node),
                 "unsent" => t.lost(node, false),
                 "sent" => t.lost(node, true),
@@ -494,8 +475,8 @@ fn not_applied_is_said_only_when_it_is_certain() {
                 "moved" => t.refuses(node, Refusal::NotOwner(ring(2))),
                 _ => String::new(),
             };
-            if !said.is_empty() {
-                return said;
+            if !output.is_empty() {
+                return output;
             }
         }
         t.at(1000)
@@ -520,12 +501,11 @@ fn not_applied_is_said_only_when_it_is_certain() {
     assert_eq!(last(&["stored", "moved", "silent"]), hinted);
 }
 
-/// Lost without it: clients of a cluster whose disks are full read that their write may have been applied, and not that the disks
-/// are full.
+/// Verifies that clients get a definite failure, and not UNKNOWN, when all disks are full.
 #[test]
-fn the_last_refusal_is_awaited_for_a_moment() {
+fn failed_put_waits_briefly_for_last_rejection() {
     let two_of_three = || {
-        let mut t = Talk::of(policy(3, 2, 0), "abc", "");
+        let mut t = Script::of(policy(3, 2, 0), "abc", "");
         t.begin();
         assert_eq!(t.fails("a", false), "");
         assert_eq!(t.fails("b", false), "");
@@ -539,38 +519,35 @@ fn the_last_refusal_is_awaited_for_a_moment() {
     assert_eq!(late.at(400), unknown);
 }
 
-/// Lost without it: an owner that falls silent after the answer never hears of the write.
 #[test]
-fn whoever_has_not_stored_it_in_the_end_gets_a_hint() {
-    let mut t = Talk::of(policy(3, 1, 0), "abc", "d");
+fn owner_that_misses_the_write_gets_a_hint() {
+    let mut t = Script::of(policy(3, 1, 0), "abc", "d");
     t.begin();
     assert_eq!(t.stored("b"), "ok@100 [b1:ok]");
     assert_eq!(
         t.lost("a", true),
         "hint a at d fallback",
-        "at once, at a node outside the row"
+        "immediately, on a fallback"
     );
     assert_eq!(t.at(999), "");
     assert_eq!(t.at(1000), "hint c at d fallback, end");
-    let mut three = Talk::of(policy(3, 2, 0), "abc", "");
+    let mut three = Script::of(policy(3, 2, 0), "abc", "");
     three.begin();
     three.stored("c");
     assert_eq!(three.stored("b"), "ok@100 [b1:ok c2:ok]");
     assert_eq!(three.fails("a", true), "hint a at b primary, end");
 }
 
-/// Lost without it: a hint that rode on a send counts although its keeper never stored it.
 #[test]
-fn a_hint_whose_keeper_failed_is_given_to_another() {
-    let mut t = Talk::of(policy(3, 1, 0), "abC", "");
+fn hint_moves_to_another_node_if_its_holder_fails() {
+    let mut t = Script::of(policy(3, 1, 0), "abC", "");
     assert_eq!(t.begin(), "a@100 keys c, b@100");
     assert_eq!(t.stored("b"), "ok@100 [b1:ok]");
     assert_eq!(t.lost("a", true), "hint ac at b primary, end");
 }
 
-/// Lost without it: a delete or a deadline is stamped as something else on its way.
 #[test]
-fn drafts_become_what_they_say() {
+fn drafts_produce_matching_objects() {
     let s = stamp(7);
     let body = Bytes::from_static(b"x");
     let value = Draft::Value {
@@ -596,17 +573,15 @@ fn drafts_become_what_they_say() {
     );
 }
 
-/// Lost without it: a deadline takes the place of that of an older value on a copy that never got the newer one; or it is
-/// never stored there, and a value of megabytes crosses the network for every EXPIRE.
 #[test]
-fn who_lacks_the_value_gets_it_with_the_deadline() {
+fn expiry_includes_value_only_for_replicas_that_lack_it() {
     let draft = Draft::Deadline {
         at_ms: Some(5),
         of: stamp(7),
         value: Object::value(stamp(7), Bytes::from_static(b"x")),
     };
     let deadline = |places: &str, fallbacks: &str| {
-        let mut t = Talk::of(policy(3, 2, 0), places, fallbacks);
+        let mut t = Script::of(policy(3, 2, 0), places, fallbacks);
         let preflist = preflist(1, places, fallbacks);
         t.put = FullPut::new(
             policy(3, 2, 0),
@@ -619,46 +594,45 @@ fn who_lacks_the_value_gets_it_with_the_deadline() {
     };
     let mut t = deadline("abc", "");
     assert_eq!(t.begin(), "a-100, b-100, c-100");
-    assert_eq!(t.says("b", Answer::Lacks), "b@7+100");
+    assert_eq!(t.reply("b", Answer::Lacks), "b@7+100");
     assert_eq!(t.stored("a"), "");
     assert_eq!(t.stored("b"), "ok@100 [a0:ok b1:ok]");
     assert_eq!(
-        t.says("c", Answer::Lacks),
+        t.reply("c", Answer::Lacks),
         "c@7+100",
-        "also after the answer"
+        "also after the result"
     );
     assert_eq!(
-        t.says("c", Answer::Lacks),
+        t.reply("c", Answer::Lacks),
         "hint c at a primary, end",
-        "but once"
+        "but only once"
     );
     let mut t = deadline("abC", "d");
     assert_eq!(t.begin(), "a-100, b-100, d@7+100 for c");
     assert!(
-        t.says("a", Answer::Newer(stamp(200)))
+        t.reply("a", Answer::Newer(stamp(200)))
             .starts_with("a-201, b-201, d@7+201")
     );
 }
 
-/// Lost without it: a field that one copy knows to be deleted is stored by a node that stands in for it, and the key is not read anew.
 #[test]
-fn what_is_dead_in_one_copy_is_stored_by_nobody_in_its_place() {
+fn element_of_deleted_version_is_not_sent_to_fallbacks() {
     let of = crate::object::Collection::Hash;
     let draft = Draft::Part {
         birth: Birth { time: 50, of },
         body: None,
     };
     let part = || {
-        let mut talk = Talk::of(policy(3, 2, 0), "abc", "de");
+        let mut script = Script::of(policy(3, 2, 0), "abc", "de");
         let preflist = preflist(1, "abc", "de");
         let (stamp, me) = (stamp(100), "a".into());
-        talk.put = FullPut::new(policy(3, 2, 0), &preflist, draft.clone(), stamp, me);
-        assert_eq!(talk.begin(), "a@100, b@100, c@100");
-        talk
+        script.put = FullPut::new(policy(3, 2, 0), &preflist, draft.clone(), stamp, me);
+        assert_eq!(script.begin(), "a@100, b@100, c@100");
+        script
     };
     let mut t = part();
     let unknown = "UNKNOWN 0 of 2 answered; the write may have been applied";
-    assert_eq!(t.says("c", Answer::Lacks), unknown);
+    assert_eq!(t.reply("c", Answer::Lacks), unknown);
     assert_eq!(
         (t.stored("a"), t.stored("b")),
         (String::new(), "end".to_owned())
@@ -668,17 +642,17 @@ fn what_is_dead_in_one_copy_is_stored_by_nobody_in_its_place() {
         (late.stored("a"), late.stored("b")),
         (String::new(), "ok@100 [a0:ok b1:ok]".to_owned())
     );
-    assert_eq!(late.says("c", Answer::Lacks), "end", "it lacks nothing");
+    assert_eq!(late.reply("c", Answer::Lacks), "end", "no hint is needed");
 }
 
-/// What the replicas of a random conversation know.
+/// The state of the replicas in a randomised test.
 #[derive(Default)]
 struct World {
-    /// Sends under way: to whom, in which capacity, which ask, which stamp, for whom else.
-    under_way: Vec<(NodeName, Role, Ask, Stamp, Vec<NodeName>)>,
-    /// Stored, as the machine was told: node, role, stamp.
-    told: BTreeSet<(NodeName, Role, Stamp)>,
-    /// Stored, told or not.
+    /// In-flight requests: destination, role, request ID, timestamp and hinted owners.
+    in_flight: Vec<(NodeName, Role, Ask, Stamp, Vec<NodeName>)>,
+    /// Writes acknowledged to the state machine: node, role and timestamp.
+    acknowledged: BTreeSet<(NodeName, Role, Stamp)>,
+    /// Writes stored, whether or not they were acknowledged.
     on_disk: BTreeSet<(NodeName, Role, Stamp)>,
     hinted: BTreeSet<(NodeName, Stamp)>,
     done: Vec<Result<PutOutcome, QuorumError>>,
@@ -692,7 +666,7 @@ impl World {
             .extend(put.step(now_ms, event, clock, &mut effects));
         let stamp = put.stamp;
         for effect in effects {
-            assert_eq!(self.finished, 0, "nothing comes after the end: {effect:?}");
+            assert_eq!(self.finished, 0, "effect after Finished: {effect:?}");
             match effect {
                 Effect::Send {
                     to,
@@ -700,7 +674,7 @@ impl World {
                     ask,
                     hint_for,
                     ..
-                } => self.under_way.push((to, role, ask, stamp, hint_for)),
+                } => self.in_flight.push((to, role, ask, stamp, hint_for)),
                 Effect::Hint { missing, .. } => {
                     let missing = missing.into_iter().map(|owner| (owner, stamp));
                     self.hinted.extend(missing);
@@ -710,9 +684,9 @@ impl World {
         }
     }
 
-    /// What becomes of the ask at `at`.
+    /// Completes the in-flight request at index `at`, and returns the resulting event.
     fn answer(&mut self, at: usize, kind: u8, ms: u64) -> Event {
-        let (node, role, ask, stamp, hint_for) = self.under_way.remove(at);
+        let (node, role, ask, stamp, hint_for) = self.in_flight.remove(at);
         let here = (node.clone(), role, stamp);
         let above = Stamp {
             time: ms * 50 + 7,
@@ -743,7 +717,7 @@ impl World {
             }
             _ => {
                 self.on_disk.insert(here.clone());
-                self.told.insert(here);
+                self.acknowledged.insert(here);
                 self.hinted
                     .extend(hint_for.into_iter().map(|owner| (owner, stamp)));
                 Answer::Stored
@@ -756,15 +730,16 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(3000))]
 
-    /// Lost without it: some order of events acknowledges a write that is not there, answers twice, says "not applied" of
-    /// a write on a disk, forgets an owner, or never ends.
+    /// Verifies that a put acknowledges only stored writes, returns exactly one result, never
+    /// reports a stored write as not applied, leaves a hint for every owner that missed it, and
+    /// terminates.
     #[test]
-    fn any_order_of_events_keeps_the_promises(
+    fn invariants_hold_for_any_event_order(
         places in "[abcABC][abcABC][abcABC]", fallbacks in "d?e?", next in "[abdABD][abdABD][abdABD]",
         w in 1..4u8, pw in 0..3u8,
         script in prop::collection::vec((0..12u8, any::<prop::sample::Index>(), 0..40u64), 0..40),
     ) {
-        // A node is up or down, in all its places.
+        // A node has the same liveness in all of its positions.
         let alike = |text: &str| -> String {
             let down = |c: char| text.contains(c.to_ascii_uppercase());
             text.chars().map(|c| if down(c) { c.to_ascii_uppercase() } else { c }).collect()
@@ -779,8 +754,8 @@ proptest! {
         let clock = Clock::new(9, 500);
         let mut world = World::default();
         let mut row = preflist(1, &alike(&places), "");
-        // What was said may be heard again.
-        let mut said: Vec<Event> = Vec::new();
+        // Earlier replies, which may be delivered again.
+        let mut output: Vec<Event> = Vec::new();
         let mut now_ms = 0;
         world.step(&mut put, now_ms, Event::Begin, &clock);
         for (kind, which, ms) in script {
@@ -794,12 +769,12 @@ proptest! {
                     }
                     Event::Preflist(preflist(2, &next, "e"))
                 }
-                11 if !said.is_empty() => said[which.index(said.len())].clone(),
-                _ if world.under_way.is_empty() => continue,
+                11 if !output.is_empty() => output[which.index(output.len())].clone(),
+                _ if world.in_flight.is_empty() => continue,
                 _ => {
-                    let at = which.index(world.under_way.len());
+                    let at = which.index(world.in_flight.len());
                     let event = world.answer(at, kind, ms);
-                    said.push(event.clone());
+                    output.push(event.clone());
                     event
                 }
             };
@@ -811,7 +786,7 @@ proptest! {
         match &world.done[0] {
             Ok(outcome) => {
                 let holds = |node: &NodeName, role| {
-                    world.told.contains(&(node.clone(), role, outcome.stamp))
+                    world.acknowledged.contains(&(node.clone(), role, outcome.stamp))
                 };
                 let good: Vec<_> = outcome.replicas.iter()
                     .filter(|r| r.result == ResultWord::Ok)
@@ -823,35 +798,34 @@ proptest! {
                 for place in &row.places {
                     let held = holds(&place.node, Role::Owner);
                     let hinted = world.hinted.contains(&(place.node.clone(), outcome.stamp));
-                    // Only a newer version held excuses: the machine knows, and this world does not.
-                    let newer = put.roster.seats_of(&place.node).any(|seat| seat.answer() == Some(&Says::Newer));
+                    // An owner that stores a newer version needs no hint. Only the state machine
+                    // tracks that.
+                    let newer = put.tracker.states_of(&place.node).any(|state| state.answer() == Some(&Reply::Newer));
                     prop_assert!(held || hinted || newer, "{} was forgotten", place.node);
                 }
             }
             Err(error) if !error.maybe_applied => {
-                prop_assert!(world.on_disk.is_empty(), "on disk, and said not to be");
-                prop_assert!(world.under_way.is_empty(), "in a message, and said not to be");
+                prop_assert!(world.on_disk.is_empty(), "reported as not applied, but stored");
+                prop_assert!(world.in_flight.is_empty(), "reported as not applied, but in flight");
             }
             Err(_) => {}
         }
     }
 }
 
-/// Lost without it: with one owner dead and another's disk full a write fails though others could keep it.
 #[test]
-fn fallbacks_stand_in_for_a_dead_owner_and_a_full_one() {
-    let mut t = Talk::of(policy(3, 2, 0), "abC", "de");
+fn fallbacks_replace_down_owner_and_full_owner() {
+    let mut t = Script::of(policy(3, 2, 0), "abC", "de");
     assert_eq!(t.begin(), "a@100, b@100, d@100 for c");
     assert_eq!(t.stored("a"), "");
     assert_eq!(t.fails("b", false), "e@100 for b");
     assert_eq!(t.stored("d"), "ok@100 [a0:ok b1:error: disk full d2:ok]");
 }
 
-/// Lost without it: a put that fails at once says of replicas that live that they were too slow.
 #[test]
-fn only_who_had_the_whole_time_is_a_timeout() {
+fn early_failure_does_not_report_pending_replicas_as_timeouts() {
     let words = |is_lost: bool| {
-        let mut t = Talk::of(policy(3, 3, 3), "abc", "");
+        let mut t = Script::of(policy(3, 3, 3), "abc", "");
         t.begin();
         if is_lost {
             assert_eq!(t.lost("c", false), "");

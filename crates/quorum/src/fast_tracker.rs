@@ -1,4 +1,4 @@
-//! The owners that a request asks on the fast path, and which of them have answered.
+//! Replica tracking for the fast path: the owners that are contacted, and which have replied.
 
 use std::sync::Arc;
 
@@ -6,27 +6,28 @@ use rkv_ring::{NodeName, Preflist};
 use smallvec::SmallVec;
 
 use crate::outcome::{ReplicaResult, Replicas, ResultWord};
-use crate::roster::{Ask, Awaited, chosen};
+use crate::roster::{Ask, Awaited, select_owners};
 use crate::tally::{Role, Tally};
 
-/// A row of which every owner is up.
+/// A replica set in which every owner is up.
 #[derive(Debug, Clone)]
-pub(crate) struct Row {
+pub(crate) struct FastTracker {
     preflist: Arc<Preflist>,
-    /// Of each place that takes part: the number of the ask that its node is sent, which are 1, 2, 3, ..., or 0 if it is
-    /// spared.
+    /// For each participating position, the ID of the request to its node (1, 2, 3, ...), or 0 if
+    /// the node is deferred.
     asks: SmallVec<[u8; 8]>,
-    /// How many nodes are asked.
+    /// Number of nodes contacted.
     nodes: u8,
-    /// The asks that were answered, in that order.
+    /// The IDs of the completed requests, in order of completion.
     answered: SmallVec<[u8; 8]>,
-    /// What those answers count for.
+    /// The quorum counts of those replies.
     tally: Tally,
 }
 
-impl Row {
-    /// The first `n` places, if there are so many, all of them are up, and there is time to ask them.
-    pub(crate) fn of(preflist: &Arc<Preflist>, n: u8, timeout_ms: u64) -> Option<Row> {
+impl FastTracker {
+    /// Tracks the first `n` positions. Returns `None` if there are fewer, if any owner is down, or
+    /// if the timeout is zero.
+    pub(crate) fn of(preflist: &Arc<Preflist>, n: u8, timeout_ms: u64) -> Option<FastTracker> {
         let places = preflist.places.get(..usize::from(n))?;
         if timeout_ms == 0 || !places.iter().all(|place| place.up) {
             return None;
@@ -39,7 +40,7 @@ impl Row {
             asks.push(known.map_or(nodes + 1, |at| asks[at]));
             nodes += u8::from(known.is_none());
         }
-        Some(Row {
+        Some(FastTracker {
             preflist: preflist.clone(),
             asks,
             nodes,
@@ -48,12 +49,12 @@ impl Row {
         })
     }
 
-    /// Keeps only as many nodes as can make `needed`: see [`crate::Get::spare`].
+    /// Keeps only as many nodes as are required to reach `needed`. See [`crate::Get::spare`].
     pub(crate) fn spare(&mut self, needed: &Tally, first: &NodeName, turn: usize) {
         let owners: SmallVec<[(&NodeName, usize); 3]> = (1..=self.nodes)
             .filter_map(|ask| self.asked(Ask(u32::from(ask))))
             .collect();
-        let chosen = chosen(&owners, needed, first, turn, |_| false);
+        let chosen = select_owners(&owners, needed, first, turn, |_| false);
         drop(owners);
         self.nodes = 0;
         let numbers = chosen.into_iter().map(|is_chosen| {
@@ -66,12 +67,12 @@ impl Row {
         }
     }
 
-    /// Whether an owner is not asked.
+    /// Returns whether any owner is deferred.
     pub(crate) fn is_sparing(&self) -> bool {
         self.asks.contains(&0)
     }
 
-    /// Who is asked, in this order.
+    /// Returns the requests to send, in order.
     pub(crate) fn asks(&self) -> impl Iterator<Item = (&NodeName, Ask)> {
         let mut last = 0;
         let places = self.preflist.places.iter().zip(&self.asks);
@@ -86,12 +87,12 @@ impl Row {
         &self.preflist
     }
 
-    /// How many nodes are asked.
+    /// Returns the number of nodes contacted.
     pub(crate) fn nodes(&self) -> usize {
         usize::from(self.nodes)
     }
 
-    /// Who is sent this ask, and in how many places.
+    /// Returns the destination of `ask` and the number of positions that it holds.
     fn asked(&self, ask: Ask) -> Option<(&NodeName, usize)> {
         let places = self.preflist.places.iter().zip(&self.asks);
         let mut asked = places.filter(|(_, it)| **it != 0 && u32::from(**it) == ask.0);
@@ -99,13 +100,13 @@ impl Row {
         Some((&first.node, 1 + asked.count()))
     }
 
-    /// The asks that have no answer yet.
+    /// Returns the requests that are awaiting a reply.
     pub(crate) fn awaited(&self) -> Awaited<'_> {
         let is_open = |ask: &Ask| !self.answered.contains(&(ask.0 as u8));
         self.asks().filter(|(_, ask)| is_open(ask)).collect()
     }
 
-    /// Counts an answer. False: it was not awaited, and counts for nothing.
+    /// Counts a reply. Returns `false`, and ignores the reply, if it was not awaited.
     pub(crate) fn count(&mut self, node: &NodeName, ask: Ask) -> bool {
         match self.asked(ask) {
             Some((asked, places)) if asked == node && !self.answered.contains(&(ask.0 as u8)) => {
@@ -117,23 +118,23 @@ impl Row {
         }
     }
 
-    /// Who has answered, in that order.
+    /// Returns the completed requests, in order of completion.
     pub(crate) fn answered(&self) -> impl Iterator<Item = (NodeName, Ask)> {
         let asks = self.answered.iter().map(|ask| Ask(u32::from(*ask)));
         asks.filter_map(|ask| Some((self.asked(ask)?.0.clone(), ask)))
     }
 
-    /// What the answers count for.
+    /// Returns the quorum counts of the replies so far.
     pub(crate) fn tally(&self) -> &Tally {
         &self.tally
     }
 
-    /// Whether every ask has its answer.
+    /// Returns whether every request has received its reply.
     pub(crate) fn is_complete(&self) -> bool {
         self.answered.len() == self.nodes()
     }
 
-    /// The result of each place whose node has answered, when all have answered the same.
+    /// Returns `word` as the result of each position whose node has replied.
     pub(crate) fn results(&self, word: &ResultWord) -> Replicas {
         let places = self.preflist.places.iter().zip(&self.asks);
         let answered = places.filter(|(_, ask)| self.answered.contains(ask));

@@ -1,10 +1,10 @@
-//! Strings in parts: numbers that are counted at several nodes, on copies beside a plain model.
+//! Tests of multi-element strings: replicated counters compared with a sequential model.
 
 use super::*;
 
 const TEXT: Collection = Collection::Text;
 
-/// A number and when it ends; none: the key is not there.
+/// A counter's value and expiry time. `None` if the key does not exist.
 type Number = Option<(i64, Option<u64>)>;
 
 fn number_of(body: &[u8]) -> i64 {
@@ -15,7 +15,7 @@ fn bytes_of(number: i64) -> Bytes {
     Bytes::copy_from_slice(&number.to_be_bytes())
 }
 
-impl Life {
+impl Simulation {
     fn number(&mut self) -> Number {
         let (read, now_ms) = (self.read(), self.now_ms);
         let head = read.head?;
@@ -34,7 +34,7 @@ impl Life {
         is_there.then(|| (sum, version.ends_ms()))
     }
 
-    /// INCRBY: a node writes its own part alone, the sum of all that it has added.
+    /// Performs INCRBY. A node writes only its own element, which holds the sum of its increments.
     fn count(&mut self, by: usize, more: i64) {
         loop {
             let (read, now_ms) = (self.read(), self.now_ms);
@@ -63,7 +63,7 @@ impl Life {
         }
     }
 
-    /// EXPIRE or PERSIST of what is there.
+    /// Performs EXPIRE or PERSIST on an existing counter.
     fn end_number(&mut self, by: usize, at_ms: Option<u64>) {
         let Some(head) = self.read().head else { return };
         let of = head.version().ending().unwrap();
@@ -73,62 +73,59 @@ impl Life {
     }
 }
 
-/// Lost without it: counts are lost or counted twice as soon as messages are late and clocks apart, or a counter loses its deadline with the
-/// first INCR.
 #[test]
-fn any_two_copies_count_as_a_plain_model() {
+fn counter_matches_sequential_model() {
     for seed in 0..6_000 {
-        let mut life = Life {
-            copies: Default::default(),
+        let mut sim = Simulation {
+            replicas: Default::default(),
             late: Vec::new(),
             random: seed,
             now_ms: 1_000,
             clocks: [100, 200, 5_000],
         };
-        let mut plain: Number = None;
+        let mut model: Number = None;
         for step in 0..40 {
-            let (by, value) = (life.draw(3) as usize, life.draw(200));
-            let soon = Some(life.now_ms + value / 8);
+            let (by, value) = (sim.random_below(3) as usize, sim.random_below(200));
+            let soon = Some(sim.now_ms + value / 8);
             let number = value as i64 - 50;
-            match life.draw(12) {
+            match sim.random_below(12) {
                 0..7 => {
-                    life.count(by, number);
-                    let (sum, ends_ms) = plain.unwrap_or_default();
-                    plain = Some((sum + number, ends_ms));
+                    sim.count(by, number);
+                    let (sum, ends_ms) = model.unwrap_or_default();
+                    model = Some((sum + number, ends_ms));
                 }
                 7 => {
-                    life.put(by, 0, None, |stamp| Object::value(stamp, bytes_of(number)));
-                    plain = Some((number, None));
+                    sim.put(by, 0, None, |stamp| Object::value(stamp, bytes_of(number)));
+                    model = Some((number, None));
                 }
                 8 => {
-                    let until = life.now_ms + value / 8;
+                    let until = sim.now_ms + value / 8;
                     let make = |stamp| Object::value_until(stamp, bytes_of(number), until);
-                    life.put(by, 0, None, make);
-                    plain = Some((number, soon));
+                    sim.put(by, 0, None, make);
+                    model = Some((number, soon));
                 }
                 9 => {
-                    life.put(by, 0, None, Object::tombstone);
-                    plain = None;
+                    sim.put(by, 0, None, Object::tombstone);
+                    model = None;
                 }
-                10 if plain.is_some() => {
+                10 if model.is_some() => {
                     let at_ms = soon.filter(|_| value % 4 > 0);
-                    life.end_number(by, at_ms);
-                    plain = plain.map(|(sum, _)| (sum, at_ms));
+                    sim.end_number(by, at_ms);
+                    model = model.map(|(sum, _)| (sum, at_ms));
                 }
-                10 => life.clocks[by] += value,
-                _ => life.now_ms += value / 8,
+                10 => sim.clocks[by] += value,
+                _ => sim.now_ms += value / 8,
             }
-            life.arrive();
-            let has_ended = |ends_ms: Option<u64>| ends_ms.is_some_and(|at| at <= life.now_ms);
-            plain = plain.filter(|(_, ends_ms)| !has_ended(*ends_ms));
-            assert_eq!(life.number(), plain, "seed {seed}, step {step}");
+            sim.arrive();
+            let has_ended = |ends_ms: Option<u64>| ends_ms.is_some_and(|at| at <= sim.now_ms);
+            model = model.filter(|(_, ends_ms)| !has_ended(*ends_ms));
+            assert_eq!(sim.number(), model, "seed {seed}, step {step}");
         }
     }
 }
 
-/// Lost without it: who reads a counter that was deleted or set anew adds what was counted before.
 #[test]
-fn what_is_set_takes_the_place_of_all_parts() {
+fn set_replaces_all_counter_elements() {
     let value = Object::value_until(at(3), bytes_of(7), 50);
     let counted = merged(&value, &value.begun_above(at(5)));
     let version = counted.version();
@@ -147,7 +144,7 @@ fn what_is_set_takes_the_place_of_all_parts() {
     );
     let set = merged(&counted, &Object::value(at(8), bytes_of(2)));
     assert!(set.version().is_live(60) && !set.version().holds(part(5, 9).version(), 0));
-    // What ended is beneath nothing that is begun later.
+    // An expired value does not become the base value of a later counter.
     let later = Object::birth(TEXT, at(9), version.all_seen());
     let later = merged(&counted, &later);
     assert_eq!(

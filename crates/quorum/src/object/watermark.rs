@@ -1,8 +1,9 @@
-//! Applies a keyspace's floor to an object.
+//! Applies a keyspace's flush watermark ("floor") to an object.
 //!
-//! A value written at or below the floor is deleted, and so is a deadline that belongs to such a value. A deadline for a
-//! later value that has not arrived yet is kept, without the old value. Of a collection it is one more floor for births: a part
-//! goes with the birth that it names.
+//! A value written at or below the watermark is deleted, and so is an expiry that belongs to it. An
+//! expiry for a later value that has not arrived yet is kept, without the old value. For a
+//! collection, the flush watermark acts as a second delete watermark: an element is deleted
+//! together with the collection version that it was written under.
 
 use bytes::Bytes;
 
@@ -11,7 +12,7 @@ use super::{Kind, Object, Version};
 use crate::clock::Stamp;
 
 impl Version {
-    /// What is left above the hybrid time `floor`.
+    /// Returns the registers above the hybrid time `floor`, or `None` if there are none.
     pub fn above(&self, floor: u64) -> Option<Version> {
         let birth = self.birth().filter(|birth| birth.time > floor);
         if self.is_part() {
@@ -25,7 +26,8 @@ impl Version {
         (left != Version::default()).then_some(left)
     }
 
-    /// The highest hybrid time that it names: a floor there leaves nothing.
+    /// Returns the highest hybrid time in any register. A watermark at that time deletes
+    /// everything.
     pub fn newest(&self) -> u64 {
         let value = self.value.map(|(stamp, _)| stamp.time);
         let deadline = self.deadline.map(|d| d.stamp.time.max(d.of.time));
@@ -35,7 +37,7 @@ impl Version {
 }
 
 impl Object {
-    /// What is left above the hybrid time `floor`.
+    /// Returns the registers above the hybrid time `floor`, or `None` if there are none.
     pub fn above(mut self, floor: u64) -> Option<Object> {
         self.version = self.version.above(floor)?;
         if self.version.value.is_none() {
@@ -44,7 +46,7 @@ impl Object {
         Some(self)
     }
 
-    /// What is left of an encoded object above `floor`. Bytes that are no object are left as they are.
+    /// Applies [`Object::above`] to an encoded object. Invalid encodings are returned unchanged.
     pub fn cut(encoded: &Bytes, floor: u64) -> Option<Bytes> {
         let Ok(version) = Version::peek(encoded) else {
             return Some(encoded.clone());
@@ -56,8 +58,9 @@ impl Object {
         object.above(floor).map(|left| Bytes::from(left.encode()))
     }
 
-    /// The same value written at `stamp`, if it was written at or below `floor`: for data that the floor was never meant
-    /// for. `None`: nothing of it can be read, so nothing is to be lifted.
+    /// Restamps an encoded object with `stamp` if it was written at or below `floor`. This
+    /// preserves data that the flush did not apply to, such as that of a joining node. Returns
+    /// `None` if there is no readable value to preserve.
     pub fn lifted(encoded: &Bytes, floor: u64, stamp: Stamp) -> Option<Bytes> {
         let mut object = Object::decode(encoded.clone()).ok()?;
         if object.version.is_part() || object.version.collection().is_some() {
@@ -80,7 +83,8 @@ impl Object {
         Some(Bytes::from(object.encode()))
     }
 
-    /// Births at or below the floor become one, at the time of `stamp`. Of a head nothing else is kept that lies there.
+    /// Maps all collection versions at or below `floor` to one version at the time of `stamp`. A
+    /// metadata record loses its value register.
     fn lifted_with_birth(mut self, floor: u64, stamp: Stamp) -> Option<Bytes> {
         let is_part = self.version.is_part();
         if is_part && self.version.kind() != Some(Kind::Value) {
@@ -127,9 +131,8 @@ mod tests {
         Some(Object::decode(left).unwrap())
     }
 
-    /// Lost without it: a flush leaves what it should kill, or kills what was written after it.
     #[test]
-    fn values_at_or_below_the_floor_are_dead() {
+    fn values_at_or_below_watermark_are_deleted() {
         let value = Object::value(at(5), Bytes::from("v"));
         assert_eq!(cut(&value, 4), Some(value.clone()));
         assert_eq!(cut(&value, 5), None);
@@ -142,9 +145,8 @@ mod tests {
         assert_eq!(until.version().newest(), 5);
     }
 
-    /// Lost without it: a flush takes the deadline of a value written after it, which then lives for ever.
     #[test]
-    fn a_deadline_lives_as_long_as_the_value_that_it_is_for() {
+    fn expiry_is_flushed_only_with_its_value() {
         let deadline = Deadline {
             at_ms: Some(99),
             stamp: at(9),
@@ -157,7 +159,7 @@ mod tests {
         assert_eq!(
             cut(&early, 7),
             None,
-            "also its own stamp is no reason to stay"
+            "the expiry's own timestamp does not keep it"
         );
         assert_eq!(cut(&Object::deadline(deadline), 7), None);
         assert_eq!(
@@ -166,9 +168,9 @@ mod tests {
         );
     }
 
-    /// Lost without it: a node that joins with data older than the cluster's last flush loses it, or its deadlines.
+    /// Verifies that a joining node keeps data that is older than the cluster's last flush.
     #[test]
-    fn what_the_floor_was_not_meant_for_is_lifted_above_it() {
+    fn restamping_preserves_value_and_expiry_above_watermark() {
         let old = Bytes::from(Object::value_until(at(5), Bytes::from("v"), 99).encode());
         let lifted = Object::lifted(&old, 7, at(8)).unwrap();
         let object = Object::decode(lifted).unwrap();
@@ -178,9 +180,8 @@ mod tests {
         assert_eq!(Object::lifted(&deleted, 7, at(8)), None);
     }
 
-    /// Lost without it: FLUSHALL leaves fields behind that a later hash of the same key has again, or a node that joins loses its hashes.
     #[test]
-    fn a_part_goes_with_the_birth_that_it_names() {
+    fn element_is_flushed_and_restamped_with_its_collection_version() {
         let head = Object::birth(Collection::Hash, at(5), None);
         let birth = head.version().birth().unwrap();
         let part = |stamp| Object::part(birth, at(stamp), Some(Bytes::from("v")));
