@@ -1,58 +1,58 @@
-//! Boot numbers: which of two starts of a data folder came later.
+//! Boot IDs, which order the boots of one data directory.
 //!
-//! A boot number is a count of starts and some random bits, those of this start and of the one before. A folder that was
-//! restored from a backup counts on from where it stood, so its next start may have a count that others have seen already;
-//! the random bits tell the two apart.
+//! A boot ID consists of a boot counter and two random nonces, one for this boot and one for the
+//! previous boot. A directory restored from a backup resumes counting at the old value, so it may
+//! repeat a count that peers have already seen. The nonces tell the two histories apart.
 
-/// How many bits are drawn.
-const DRAWN_BITS: u32 = 16;
+/// Width of each nonce in bits.
+const NONCE_BITS: u32 = 16;
 
-/// The number of the start after the one numbered `before`; 0: there was none.
+/// Returns the boot ID that follows `before`, which is 0 on the first boot. `drawn` is a random
+/// nonce.
 pub fn next(before: u64, drawn: u16) -> u64 {
-    (count(before) + 1) << (2 * DRAWN_BITS) | drawn_at(before) << DRAWN_BITS | u64::from(drawn)
+    (count(before) + 1) << (2 * NONCE_BITS) | nonce(before) << NONCE_BITS | u64::from(drawn)
 }
 
-/// How many starts there were with the one numbered `boot`.
+/// Returns the number of boots up to and including `boot`.
 pub fn count(boot: u64) -> u64 {
-    boot >> (2 * DRAWN_BITS)
+    boot >> (2 * NONCE_BITS)
 }
 
-/// Whether the start numbered `boot` cannot have come after the one numbered `seen`, of the same folder.
+/// Returns whether `boot` cannot be a successor of `seen`, another boot ID of the same data
+/// directory. A boot ID is not outdated relative to itself.
 pub fn is_outdated(boot: u64, seen: u64) -> bool {
     let is_next = count(boot) == count(seen) + 1;
-    let follows = drawn_before(boot) == drawn_at(seen);
+    let follows = previous_nonce(boot) == nonce(seen);
     boot != seen && (count(boot) <= count(seen) || (is_next && !follows))
 }
 
-fn drawn_at(boot: u64) -> u64 {
-    boot & ((1 << DRAWN_BITS) - 1)
+fn nonce(boot: u64) -> u64 {
+    boot & ((1 << NONCE_BITS) - 1)
 }
 
-fn drawn_before(boot: u64) -> u64 {
-    drawn_at(boot >> DRAWN_BITS)
+fn previous_nonce(boot: u64) -> u64 {
+    nonce(boot >> NONCE_BITS)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Lost without it: a disk that was put back is taken for the latest, if it was saved just one start ago.
     #[test]
-    fn a_start_that_was_counted_twice_is_outdated() {
+    fn repeated_boot_count_is_outdated() {
         let saved = next(next(0, 7), 9);
         assert_eq!(count(saved), 2);
-        let (latest, put_back) = (next(saved, 3), next(saved, 50_000));
-        assert!(is_outdated(put_back, latest) && is_outdated(saved, latest));
+        let (latest, restored) = (next(saved, 3), next(saved, 50_000));
+        assert!(is_outdated(restored, latest) && is_outdated(saved, latest));
         assert!(!is_outdated(latest, saved) && !is_outdated(latest, latest));
-        assert!(is_outdated(put_back, next(latest, 0)));
+        assert!(is_outdated(restored, next(latest, 0)));
     }
 
-    /// Lost without it: a disk that was put back is taken for the latest, if nobody was there at its first start.
     #[test]
-    fn a_start_that_follows_one_counted_twice_is_outdated() {
+    fn successor_of_repeated_boot_count_is_outdated() {
         let saved = next(0, 7);
-        let (latest, put_back) = (next(saved, 3), next(saved, 50_000));
-        assert!(is_outdated(next(put_back, 8), latest));
+        let (latest, restored) = (next(saved, 3), next(saved, 50_000));
+        assert!(is_outdated(next(restored, 8), latest));
         assert!(!is_outdated(next(latest, 8), latest));
         assert!(!is_outdated(next(next(latest, 8), 9), latest));
     }

@@ -1,4 +1,4 @@
-//! The changes that an operator can stage: of membership, and of the number of partitions.
+//! The changes that an operator can stage: membership, weights, zones and the partition count.
 
 use std::fmt;
 
@@ -7,70 +7,73 @@ use serde::{Deserialize, Serialize};
 use crate::member::{Incarnation, Member, NodeName};
 use crate::slot::PartitionCount;
 
-/// A change that an operator staged and nobody committed yet.
+/// A change that is staged but not yet committed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case")]
 pub enum Change {
-    /// `node` (listed as joining) becomes a full member.
+    /// `node`, which is listed as joining, becomes a full member.
     Join {
-        /// Who.
+        /// The affected node.
         node: NodeName,
     },
-    /// `node`, whose old folder is gone, becomes a member again in the life of its new one: it keeps its places and is
-    /// refilled from the others.
+    /// `node` has lost its data directory and rejoins with a new incarnation. It keeps its replica
+    /// positions, and its replicas are rebuilt from the other owners.
     Rejoin {
-        /// Who.
+        /// The affected node.
         node: NodeName,
-        /// How it is listed from then on.
+        /// The new member entry.
         #[serde(with = "packed")]
         member: Box<Member>,
     },
-    /// `node` hands off everything and goes.
+    /// `node` hands off all of its replicas and leaves.
     Leave {
-        /// Who.
+        /// The affected node.
         node: NodeName,
     },
-    /// `node` is a member no more at once; its copies are lost, and others are filled from those that are left.
+    /// `node` is removed without handoff. Its replicas are rebuilt on other nodes from the
+    /// remaining owners.
     Remove {
-        /// Who.
+        /// The affected node.
         node: NodeName,
     },
-    /// `node` hands off everything to `with` and goes.
+    /// `node` hands off all of its replicas to `with` and leaves.
     Replace {
-        /// Who.
+        /// The affected node.
         node: NodeName,
-        /// Who is joining and gets its copies.
+        /// The replacement node, which must be joining.
         with: NodeName,
     },
-    /// `node` is a member no more at once, and `with` takes its places, filled from the copies that are left.
+    /// `node` is removed without handoff. `with` takes its positions and rebuilds the replicas from
+    /// the remaining owners.
     ForceReplace {
-        /// Who.
+        /// The affected node.
         node: NodeName,
-        /// Who is joining and gets its places.
+        /// The replacement node, which must be joining.
         with: NodeName,
     },
-    /// `node` gets another share of the copies.
+    /// Changes the weight of `node`.
     Weight {
-        /// Whose.
+        /// The affected node.
         node: NodeName,
-        /// Relative to the others'; finite and above 0.
+        /// The new weight, relative to the other members. Finite and greater than 0.
         weight: f64,
     },
-    /// `node` stands in another failure domain.
+    /// Changes the failure domain of `node`.
     Zone {
-        /// Whose.
+        /// The affected node.
         node: NodeName,
-        /// Which; none: in that of all who name none.
+        /// The new zone. `None` is the implicit zone shared by all members without one.
         zone: Option<String>,
     },
-    /// There are to be so many partitions.
+    /// Changes the number of partitions.
     Resize {
-        /// How many.
+        /// The new number of partitions.
         partitions: PartitionCount,
     },
 }
 
-/// A member as bytes of their own: the number of its life is longer than a tagged value may hold.
+/// Serializes a member as nested bytes, because serde's internally tagged enums cannot contain the
+/// 128-bit incarnation.
 mod packed {
     use std::fmt;
 
@@ -101,10 +104,10 @@ mod packed {
     }
 }
 
-/// What a change is about: of one kind at most one is staged for a node.
+/// The category of a change. At most one change of each category is staged per node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
-    /// Whether it is a member.
+    /// Joining, leaving, removal or replacement.
     Membership,
     Weight,
     Zone,
@@ -112,7 +115,7 @@ pub(crate) enum Kind {
 }
 
 impl Change {
-    /// The node that the change is about; `None`: it is about the whole ring.
+    /// Returns the affected node, or `None` if the change applies to the whole ring.
     pub fn node(&self) -> Option<&NodeName> {
         match self {
             Change::Join { node }
@@ -127,7 +130,7 @@ impl Change {
         }
     }
 
-    /// Who takes the node's place, if somebody is named for it.
+    /// Returns the replacement node, if the change names one.
     pub fn replacement(&self) -> Option<&NodeName> {
         match self {
             Change::Replace { with, .. } | Change::ForceReplace { with, .. } => Some(with),
@@ -135,7 +138,7 @@ impl Change {
         }
     }
 
-    /// Who goes without handing off what it has, in the life that is listed.
+    /// Returns the node whose currently listed incarnation is removed without handoff, if any.
     pub fn lost(&self) -> Option<&NodeName> {
         match self {
             Change::Remove { node }
@@ -175,13 +178,13 @@ impl fmt::Display for Change {
     }
 }
 
-/// A life that is a member no more, though it may not know.
+/// An incarnation that was removed from the cluster, possibly without its knowledge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Removed {
-    /// The name that it had.
+    /// The node's name.
     pub node: NodeName,
-    /// The life of its data folder.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// When, in unix milliseconds.
+    /// The time of removal in Unix milliseconds.
     pub at_ms: u64,
 }

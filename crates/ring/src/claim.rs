@@ -1,14 +1,14 @@
 //! Assigns partitions to members.
 //!
-//! Claim is pure and deterministic, and keeps these rules in this order, an earlier one never given up for a later:
+//! Claim is pure and deterministic. It follows these rules, in order of priority:
 //!
-//! 1. the nodes of a row are distinct where there are N nodes; with fewer, all of them stand in every row;
-//! 2. each node holds its share of copies by weight, rounded down or up (`quota`);
-//! 3. the zones of a row are distinct as far as that allows (`quota::Zones`);
-//! 4. each node is first replica of its share of partitions, rounded down or up (`order`);
-//! 5. as few copies as possible move (`assign`).
+//! 1. A replica set consists of N distinct nodes, or of all nodes if there are fewer than N.
+//! 2. Each node holds its weighted share of the replicas, rounded down or up (`quota`).
+//! 3. A replica set spans as many zones as rules 1 and 2 allow (`quota::Zones`).
+//! 4. Each node is the first replica of its share of the partitions, rounded down or up (`order`).
+//! 5. As few replicas as possible move (`assign`).
 //!
-//! `ALGORITHM.md` has the argument why all five can be had at once.
+//! `ALGORITHM.md` shows why all five can be satisfied together.
 
 use crate::member::NodeName;
 use crate::ring::Row;
@@ -22,23 +22,25 @@ mod quota;
 
 use quota::{Quotas, Zones};
 
-/// A member as claim sees it.
+/// A member, as input to [`claim`].
 #[derive(Debug, Clone, PartialEq)]
 pub struct Claimable {
-    /// Who.
+    /// The node's name.
     pub name: NodeName,
-    /// Its failure domain; members without one count as standing in one together.
+    /// Its failure domain. All members without one share an implicit zone.
     pub zone: Option<String>,
-    /// Its share of copies relative to the others.
+    /// Its share of the replicas, relative to the other members.
     pub weight: f64,
-    /// Whether it keeps exactly the copies it has: a member that is down can neither give nor take.
+    /// Whether it keeps exactly its current replicas. A member that is down can neither send nor
+    /// receive a handoff.
     pub fixed: bool,
 }
 
-/// Who should own each partition: Q rows of N, first replica first.
+/// Returns the target ownership: Q replica sets of N nodes each, first replica first. The sets are
+/// empty if `nodes` is empty.
 ///
-/// `current` are the owners now, a row for each partition, the most wanted first; who is not among `nodes` is ignored,
-/// and a row may name more than N nodes when more hold a copy. Gives empty rows when `nodes` is empty.
+/// `current` lists the nodes that hold each partition now, most preferred first. Names that are not
+/// in `nodes` are ignored. An entry may list more than N nodes if more hold a replica.
 pub fn claim(
     partitions: PartitionCount,
     replicas: u8,
@@ -54,17 +56,17 @@ pub fn claim(
         .collect()
 }
 
-/// A node by its place in name order.
+/// A node's index in name order.
 type Node = usize;
 
-/// What all steps of claim look at.
+/// The input shared by all steps of claim.
 struct Problem<'a> {
-    /// By name, each once.
+    /// Sorted by name and deduplicated.
     nodes: Vec<&'a Claimable>,
     replicas: usize,
-    /// Distinct nodes in each row: N, or all nodes when there are fewer.
+    /// Number of distinct nodes per replica set: N, or the number of nodes if that is smaller.
     distinct: usize,
-    /// For each partition: the nodes that have a copy now, each once.
+    /// For each partition, the distinct nodes that currently hold a replica.
     had: Vec<Vec<Node>>,
     quotas: Quotas,
     zones: Zones,
@@ -113,7 +115,7 @@ impl<'a> Problem<'a> {
     }
 }
 
-/// The nodes of `row` that are among the sorted `names`, each once.
+/// Returns the deduplicated indexes of the nodes of `row` that appear in the sorted `names`.
 fn known(row: &Row, names: &[NodeName]) -> Vec<Node> {
     let mut nodes = Vec::with_capacity(row.len());
     for node in row.iter().filter_map(|name| names.binary_search(name).ok()) {

@@ -1,10 +1,11 @@
-//! Paxos: who may write the next epoch, and when it is decided.
+//! Paxos rules: which node may propose the next ring, and when a ring is chosen.
 //!
-//! Paxos (Lamport, "Paxos made simple"), one decree an epoch: the decree after ring e is decided by a majority of e's
-//! electorate, and its value is ring e+1. Round 0 belongs to the claimant that e names: nobody can have promised or
-//! accepted anything below it, so the claimant skips the first phase, and pays for that by proposing one value at it
-//! and no other, also after a restart. Here are the parts that only count and compare; [`crate::cluster`] sends and
-//! persists.
+//! Each epoch is one decree of Paxos (Lamport, "Paxos Made Simple"). The decree after ring e is
+//! decided by a majority of e's voters, and its value is ring e+1. Round 0 belongs to the claimant
+//! named in e. No acceptor can have promised or accepted a lower ballot, so the claimant skips
+//! phase 1. In return, it may propose only one value in round 0, even across restarts.
+//!
+//! This module only counts and compares. [`crate::cluster`] sends messages and persists state.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,26 +15,27 @@ use serde::{Deserialize, Serialize};
 use crate::member::{NodeName, Status};
 use crate::ring::{Epoch, Ring, RingDigest, RingId};
 
-/// Who tries to decide, and for which time. Ordered by round, then by name.
+/// A Paxos ballot. Ballots are ordered by round, then by proposer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
-    /// 0 for the claimant that the parent ring names; each attempt to take over goes above all rounds it has met.
+    /// 0 for the claimant named in the parent ring. A takeover uses a round above all that the
+    /// proposer has seen.
     pub round: u64,
-    /// Who proposes.
+    /// The proposing node.
     pub proposer: NodeName,
 }
 
-/// Which ring is to be decided: the one right after `parent`.
+/// A Paxos instance, which decides the ring that follows `parent`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Decree {
-    /// The chosen ring before it.
+    /// The preceding chosen ring.
     pub parent: RingId,
     /// That ring's digest.
     pub digest: RingDigest,
 }
 
 impl Decree {
-    /// The decree after `ring`.
+    /// Returns the decree that follows `ring`.
     pub fn after(ring: &Ring) -> Decree {
         Decree {
             parent: ring.id(),
@@ -41,7 +43,7 @@ impl Decree {
         }
     }
 
-    /// Whether `ring` may be a value of this decree.
+    /// Returns whether `ring` is a valid value for this decree: a direct successor of its parent.
     pub fn admits(&self, ring: &Ring) -> bool {
         ring.cluster == self.parent.cluster
             && ring.lineage == self.parent.lineage
@@ -53,25 +55,25 @@ impl Decree {
 /// A value that an acceptor has accepted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Accepted {
-    /// At which ballot.
+    /// The ballot at which it was accepted.
     pub ballot: Ballot,
-    /// The ring proposed; not to be used, served or gossiped until it is known to be chosen.
+    /// The proposed ring. It must not be used, served or gossiped until it is known to be chosen.
     pub ring: Arc<Ring>,
 }
 
-/// What a member has promised in one decree. It is on disk before anybody hears of it.
+/// A member's acceptor state for one decree. It is persisted before any reply reveals it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Acceptor {
-    /// The decree that this is about. Promises about another one say nothing.
+    /// The decree that this state applies to. It has no meaning for other decrees.
     pub decree: Decree,
-    /// No ballot below this one is answered any more.
+    /// The highest promised ballot. Lower ballots are rejected.
     pub promised: Option<Ballot>,
-    /// What was accepted last.
+    /// The most recently accepted value.
     pub accepted: Option<Accepted>,
 }
 
 impl Acceptor {
-    /// An acceptor that has promised nothing yet.
+    /// Creates an acceptor that has made no promise.
     pub fn fresh(decree: Decree) -> Acceptor {
         Acceptor {
             decree,
@@ -80,7 +82,8 @@ impl Acceptor {
         }
     }
 
-    /// Promises to answer nothing below `ballot`, or says which higher one forbids it. Repeating a promise is fine.
+    /// Promises to reject ballots below `ballot`. Idempotent. Fails with the higher ballot if one
+    /// was already promised.
     pub fn promise(&mut self, ballot: &Ballot) -> Result<(), Ballot> {
         match &self.promised {
             Some(promised) if promised > ballot => Err(promised.clone()),
@@ -91,7 +94,8 @@ impl Acceptor {
         }
     }
 
-    /// Accepts `ring` at `ballot`, or says which higher ballot forbids it. Repeating it is fine.
+    /// Accepts `ring` at `ballot`. Idempotent. Fails with the higher ballot if one was already
+    /// promised.
     pub fn accept(&mut self, ballot: &Ballot, ring: Arc<Ring>) -> Result<(), Ballot> {
         self.promise(ballot)?;
         self.accepted = Some(Accepted {
@@ -102,14 +106,15 @@ impl Acceptor {
     }
 }
 
-/// Whether `voters` are a majority of `ring`'s electorate by weight. Any two majorities have a member in common.
+/// Returns whether `voters` form a weighted majority of the voting members of `ring`. Any two
+/// majorities intersect.
 ///
-/// In an even electorate the claimant weighs one and a half votes, so that of two nodes the claimant can go on without the
-/// other.
+/// If the number of voting members is even, the claimant has one and a half votes. In a two-node
+/// cluster, the claimant can therefore proceed alone.
 pub fn is_majority(ring: &Ring, voters: &BTreeSet<NodeName>) -> bool {
     let votes = |node: &NodeName| ring.members.get(node).is_some_and(|m| m.status.votes());
     let electorate = ring.electorate().count();
-    // This is asked at each vote: too few need not be looked at one by one.
+    // This runs for every vote, so skip the per-voter lookups while there are clearly too few.
     if 2 * voters.len() < electorate {
         return false;
     }
@@ -121,14 +126,14 @@ pub fn is_majority(ring: &Ring, voters: &BTreeSet<NodeName>) -> bool {
     2 * for_it > all
 }
 
-/// Whether `ring` still has the claimant that it names: a valid member. Another status ends its office.
+/// Returns whether the claimant named in `ring` is a valid member. Any other status ends its role.
 pub fn has_claimant(ring: &Ring) -> bool {
     let claimant = ring.members.get(&ring.claimant);
     claimant.is_some_and(|member| member.status == Status::Valid)
 }
 
-/// How many members may replace a lost claimant before `node` may: its place, by name, among the valid members that
-/// are not suspected, the claimant left out. `None` when it may not at all.
+/// Returns the rank of `node` in the order of takeover from a failed claimant, or `None` if it is
+/// not eligible. The order is by name, over the valid, unsuspected members other than the claimant.
 pub fn takeover_rank(
     ring: &Ring,
     node: &NodeName,
@@ -142,8 +147,9 @@ pub fn takeover_rank(
     heirs.into_iter().position(|(name, _)| name == node)
 }
 
-/// Who should be the claimant of `draft`: the one that it names while that is a valid member, else the first valid
-/// member by name that is not suspected, else the first valid one. `None` when no member is valid.
+/// Returns the claimant for `draft`: the current one if it is a valid member, otherwise the first
+/// valid, unsuspected member by name, otherwise the first valid member. `None` if no member is
+/// valid.
 pub fn successor(draft: &Ring, suspected: &BTreeSet<NodeName>) -> Option<NodeName> {
     if has_claimant(draft) {
         return Some(draft.claimant.clone());
@@ -184,9 +190,8 @@ mod tests {
         names.iter().map(|n| NodeName::from(*n)).collect()
     }
 
-    /// Lost without it: two halves of a cluster could each decide, or two nodes could never outlive one of them.
     #[test]
-    fn any_two_majorities_meet() {
+    fn any_two_majorities_intersect() {
         let names = ["a", "b", "c", "d", "e", "f"];
         for size in 1..=names.len() {
             for claimant in &names[..size] {
@@ -209,7 +214,7 @@ mod tests {
         }
         let mut two = ring(&["a", "b"], "b");
         assert!(is_majority(&two, &set(&["b"])) && !is_majority(&two, &set(&["a"])));
-        // A claimant that is marked down has no voice, and two halves of the rest are no majority.
+        // A claimant that is marked down has no vote, so half of the others is no majority.
         two.members
             .insert("c".into(), two.members[&NodeName::from("a")].clone());
         two.members.get_mut(&NodeName::from("b")).unwrap().status = Status::Down;
@@ -217,9 +222,8 @@ mod tests {
         assert!(is_majority(&two, &set(&["a", "c"])));
     }
 
-    /// Lost without it: an acceptor that answers an old ballot lets two rings be chosen for one epoch.
     #[test]
-    fn promises_only_rise() {
+    fn acceptor_rejects_ballots_below_its_promise() {
         let parent = ring(&["a", "b", "c"], "a");
         let ballot = |round, proposer: &str| Ballot {
             round,
@@ -239,9 +243,8 @@ mod tests {
         assert_eq!(acceptor.promised, Some(ballot(1, "c")));
     }
 
-    /// Lost without it: two survivors would take over at the same moment, or none.
     #[test]
-    fn heirs_queue_by_name() {
+    fn takeover_order_follows_node_names() {
         let ring = ring(&["a", "b", "c", "d"], "a");
         let rank =
             |node: &str, suspected: &[&str]| takeover_rank(&ring, &node.into(), &set(suspected));

@@ -1,28 +1,50 @@
-//! The state machine of a member: rings, elections and membership.
+//! The membership state machine of one node: it agrees on rings, elects claimants and handles
+//! joins.
 //!
-//! Its parts: `message` what members say to each other · `learn` hears of later rings and pulls them · `vote` promises and
-//! accepts · `propose` decides when to propose · `phases` carries a proposal through · `draft` composes the next epoch ·
-//! `exits` when a lost member that was leaving is removed · `heeded` whether the claimant does its work · `ask` carries an
-//! operator's request to the claimant and back · `join` a new node's way in · `comeback` returns a place that a copy of the
-//! node's folder had taken · `recover` the way out when a majority is gone · `addresses` updates the addresses of members
-//! that moved · `versions` whether all members can read what is new in a ring · `forms` how a ring is sent to many.
+//! ```text
+//! requests, reports
+//!   -> backlog     on the claimant, until a new epoch may start
+//!   -> Prepare     skipped in the claimant's round 0
+//!   -> Store       only if there are joiners, which must persist the proposal
+//!   -> Accept      a majority of the voters persists the proposal
+//!   -> Chosen      each node persists the ring and adopts it
+//! ```
 //!
-//! **Invariants.** A ring is adopted, served and published only when it is known to be chosen. Nothing is said before what
-//! it rests on is on disk. No ring at or below the present epoch of the same cluster is ever adopted.
+//! Submodules:
+//!
+//! - `message`: the messages between members.
+//! - `learn`: discovers and pulls newer rings.
+//! - `vote`: the Paxos acceptor.
+//! - `proposer`: decides when to propose.
+//! - `phases`: runs a proposal through the Paxos phases.
+//! - `proposal`: builds the next ring.
+//! - `exits`: removes exiting members that have failed.
+//! - `claimant_liveness`: detects an unresponsive claimant.
+//! - `admin`: forwards operator requests to the claimant.
+//! - `join`: joins another cluster.
+//! - `rejoin`: regains membership after the data directory was cloned or rolled back.
+//! - `recover`: forced recovery after the loss of a majority.
+//! - `addresses`: updates the addresses of members.
+//! - `versions`: checks that all members support a ring version.
+//! - `encodings`: caches the wire encodings of a ring.
+//!
+//! **Invariants:** A ring is adopted, served and published only once it is known to be chosen. No
+//! message is sent before the state that it depends on is durable. No ring at or below the current
+//! epoch of the same cluster is ever adopted.
 
 mod addresses;
-mod ask;
-mod comeback;
-mod draft;
+mod admin;
+mod claimant_liveness;
+mod encodings;
 mod exits;
-mod forms;
-mod heeded;
 mod join;
 mod learn;
 mod message;
 mod phases;
-mod propose;
+mod proposal;
+mod proposer;
 mod recover;
+mod rejoin;
 mod versions;
 mod vote;
 
@@ -41,20 +63,21 @@ pub use message::{
     AdminReply, AdminRequest, Body, ClusterMessage, EncodedRing, Facts, JoinRequest, Report,
 };
 
-/// What a node knows of itself before it knows anything else.
+/// The identity and configuration of the local node.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Identity {
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
-    /// The life of its data folder.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// Its boot number in that life ([`boot`](crate::boot)): another at each start, on disk before the node speaks.
+    /// Its [boot ID](crate::boot), which changes on every boot. It must be durable before the node
+    /// sends any message.
     pub boot: u64,
-    /// Where it is reached.
+    /// Its advertised addresses.
     pub addresses: Addresses,
     /// Its failure domain.
     pub zone: Option<String>,
-    /// Its share of copies relative to the others.
+    /// Its share of the replicas, relative to the other members.
     pub weight: f64,
 }
 
@@ -70,38 +93,41 @@ impl Identity {
     }
 }
 
-/// What a node must find again after a crash. The carrier replaces it as a whole; if it keeps the parts in several
-/// files, the ring is written before the acceptor.
+/// The state that must survive a crash. The driver replaces it as a whole. If the driver uses
+/// several files, it must write the ring before the acceptor state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Stored {
     /// The chosen ring that this node routes by.
     pub ring: Arc<Ring>,
-    /// Its promises about the next one.
+    /// The acceptor state for the next ring.
     pub acceptor: Acceptor,
-    /// The other cluster that this node has asked to join, until it is a member there or was cleared.
+    /// The pending join of another cluster, until this node becomes a member or the join is
+    /// cleared.
     #[serde(default)]
     pub joining: Option<Joining>,
 }
 
-/// How far a node has come on its way into another cluster.
+/// The durable state of a pending join.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Joining {
-    /// Which cluster.
+    /// The cluster being joined.
     pub cluster: ClusterId,
-    /// The peer address of a member of it.
+    /// The peer address of one of its members.
     pub contact: String,
-    /// A ring of that cluster in which this node is listed, chosen or not. A chosen one at or above this epoch that
-    /// does not list it means that it was cleared.
+    /// The epoch of a ring, chosen or not, that lists this node. If a chosen ring at or above this
+    /// epoch does not list the node, the join was cleared.
     pub listed: Epoch,
-    /// The last stored proposal that lists this node as a full member. It may be chosen, and then this node's vote
-    /// counts: until a chosen ring at or above it says otherwise, this node does not turn away by itself.
+    /// The epoch of the latest stored proposal that lists this node as a full member. That proposal
+    /// may be chosen and need this node's vote, so the node cannot withdraw until a chosen ring at
+    /// or above this epoch shows otherwise.
     pub bound: Option<Epoch>,
-    /// The ring of [`Joining::listed`], once it was sent: a joiner must have stored a proposal before it is decided.
+    /// The ring of [`Joining::listed`], once received. A joiner must store a proposal before it is
+    /// put to the vote.
     pub proposal: Option<Arc<Ring>>,
 }
 
 impl Stored {
-    /// A chosen `ring` about which nothing has been promised.
+    /// Creates the state for a chosen `ring`, with no promises made.
     pub fn fresh(ring: Ring) -> Stored {
         Stored {
             acceptor: Acceptor::fresh(Decree::after(&ring)),
@@ -110,7 +136,8 @@ impl Stored {
         }
     }
 
-    /// A cluster of its own for a node with an empty folder. `cluster` is drawn at random by the caller.
+    /// Bootstraps a single-node cluster for a node with an empty data directory. The caller must
+    /// generate `cluster` at random.
     pub fn found(
         me: &Identity,
         cluster: ClusterId,
@@ -131,28 +158,30 @@ impl Stored {
     }
 }
 
-/// How a node paces itself.
+/// Timing and other settings of the state machine.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// How long it takes until a dead member is suspected by all: the unit of taking over and of standing down.
+    /// Time until all members suspect a failed member. Takeover delays and proposer backoff are
+    /// multiples of it.
     pub detection_ms: u64,
-    /// No two epochs are begun within this time, so that what is ready together goes together; within a tenth of it when
-    /// nothing is left that may get ready, or when a plan is to be carried out and nothing moves yet.
+    /// Minimum time between epochs, which lets changes be batched. It shrinks to a tenth if there
+    /// is nothing more to wait for, or if a commit is pending and no handoff is in progress.
     pub epoch_interval_ms: u64,
-    /// How long an operator waits before `no_majority`.
+    /// Timeout for operator requests, after which they fail with `no_majority`.
     pub answer_within_ms: u64,
     /// Unix time in milliseconds at this node's time 0.
     pub wall_at_zero_ms: u64,
-    /// For how long after its removal by force a node still hands off what it holds: what was deleted meanwhile is known
-    /// to be deleted for so long at least.
+    /// How long after a forced removal a node may still hand off its data. Tombstones must be kept
+    /// at least this long, so that the handoff cannot resurrect deleted keys.
     pub removed_grace_ms: u64,
-    /// For how long a member that owns nothing any more may be suspected before it is let go without its own word.
+    /// How long an exiting member may be suspected before it is removed without having reported
+    /// that it is drained.
     pub exit_lost_ms: u64,
-    /// Whose place this node takes back, if its folder had another incarnation before.
+    /// Set if this node has a new incarnation and must replace its former one in the ring.
     pub comeback: Option<Comeback>,
-    /// Seed of the jitter in taking over.
+    /// Seed for the takeover jitter.
     pub seed: u64,
-    /// A known fault, for tests of the checks.
+    /// A bug to inject, for testing the checkers.
     pub fault: Fault,
 }
 
@@ -172,152 +201,155 @@ impl Default for Config {
     }
 }
 
-/// The way back of a node whose former incarnation was started elsewhere, from a copy of its folder or a later state of it.
+/// Parameters for rejoining after this node's former incarnation was started elsewhere, from a
+/// clone or a later state of its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Comeback {
-    /// The incarnation that had its place.
+    /// The former incarnation, which the ring lists.
     pub from: Incarnation,
-    /// Unix time in milliseconds until when its data may be merged: what was deleted meanwhile is known to be deleted
-    /// for so long at least. `u64::MAX` where it brings none.
+    /// Unix time in milliseconds until which this node's data may be merged, because the tombstones
+    /// of intervening deletes are still kept. `u64::MAX` if it has no data.
     pub until_ms: u64,
 }
 
-/// A known fault that a simulation switches on to see that its checks notice.
+/// A bug that a simulation injects to verify that its checkers detect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
-    /// None: how it is meant to be.
+    /// Correct behaviour.
     #[default]
     None,
     /// Promises are made without being persisted first.
     PromiseNotPersisted,
-    /// A ring is taken as chosen though no majority has it.
+    /// A ring is treated as chosen without a majority.
     MajoritySkipped,
-    /// A report of readiness counts for whatever attempt its move is in.
+    /// A readiness report completes a handoff regardless of its attempt number.
     ActOnOldReady,
-    /// A member that speaks from an older boot than one seen of it is heard, and goes on though it is told.
+    /// Messages with an outdated boot ID are accepted, so a rolled-back member keeps participating.
     DeadIdentityReused,
 }
 
-/// What can happen to the machine.
+/// An input to the state machine.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Event {
-    /// Time has passed; some ten times a detection time.
+    /// A timer tick. Expected about ten times per [`Config::detection_ms`].
     Tick,
-    /// Gossip says this of `node`. It may be late, false, or of a stranger.
+    /// Gossip about `node`. It may be stale, wrong or about a non-member.
     Facts {
-        /// Of whom.
+        /// The node that the gossip is about.
         node: NodeName,
-        /// What.
+        /// The state that it published.
         facts: Facts,
     },
-    /// Gossip says where `node` is reached, in this life and this start of it.
+    /// Gossip about the addresses of `node`.
     Addresses {
-        /// Who.
+        /// The node that the gossip is about.
         node: NodeName,
-        /// The life of its data folder, and its boot number in that life.
+        /// The incarnation and boot ID that published the addresses.
         start: (Incarnation, u64),
-        /// Where.
+        /// The advertised addresses.
         addresses: Addresses,
     },
-    /// `node` seems to be alive.
+    /// The failure detector considers the node alive.
     Up(NodeName),
-    /// `node` seems to be dead.
+    /// The failure detector suspects the node.
     Down(NodeName),
-    /// A request of this member bore a later ring.
+    /// A request from this member carried a newer ring ID.
     Behind(NodeName),
     /// A message arrived.
     Message {
-        /// The name that the sender goes by; a node outside the ring may use a member's.
+        /// The sender's claimed name. A non-member may use the name of a member.
         from: NodeName,
-        /// What it said.
+        /// The message.
         message: ClusterMessage,
     },
-    /// Whoever listens at `address` will not talk to this node.
+    /// The peer at `address` rejected the connection.
     TurnedAway {
         /// A peer address.
         address: String,
-        /// Why not.
+        /// The reason.
         refusal: Refusal,
     },
-    /// An operator asks something of this node.
+    /// An operator request to this node.
     Admin {
-        /// The carrier's number for it, not used twice within a boot.
+        /// The request ID, assigned by the driver and unique within a boot.
         id: u64,
         /// The request.
         request: AdminRequest,
     },
     /// See [`Report::MoveReady`]: this node is the source.
     MoveReady {
-        /// Which partition moves.
+        /// The partition being handed off.
         partition: Partition,
-        /// Which attempt of its move.
+        /// The attempt number of the handoff.
         attempt: u32,
         /// The source.
         from: NodeName,
         /// The target.
         to: NodeName,
-        /// The lives of source and target.
+        /// The incarnations of the source and the target.
         incarnations: (Incarnation, Incarnation),
     },
     /// See [`Report::MoveBroken`].
     MoveBroken {
-        /// Which partition moves.
+        /// The partition being handed off.
         partition: Partition,
-        /// Which attempt is given up.
+        /// The abandoned attempt.
         attempt: u32,
     },
-    /// This node, which by the ring that it has adopted exits or is no member any more, holds nothing any more.
+    /// This node, which is exiting or removed according to its adopted ring, has no data left.
     Drained,
 }
 
-/// Whom to send to.
+/// The destination of a message.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Target {
-    /// A member of the ring that was adopted last.
+    /// A member of the most recently adopted ring.
     Node(NodeName),
-    /// A peer address, of somebody who is no member.
+    /// The peer address of a non-member.
     Address(String),
 }
 
-/// What the machine wishes for. Effects are carried out strictly in order, each one before the next begins; a crash
-/// may come between any two.
+/// An action that the driver must perform. Effects must be performed strictly in order, each
+/// completing before the next starts. A crash may occur between any two.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Send this; it may be lost.
+    /// Send a message. Delivery is not guaranteed.
     Send {
-        /// To whom.
+        /// The destination.
         to: Target,
-        /// What.
+        /// The message.
         message: ClusterMessage,
     },
-    /// Put this on disk in place of what was there, synced, before going on.
+    /// Replace the stored state and sync it before continuing.
     Persist(Stored),
-    /// This ring is chosen and on disk: route by it from now on.
+    /// Route by this ring from now on. It is chosen and durable.
     Adopt(Arc<Ring>),
-    /// Answer an operator.
+    /// Reply to an operator request.
     Answer {
-        /// The request's number.
+        /// The request ID.
         id: u64,
-        /// What became of it.
+        /// The result.
         result: Result<AdminReply, Refusal>,
     },
-    /// Tell the others by gossip, in place of what was told before.
+    /// Publish this state by gossip, replacing the previously published state.
     Publish(Facts),
-    /// A chosen ring no longer lists this node: it stops.
+    /// Stop this node, because a chosen ring no longer lists it.
     Left,
-    /// Another process was started from this folder, or a copy of it, and took this node's place: this one stops.
+    /// Stop this node, because a process started from the same data directory, or from a clone of
+    /// it, has taken over its identity.
     Superseded {
-        /// Whether it may take its place back with a new incarnation; else only an empty folder helps.
+        /// Whether the node may rejoin with a new incarnation. If not, it needs an empty data
+        /// directory.
         may_return: bool,
     },
-    /// A line for the log.
+    /// Log a warning.
     Warn(String),
 }
 
-/// How many digests are remembered: of what was accepted, of what is to be joined, and of the ring before.
-const DIGESTS: usize = 3;
+/// Number of cached digests: the accepted ring, the ring being joined and the previous ring.
+const MAX_DIGESTS: usize = 3;
 
-/// Digests of rings, each reckoned once: that of a large one takes milliseconds.
+/// A cache of ring digests. Hashing a large ring takes milliseconds.
 #[derive(Debug, Default)]
 struct Digests(Vec<(Arc<Ring>, RingDigest)>);
 
@@ -333,49 +365,49 @@ impl Digests {
     }
 
     fn note(&mut self, ring: Arc<Ring>, digest: RingDigest) {
-        let excess = (self.0.len() + 1).saturating_sub(DIGESTS);
+        let excess = (self.0.len() + 1).saturating_sub(MAX_DIGESTS);
         self.0.drain(..excess);
         self.0.push((ring, digest));
     }
 }
 
-/// How long to wait before saying or asking something again.
-const AGAIN_MS: u64 = 250;
+/// Base interval for resending messages.
+const RESEND_MS: u64 = 250;
 
-/// What the chosen ring says of this node in this life.
+/// The membership of the local incarnation according to the chosen ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
-    /// It is listed.
+enum Membership {
+    /// The node is a member.
     Member,
-    /// It was removed by force, lately: it hands off what it holds, so that nothing is lost that need not be.
-    Outcast,
-    /// It is let go.
+    /// The node was recently force-removed. It still hands off its data to avoid needless loss.
+    ForceRemoved,
+    /// The node has stopped participating.
     Gone,
 }
 
-/// A node's part in deciding who owns what.
+/// The membership state machine of one node.
 #[derive(Debug)]
 pub struct Cluster {
     me: Identity,
     config: Config,
-    /// What is on disk, or will be by the effects already wished for.
+    /// The state on disk once all effects emitted so far have been performed.
     stored: Stored,
     /// Digest of the chosen ring.
     digest: RingDigest,
-    /// Those of other rings at hand.
+    /// Cached digests of other rings.
     digests: Digests,
-    standing: Standing,
+    membership: Membership,
     learner: learn::Learner,
-    proposer: propose::Proposer,
-    desk: draft::Backlog,
+    proposer: proposer::Proposer,
+    backlog: proposal::Backlog,
     exits: exits::Exits,
-    heeded: heeded::Heeded,
-    asked: BTreeMap<u64, ask::Asked>,
+    claimant_liveness: claimant_liveness::ClaimantLiveness,
+    admin_calls: BTreeMap<u64, admin::AdminCall>,
     joiner: join::Joiner,
 }
 
 impl Cluster {
-    /// A node that starts with what it stored last, at `now_ms`.
+    /// Creates the state machine at time `now_ms` from the most recently persisted state.
     pub fn new(me: Identity, stored: Stored, config: Config, now_ms: u64) -> Cluster {
         let digest = stored.ring.digest();
         let mut cluster = Cluster {
@@ -384,21 +416,22 @@ impl Cluster {
             stored,
             digest,
             digests: Digests::default(),
-            standing: Standing::Member,
+            membership: Membership::Member,
             learner: learn::Learner::default(),
-            proposer: propose::Proposer::new(now_ms),
-            desk: draft::Backlog::default(),
+            proposer: proposer::Proposer::new(now_ms),
+            backlog: proposal::Backlog::default(),
             exits: exits::Exits::default(),
-            heeded: heeded::Heeded::default(),
-            asked: BTreeMap::new(),
+            claimant_liveness: claimant_liveness::ClaimantLiveness::default(),
+            admin_calls: BTreeMap::new(),
             joiner: join::Joiner::default(),
         };
         let ring = (cluster.stored.ring.clone(), digest);
-        cluster.learner.served = Some(forms::Forms::of(ring, None));
+        cluster.learner.served = Some(encodings::Encodings::of(ring, None));
         let decree = cluster.decree();
         let acceptor = &cluster.stored.acceptor;
-        // A later decree means that the ring's file is older than the acceptor's: its promises must not be forgotten,
-        // and `vote` keeps this node from voting until it has pulled that later ring.
+        // A later decree means that the ring file is older than the acceptor file. Its promises
+        // must be kept, and `vote` prevents this node from voting until it has pulled that later
+        // ring.
         let place = |decree: &Decree| (decree.parent.lineage, decree.parent.epoch);
         if acceptor.decree != decree && place(&acceptor.decree) <= place(&decree) {
             cluster.stored.acceptor = Acceptor::fresh(decree);
@@ -406,28 +439,28 @@ impl Cluster {
         cluster
     }
 
-    /// Takes one event and adds what it wishes for to `effects`. `now_ms` never goes back.
+    /// Handles `event` and appends the resulting actions to `effects`. `now_ms` must be monotonic.
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
-        if self.standing == Standing::Gone {
+        if self.membership == Membership::Gone {
             if let Event::Admin { id, .. } = event {
-                self.refuse_as_gone(id, effects);
+                self.reject_as_non_member(id, effects);
             }
             return;
         }
         match event {
             Event::Tick => {}
-            Event::Facts { node, facts } => self.hear(now_ms, node, facts, effects),
+            Event::Facts { node, facts } => self.on_facts(now_ms, node, facts, effects),
             Event::Addresses {
                 node,
                 start,
                 addresses,
-            } => self.hear_addresses(now_ms, node, start, addresses, effects),
+            } => self.on_addresses(now_ms, node, start, addresses, effects),
             Event::Up(node) => self.suspect(&node, false),
             Event::Down(node) => self.suspect(&node, true),
             Event::Behind(node) => self.pull(Target::Node(node), effects),
             Event::Message { from, message } => self.receive(now_ms, from, message, effects),
             Event::TurnedAway { address, refusal } => {
-                self.turned_away(&address, refusal, effects);
+                self.on_connection_rejected(&address, refusal, effects);
             }
             Event::Admin { id, request } => self.admin(now_ms, id, request, effects),
             Event::MoveReady {
@@ -446,7 +479,7 @@ impl Cluster {
             Event::MoveBroken { partition, attempt } => {
                 self.report(Report::MoveBroken { partition, attempt });
             }
-            Event::Drained if self.standing == Standing::Outcast => self.go(effects),
+            Event::Drained if self.membership == Membership::ForceRemoved => self.leave(effects),
             Event::Drained => self.report(Report::Drained {
                 node: self.me.name.clone(),
                 incarnation: self.me.incarnation,
@@ -455,53 +488,54 @@ impl Cluster {
         self.drive(now_ms, effects);
     }
 
-    /// What is due by now, whatever happened.
+    /// Performs the work that is due after any event.
     fn drive(&mut self, now: u64, effects: &mut Vec<Effect>) {
         self.drive_pulls(now, effects);
         self.drive_join(now, effects);
-        self.drive_asked(now, effects);
+        self.drive_admin_calls(now, effects);
         self.drive_reports(now, effects);
         self.drive_exits(now);
         self.drive_proposer(now, effects);
-        if self.standing == Standing::Gone || self.is_listed() {
+        if self.membership == Membership::Gone || self.is_listed() {
             return;
         }
-        if self.is_coming_back() {
-            return self.ask_back(now, effects);
+        if self.is_rejoining() {
+            return self.request_rejoin(now, effects);
         }
-        // Another life of its name is the member now: two of that name must not be asked. And what it still holds after so long
-        // might bring back what was deleted and is let go of by now.
+        // Do not hand off if another incarnation now has this name, since the name must be
+        // unambiguous. Nor after the grace period, when the data could resurrect keys whose
+        // tombstones were reaped.
         let is_replaced = self.stored.ring.members.contains_key(&self.me.name);
-        let may_hand_off = !is_replaced && self.is_removed_lately(now);
-        match self.standing {
-            Standing::Member if may_hand_off => {
-                self.standing = Standing::Outcast;
+        let may_hand_off = !is_replaced && self.is_recently_removed(now);
+        match self.membership {
+            Membership::Member if may_hand_off => {
+                self.membership = Membership::ForceRemoved;
                 effects.push(Effect::Adopt(self.stored.ring.clone()));
                 let text =
-                    "this node was removed from the cluster: it hands off what it holds, and ends";
+                    "this node was removed from the cluster; it will hand off its data and exit";
                 effects.push(Effect::Warn(text.to_owned()));
             }
-            Standing::Member | Standing::Outcast if !may_hand_off => self.go(effects),
+            Membership::Member | Membership::ForceRemoved if !may_hand_off => self.leave(effects),
             _ => {}
         }
     }
 
-    /// Nothing is left to do here.
-    pub(super) fn go(&mut self, effects: &mut Vec<Effect>) {
+    /// Stops participating because this node is no longer a member.
+    pub(super) fn leave(&mut self, effects: &mut Vec<Effect>) {
         self.end(Effect::Left, effects);
     }
 
-    /// Takes no part any more, and says why.
+    /// Stops participating, emits `why` and fails all pending operator requests.
     fn end(&mut self, why: Effect, effects: &mut Vec<Effect>) {
-        self.standing = Standing::Gone;
+        self.membership = Membership::Gone;
         effects.push(why);
-        for id in std::mem::take(&mut self.asked).into_keys() {
-            self.refuse_as_gone(id, effects);
+        for id in std::mem::take(&mut self.admin_calls).into_keys() {
+            self.reject_as_non_member(id, effects);
         }
     }
 
-    /// Whether this life lost its membership by force, not longer ago than what it holds may come back.
-    fn is_removed_lately(&self, now: u64) -> bool {
+    /// Returns whether this incarnation was force-removed within the grace period for handoff.
+    fn is_recently_removed(&self, now: u64) -> bool {
         let wall_ms = self.config.wall_at_zero_ms.saturating_add(now);
         let ends_ms = |at_ms: u64| at_ms.saturating_add(self.config.removed_grace_ms);
         let removed = self.stored.ring.removed.iter();
@@ -510,12 +544,12 @@ impl Cluster {
             .any(|r| r.incarnation == self.me.incarnation && wall_ms < ends_ms(r.at_ms))
     }
 
-    /// The chosen ring that this node routes by.
+    /// Returns the chosen ring that this node routes by.
     pub fn ring(&self) -> &Arc<Ring> {
         &self.stored.ring
     }
 
-    /// What this node publishes of itself.
+    /// Returns the state that this node publishes by gossip.
     pub fn facts(&self) -> Facts {
         Facts {
             incarnation: self.me.incarnation,
@@ -529,24 +563,25 @@ impl Cluster {
         }
     }
 
-    /// Whether the ring names this node, in this life, as the one who writes the next epoch.
+    /// Returns whether the ring names this incarnation as the claimant.
     pub fn is_claimant(&self) -> bool {
         self.stored.ring.claimant == self.me.name && self.is_listed()
     }
 
-    /// The highest epoch of this cluster and lineage that a member was heard of to have; at least this node's own.
-    /// Gossip may exaggerate.
+    /// Returns the highest epoch of this cluster and lineage that any member, including this one,
+    /// is reported to have. Gossip may overstate it.
     pub fn highest_heard_epoch(&self) -> Epoch {
         let ring = &self.stored.ring;
         self.learner.highest(ring.lineage).max(ring.epoch)
     }
 
-    /// The cluster that this node is on its way into.
+    /// Returns the pending join of another cluster, if any.
     pub fn joining(&self) -> Option<&Joining> {
         self.stored.joining.as_ref()
     }
 
-    /// A member of the cluster that this node has asked to let it join, by name if that is known, else by address.
+    /// Returns the contact in the cluster being joined: its name if known, otherwise its address.
+    /// `None` if no join is pending.
     pub fn asks(&self) -> Option<String> {
         let joining = self.joining()?;
         let ring = joining.proposal.as_ref();
@@ -562,12 +597,12 @@ impl Cluster {
         }
     }
 
-    /// Whether the ring lists this node in this life.
+    /// Returns whether the ring lists this node with its current incarnation.
     fn is_listed(&self) -> bool {
         self.is_member(&self.me.name, self.me.incarnation)
     }
 
-    /// Whether the ring lists `node` in the life `incarnation`.
+    /// Returns whether the ring lists `node` with the given `incarnation`.
     fn is_member(&self, node: &NodeName, incarnation: Incarnation) -> bool {
         let member = self.stored.ring.members.get(node);
         member.is_some_and(|member| member.incarnation == incarnation)
@@ -591,7 +626,7 @@ impl Cluster {
         effects.push(Effect::Send { to, message });
     }
 
-    fn refuse_as_gone(&self, id: u64, effects: &mut Vec<Effect>) {
+    fn reject_as_non_member(&self, id: u64, effects: &mut Vec<Effect>) {
         let node = self.me.name.clone();
         effects.push(Effect::Answer {
             id,

@@ -1,51 +1,54 @@
-//! The operators' settings for transfers, valid for the whole cluster.
+//! Cluster-wide transfer settings: whether transfers are paused, and how many may run concurrently.
 //!
-//! Whether transfers are paused, and how many may run at once. The ring carries them: all nodes go by the same settings,
-//! and neither a restart nor a new claimant forgets them.
+//! They are stored in the ring, so all nodes use the same settings, and they survive restarts and
+//! changes of claimant.
 
 use serde::{Deserialize, Serialize};
 
-/// The most transfers at once that may be asked for: more would be no limit.
+/// The highest allowed limit on concurrent transfers. Anything higher is effectively unlimited.
 pub const MOST_TRANSFERS: u16 = 1_024;
 
-/// What people are told of a transfer that is held, with the remedy.
+/// The status text of a paused transfer, including the command to resume it.
 pub const PAUSED: &str = "paused: rkv cluster handoff resume";
 
-/// What holds for transfers. Named fields, so that a later version can add to them.
+/// The transfer settings. The fields are encoded by name, so that later releases can add more.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Handoff {
-    /// Whether moves, hints and anti-entropy are held. A copy that catches up goes on: reads need it.
+    /// Whether ownership handoff, hinted handoff and anti-entropy are paused. Replicas that are
+    /// catching up continue, because reads depend on them.
     #[serde(default)]
     pub paused: bool,
-    /// How many at once on each node, in and out, in place of what its configuration says; 1 to [`MOST_TRANSFERS`].
+    /// Maximum number of concurrent inbound and outbound transfers per node, from 1 to
+    /// [`MOST_TRANSFERS`]. Overrides each node's configuration.
     #[serde(default)]
     pub limit: Option<u16>,
 }
 
-/// What an operator wants to be otherwise.
+/// An operator's change to the transfer settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum HandoffChange {
-    /// Hold transfers.
+    /// Pauses transfers.
     Pause,
-    /// Let them go on.
+    /// Resumes transfers.
     Resume,
-    /// So many at once; `None`: as each node's configuration says.
+    /// Sets the concurrency limit. `None` restores each node's configured limit.
     Limit(Option<u16>),
 }
 
 impl Handoff {
-    /// Whether nobody said anything: it is not written then, so that such rings keep their digests.
+    /// Returns whether nothing is set. Such settings are not encoded, so that older rings keep
+    /// their digests.
     pub fn is_default(&self) -> bool {
         *self == Handoff::default()
     }
 
-    /// Whether the limit is one that may be asked for.
+    /// Returns whether the limit is unset or in range.
     pub fn is_sound(&self) -> bool {
         self.limit
             .is_none_or(|limit| (1..=MOST_TRANSFERS).contains(&limit))
     }
 
-    /// The same after `change`; a limit out of bounds becomes the nearest within.
+    /// Returns the settings after `change`. An out-of-range limit is clamped.
     pub fn after(self, change: HandoffChange) -> Handoff {
         match change {
             HandoffChange::Pause => Handoff {
@@ -63,7 +66,7 @@ impl Handoff {
         }
     }
 
-    /// How many transfers at once on a node whose configuration says `configured`.
+    /// Returns the effective limit, at least 1, on a node whose configured limit is `configured`.
     pub fn limit_or(&self, configured: usize) -> usize {
         self.limit.map_or(configured, usize::from).max(1)
     }
@@ -73,9 +76,8 @@ impl Handoff {
 mod tests {
     use super::*;
 
-    /// Lost without it: pausing forgets the limit, or a limit of none stops every transfer for good.
     #[test]
-    fn one_change_leaves_the_other_alone() {
+    fn pause_and_limit_are_independent_and_limit_is_clamped() {
         let all = Handoff::default()
             .after(HandoffChange::Limit(Some(7)))
             .after(HandoffChange::Pause);

@@ -1,11 +1,13 @@
-//! Carries out the effects of the ring's state machine.
+//! The driver of the membership state machine.
 //!
-//! The keeper feeds [`Cluster`] one event at a time and carries its effects out strictly in order. A ring or a promise is
-//! on disk, synced, before anything that depends on it is sent. It decides nothing.
+//! [`Keeper`] feeds events to [`Cluster`] one at a time and performs the effects strictly in order.
+//! A ring or promise is synced to disk before any message that depends on it is sent. The driver
+//! makes no decisions.
 //!
-//! **When the disk refuses a save**, the machine is ahead of the disk. So the machine stands still: the save is tried again
-//! until it lands, then the effects behind it are carried out, and then the events of the meantime happen. To the others this
-//! looks like messages that take long. Operators who ask meanwhile are refused at once.
+//! **If a save fails**, the state machine is ahead of the disk, so the driver stalls it. The save
+//! is retried until it succeeds. Then the remaining effects are performed and the buffered events
+//! are delivered. To peers, this looks like message delay. Operator requests fail immediately
+//! during the stall.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,61 +16,63 @@ use crate::cluster::{AdminReply, Cluster, ClusterMessage, Effect, Event, Facts, 
 use crate::plan::Refusal;
 use crate::{NodeName, Partition, Ring};
 
-/// How often a save that the disk refused is tried again.
+/// Interval between retries of a failed save.
 pub const RETRY_MS: u64 = 500;
 
-/// Where the machine's state survives: what [`RingStore::save`] returned for is there after a power cut.
+/// Durable storage for the state machine. Once [`RingStore::save`] succeeds, the state must survive
+/// a power failure.
 pub trait RingStore: Send {
-    /// Replaces what was saved. After an error the old or the new state may be there; the same state is saved again.
+    /// Replaces the stored state. After an error, either the old or the new state may be stored,
+    /// and the driver retries with the same state.
     fn save(&mut self, stored: &Stored) -> Result<(), String>;
 }
 
-/// The world as the keeper sees it. Nothing here calls back into the keeper.
+/// The driver's I/O interface. Implementations must not call back into the [`Keeper`].
 pub trait Outward {
-    /// Sends a message; it may be lost.
+    /// Sends a message. Delivery is not guaranteed.
     fn send(&self, to: Target, message: ClusterMessage);
-    /// Route by this ring from now on.
+    /// Makes the node route by `ring` from now on.
     fn adopt(&self, ring: Arc<Ring>);
-    /// An operator's request is answered.
+    /// Delivers the result of an operator request.
     fn answer(&self, id: u64, result: Result<AdminReply, Refusal>);
-    /// Gossip this of this node.
+    /// Publishes this node's state by gossip.
     fn publish(&self, facts: Facts);
-    /// The cluster let this node go.
+    /// Reports that this node was removed from the cluster.
     fn left(&self);
-    /// Another process was started from this node's folder or a copy of it, and took its place. It `may_return` with a new
-    /// incarnation.
+    /// Reports that a process started from this node's data directory, or from a clone of it, has
+    /// taken over its identity. `may_return` is whether the node may rejoin with a new incarnation.
     fn superseded(&self, may_return: bool) {
         let _ = may_return;
         self.left();
     }
-    /// People should know.
+    /// Logs a warning.
     fn warn(&self, text: String);
-    /// The ring cannot be saved, for this reason; said at each attempt that fails.
+    /// Reports that saving the ring failed. Called after every failed attempt.
     fn not_saved(&self, why: &str);
-    /// The ring was saved, after attempts that failed.
+    /// Reports that saving the ring succeeded after earlier failures.
     fn saved_again(&self);
 }
 
-/// Carries the machine.
+/// The driver of a [`Cluster`] state machine.
 pub struct Keeper {
     machine: Cluster,
     store: Box<dyn RingStore>,
     effects: Vec<Effect>,
-    stuck: Option<Stuck>,
+    stall: Option<Stall>,
 }
 
-/// A save that failed, and all that waits for it.
-struct Stuck {
+/// A failed save and the work that is waiting for it.
+struct Stall {
     why: String,
     tried_ms: u64,
-    /// Effects that are not carried out yet; the first is the save.
+    /// The effects not yet performed, starting with the save.
     held: VecDeque<Effect>,
-    missed: Missed,
+    buffered: Buffered,
 }
 
-/// What happened while the machine stood still, as far as it will not be said again.
+/// Events that arrived during a stall and will not be repeated.
 #[derive(Default)]
-struct Missed {
+struct Buffered {
     suspicions: BTreeMap<NodeName, Event>,
     facts: BTreeMap<NodeName, Event>,
     addresses: BTreeMap<NodeName, Event>,
@@ -76,8 +80,9 @@ struct Missed {
     others: Vec<Event>,
 }
 
-impl Missed {
-    /// Keeps the last of each kind. Messages may be lost, time goes on by itself, and who is drained says so again.
+impl Buffered {
+    /// Keeps the latest event of each kind. Messages, ticks and drain reports are dropped, because
+    /// they are repeated anyway.
     fn note(&mut self, event: Event) {
         match &event {
             Event::Up(node) | Event::Down(node) => {
@@ -115,98 +120,99 @@ impl Missed {
 }
 
 impl Keeper {
-    /// A keeper of `machine`, which saves to `store`.
+    /// Creates a driver for `machine` that persists to `store`.
     pub fn new(machine: Cluster, store: Box<dyn RingStore>) -> Keeper {
         Keeper {
             machine,
             store,
             effects: Vec::new(),
-            stuck: None,
+            stall: None,
         }
     }
 
-    /// One event, and all that follows from it.
+    /// Delivers one event and performs its effects.
     pub fn step(&mut self, now_ms: u64, event: Event, world: &dyn Outward) {
-        if self.stuck.is_some() && !self.try_again(now_ms, world) {
-            return self.miss(event, world);
+        if self.stall.is_some() && !self.retry_save(now_ms, world) {
+            return self.buffer(event, world);
         }
-        self.happen(now_ms, event, world);
+        self.deliver(now_ms, event, world);
     }
 
-    /// Whether the disk refused the last save, and everything waits for that.
+    /// Returns whether the driver is stalled on a failed save.
     pub fn is_stuck(&self) -> bool {
-        self.stuck.is_some()
+        self.stall.is_some()
     }
 
-    /// The machine, to look at.
+    /// Returns the state machine.
     pub fn machine(&self) -> &Cluster {
         &self.machine
     }
 
-    fn happen(&mut self, now_ms: u64, event: Event, world: &dyn Outward) {
+    fn deliver(&mut self, now_ms: u64, event: Event, world: &dyn Outward) {
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(now_ms, event, &mut effects);
         let mut left = effects.drain(..);
         while let Some(effect) = left.next() {
             if let Err(why) = save(&mut *self.store, &effect) {
                 world.not_saved(&why);
-                self.stuck = Some(Stuck {
+                self.stall = Some(Stall {
                     why,
                     tried_ms: now_ms,
                     held: std::iter::once(effect).chain(left).collect(),
-                    missed: Missed::default(),
+                    buffered: Buffered::default(),
                 });
                 return;
             }
-            carry_out(effect, world);
+            perform(effect, world);
         }
         drop(left);
         self.effects = effects;
     }
 
-    /// Goes on where the disk refused, if it is time and the disk takes it now: then all is as if nothing had been.
-    fn try_again(&mut self, now_ms: u64, world: &dyn Outward) -> bool {
-        let Some(stuck) = &mut self.stuck else {
+    /// Retries the failed save if that is due, and on success performs the waiting effects and
+    /// delivers the buffered events. Returns whether the stall has ended.
+    fn retry_save(&mut self, now_ms: u64, world: &dyn Outward) -> bool {
+        let Some(stall) = &mut self.stall else {
             return true;
         };
-        if now_ms < stuck.tried_ms + RETRY_MS {
+        if now_ms < stall.tried_ms + RETRY_MS {
             return false;
         }
-        while let Some(effect) = stuck.held.pop_front() {
+        while let Some(effect) = stall.held.pop_front() {
             if let Err(why) = save(&mut *self.store, &effect) {
                 world.not_saved(&why);
-                stuck.held.push_front(effect);
-                (stuck.why, stuck.tried_ms) = (why, now_ms);
+                stall.held.push_front(effect);
+                (stall.why, stall.tried_ms) = (why, now_ms);
                 return false;
             }
-            carry_out(effect, world);
+            perform(effect, world);
         }
         world.saved_again();
-        let missed = self.stuck.take().map(|stuck| stuck.missed);
-        for event in missed.into_iter().flat_map(Missed::into_events) {
-            match &mut self.stuck {
-                None => self.happen(now_ms, event, world),
-                Some(stuck) => stuck.missed.note(event),
+        let buffered = self.stall.take().map(|stall| stall.buffered);
+        for event in buffered.into_iter().flat_map(Buffered::into_events) {
+            match &mut self.stall {
+                None => self.deliver(now_ms, event, world),
+                Some(stall) => stall.buffered.note(event),
             }
         }
-        self.stuck.is_none()
+        self.stall.is_none()
     }
 
-    fn miss(&mut self, event: Event, world: &dyn Outward) {
-        let Some(stuck) = &mut self.stuck else {
+    fn buffer(&mut self, event: Event, world: &dyn Outward) {
+        let Some(stall) = &mut self.stall else {
             return;
         };
         match event {
             Event::Admin { id, .. } => {
-                let why = stuck.why.clone();
+                let why = stall.why.clone();
                 world.answer(id, Err(Refusal::RingNotSaved { why }));
             }
-            event => stuck.missed.note(event),
+            event => stall.buffered.note(event),
         }
     }
 }
 
-/// Puts on disk what `effect` wants there.
+/// Saves the state if `effect` is [`Effect::Persist`].
 fn save(store: &mut dyn RingStore, effect: &Effect) -> Result<(), String> {
     match effect {
         Effect::Persist(stored) => store.save(stored),
@@ -214,7 +220,7 @@ fn save(store: &mut dyn RingStore, effect: &Effect) -> Result<(), String> {
     }
 }
 
-fn carry_out(effect: Effect, world: &dyn Outward) {
+fn perform(effect: Effect, world: &dyn Outward) {
     match effect {
         Effect::Persist(_) => {}
         Effect::Send { to, message } => world.send(to, message),

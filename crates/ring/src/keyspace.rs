@@ -1,7 +1,8 @@
-//! The table of keyspaces, by number.
+//! The keyspace table, indexed by keyspace number.
 //!
-//! Each has a name, a rule, properties, and a floor ([`floors`]). Numbers are never reused, so what is left of a dropped
-//! keyspace on a node that was away is never taken for data of a later one.
+//! Each keyspace has a name, a rule, properties and a flush watermark ([`floors`]). Numbers are
+//! never reused, so data of a dropped keyspace on a node that was down is never mistaken for data
+//! of a later keyspace.
 
 use std::collections::BTreeMap;
 
@@ -24,49 +25,52 @@ pub use policy::{Policy, Usage};
 pub use properties::{Properties, Quorum, Rule, Settings};
 pub use shards::{ListedShard, Shard, ShardChange, Shards, Wish};
 
-/// The number of the keyspace that is always there.
+/// The number of the default keyspace, which always exists.
 pub const DEFAULT_KEYSPACE: u32 = 0;
-/// Its name.
+/// The name of the default keyspace.
 pub const DEFAULT_NAME: &str = "default";
-/// More keyspaces than anybody creates while a majority is being lost.
-const GAP: u32 = 1_000;
-/// The version of rings that list keyspaces.
+/// Count of numbers skipped after a forced recovery. It exceeds what a lost majority could
+/// plausibly have assigned.
+const RECOVERY_GAP: u32 = 1_000;
+/// The first ring version with a keyspace table.
 const TABLE_VERSION: u16 = 2;
-/// That of rings in which they may have shards, or machines.
+/// The first ring version with shards and user-defined state machines.
 const SHARDS_VERSION: u16 = 3;
-/// That of rings in which strings may lie in parts.
+/// The first ring version with multi-element strings (counters and siblings).
 const TEXTS_VERSION: u16 = WITH_TEXTS;
-/// How long a name may be.
-const NAME_BYTES: usize = 64;
+/// Maximum length of a keyspace name.
+const MAX_NAME_BYTES: usize = 64;
 
-/// A keyspace as the ring lists it. Named fields, so that a later version can add to them; each that is added is left out
-/// while nobody has set it, so that the ring keeps its digest.
+/// A keyspace's entry in the ring. The fields are encoded by name, so that later releases can add
+/// more. A new field must be omitted while it is unset, so that existing rings keep their digests.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Keyspace {
-    /// Its name.
+    /// The keyspace's name.
     pub name: String,
-    /// Hybrid time: an entry written at or below it is dead. 0: nothing is.
+    /// The flush watermark, a hybrid time. Entries written at or below it are deleted. 0 if the
+    /// keyspace was never flushed.
     #[serde(default)]
     pub floor: u64,
-    /// How writes of one key are ordered; fixed at birth.
+    /// How concurrent writes to a key are resolved. Fixed at creation.
     #[serde(default, skip_serializing_if = "Rule::is_default")]
     pub rule: Rule,
-    /// What holds for requests that do not say otherwise.
+    /// Defaults for requests, and enabled features.
     #[serde(default, skip_serializing_if = "Properties::is_default")]
     pub properties: Properties,
-    /// The group that serves a strong keyspace; none: nobody has asked anything of it yet.
+    /// The first Raft group of a strong keyspace. `None` until the keyspace's first request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<Group>,
-    /// When it is split into shards.
+    /// The policy for splitting and merging shards.
     #[serde(default, skip_serializing_if = "Policy::is_default")]
     pub policy: Policy,
-    /// Of a machine: there is one state for each key, so it may be split.
+    /// Whether a user-defined state machine has one state per key, which allows sharding.
     #[serde(default, skip_serializing_if = "is_false")]
     pub has_keys: bool,
-    /// The shards that it was split into; the default: one, which that group serves.
+    /// The additional shards. By default there are none, and `group` serves all slots.
     #[serde(default, skip_serializing_if = "is_one")]
     pub shards: Shards,
-    /// It was dropped. The highest number stays listed all the same, so that the next one is known.
+    /// Whether the keyspace was dropped. The entry with the highest number is kept even then, so
+    /// that the number is not reused.
     #[serde(default, skip_serializing_if = "is_false")]
     pub dropped: bool,
 }
@@ -81,8 +85,8 @@ fn is_one(shards: &Shards) -> bool {
 }
 
 impl Keyspace {
-    /// Where values lie side by side there is nothing else.
-    fn fits_its_rule(&self) -> Result<(), Refusal> {
+    /// Fails if a keyspace with `rule=siblings` enables collections or counters.
+    fn check_rule(&self) -> Result<(), Refusal> {
         let Properties {
             collections,
             counters,
@@ -91,70 +95,74 @@ impl Keyspace {
         if self.rule != Rule::Siblings || !(collections || counters) {
             return Ok(());
         }
-        let why = "a keyspace of rule=siblings keeps values alone: hashes, sets, sorted sets and counters are for rule=lww";
+        let why = "a keyspace with rule=siblings stores only plain values: hashes, sets, sorted sets and \
+         counters require rule=lww";
         Err(Refusal::BadProperty {
             why: why.to_owned(),
         })
     }
 }
 
-/// What an operator wants of the table.
+/// A change to the keyspace table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyspaceChange {
-    /// One more.
+    /// Creates a keyspace.
     Create {
-        /// Its name.
+        /// The keyspace's name.
         name: String,
         /// Its rule and properties.
         settings: Settings,
     },
-    /// Other properties.
+    /// Changes the properties of a keyspace.
     Set {
-        /// Whose.
+        /// The keyspace's name.
         name: String,
-        /// Those that change.
+        /// The properties to change.
         settings: Settings,
     },
-    /// A strong keyspace gets its group, or its next generation. `strong` is made by it.
+    /// Bootstraps a Raft group of a strong keyspace, or the group's next generation. Creates the
+    /// built-in keyspace `strong` if necessary.
     Begin {
-        /// Which keyspace.
+        /// The keyspace's name.
         name: String,
-        /// Which of its groups, by its number there.
+        /// The group's number within the keyspace.
         #[serde(default)]
         group: u32,
-        /// The generation of which nothing is left; none: it has no group.
+        /// The lost generation to replace. `None` if the keyspace has no group yet.
         over: Option<u32>,
-        /// Who begins it.
+        /// The bootstrap node.
         founder: NodeName,
-        /// With this store.
+        /// The ID of the bootstrap node's store.
         store: u64,
-        /// It holds a machine of the nodes' own program, and is made by it too.
+        /// Whether the keyspace holds a user-defined state machine. If so, it is created if
+        /// necessary.
         #[serde(default, skip_serializing_if = "is_false")]
         is_machine: bool,
     },
-    /// The nodes' own program has a machine with one state for each key: it gets a keyspace, which is to begin.
+    /// Creates the keyspace for a user-defined state machine with one state per key. Its group is
+    /// bootstrapped separately.
     Machines {
-        /// Its name.
+        /// The keyspace's name.
         name: String,
         /// Its policy.
         settings: Settings,
     },
-    /// Its shards are to change, or have changed.
+    /// Requests a split or merge of shards, or reports its outcome.
     Shards {
-        /// Whose.
+        /// The keyspace's name.
         name: String,
-        /// How.
+        /// The request or report.
         change: ShardChange,
     },
-    /// It goes, with all its keys.
+    /// Drops a keyspace with all of its keys.
     Drop {
-        /// Which.
+        /// The keyspace's name.
         name: String,
     },
 }
 
 impl KeyspaceChange {
-    /// The version of the ring that a program must know to understand it.
+    /// Returns the ring version that a node must support to handle this change.
     pub(crate) fn version(&self) -> u16 {
         match self {
             KeyspaceChange::Machines { .. }
@@ -183,7 +191,7 @@ impl KeyspaceChange {
 #[serde(transparent)]
 pub struct Keyspaces(pub BTreeMap<u32, Keyspace>);
 
-/// What a ring without a table has: `default`, of which nothing is dead.
+/// The implicit table of a ring without one: only `default`, never flushed.
 impl Default for Keyspaces {
     fn default() -> Keyspaces {
         let default = Keyspace {
@@ -195,19 +203,21 @@ impl Default for Keyspaces {
 }
 
 impl Keyspaces {
-    /// Whether this is what a ring without a table has: it is not written then, so that such rings keep their digests.
+    /// Returns whether this is the implicit table. It is not encoded, so that older rings keep
+    /// their digests.
     pub fn is_default(&self) -> bool {
         *self == Keyspaces::default()
     }
 
-    /// Whether a member that knows nothing but `default` and its floor reads all of it.
+    /// Returns whether the table contains only `default` and its watermark, which every release can
+    /// read.
     pub fn is_plain(&self) -> bool {
         let mut plain = Keyspaces::default();
         plain.raise(DEFAULT_KEYSPACE, self.floor_of_default());
         *self == plain
     }
 
-    /// The version of the ring that a program must know to read all of it.
+    /// Returns the ring version that a node must support to read this table.
     pub(crate) fn version(&self) -> u16 {
         let is_new = |listed: &Keyspace| {
             let has_shards = !listed.policy.is_default() || !is_one(&listed.shards);
@@ -230,18 +240,19 @@ impl Keyspaces {
         default.map_or(0, |listed| listed.floor)
     }
 
-    /// Those that are there, by number.
+    /// Returns the keyspaces that have not been dropped, in order of number.
     pub fn all(&self) -> impl Iterator<Item = (u32, &Keyspace)> {
         let listed = self.0.iter().map(|(number, listed)| (*number, listed));
         listed.filter(|(_, listed)| !listed.dropped)
     }
 
-    /// The one of this name, with its number.
+    /// Returns the number and entry of the keyspace called `name`, or `None` if there is none.
     pub fn named(&self, name: &str) -> Option<(u32, &Keyspace)> {
         self.all().find(|(_, listed)| listed.name == name)
     }
 
-    /// Raises the floor of a keyspace; one that is as high already stays. Whether there is such a keyspace.
+    /// Raises a keyspace's flush watermark to at least `floor`. Returns whether the keyspace
+    /// exists.
     pub fn raise(&mut self, keyspace: u32, floor: u64) -> bool {
         let listed = self.0.get_mut(&keyspace).filter(|listed| !listed.dropped);
         let Some(listed) = listed else {
@@ -251,7 +262,8 @@ impl Keyspaces {
         true
     }
 
-    /// The table after `change`, in a ring of so many replicas; or why not.
+    /// Returns the table after `change`, for a ring with the given replica count. Fails if the
+    /// change is invalid.
     pub fn after(&self, change: &KeyspaceChange, replicas: u8) -> Result<Keyspaces, Refusal> {
         let mut next = self.clone();
         match change {
@@ -262,12 +274,12 @@ impl Keyspaces {
                 match listed.rule {
                     Rule::Lww | Rule::Siblings => {
                         listed.properties.change(settings, replicas)?;
-                        listed.fits_its_rule()?;
+                        listed.check_rule()?;
                     }
                     Rule::Strong => listed.policy.change(settings)?,
                     Rule::Machine => {
                         listed.policy.change(settings)?;
-                        listed.fits_its_machine()?;
+                        listed.check_machine_policy()?;
                     }
                 }
                 next.0.insert(number, listed);
@@ -315,12 +327,12 @@ impl Keyspaces {
             policy,
             ..Keyspace::default()
         };
-        created.fits_its_rule()?;
+        created.check_rule()?;
         self.add(created);
         Ok(())
     }
 
-    /// A name that a new keyspace can have.
+    /// Returns `name` if it is valid and unused.
     fn free(&self, name: &str) -> Result<String, Refusal> {
         let name = name.to_owned();
         if !is_name(&name) {
@@ -356,15 +368,15 @@ impl Keyspaces {
         Ok(())
     }
 
-    /// Numbers that rings may have given which are lost now are passed over.
+    /// Skips the keyspace and group numbers that lost rings may have assigned.
     pub(crate) fn leave_gap(&mut self) {
-        let next = self.highest().saturating_add(GAP);
+        let next = self.highest().saturating_add(RECOVERY_GAP);
         self.0.retain(|_, listed| !listed.dropped);
         let split = self
             .0
             .values_mut()
             .filter(|listed| listed.policy.most() > 1);
-        split.for_each(|listed| listed.shards.last += GAP);
+        split.for_each(|listed| listed.shards.last += RECOVERY_GAP);
         let gone = Keyspace {
             dropped: true,
             ..Keyspace::default()
@@ -372,22 +384,22 @@ impl Keyspaces {
         self.0.insert(next, gone);
     }
 
-    /// The highest number that was ever given.
+    /// Returns the highest keyspace number ever assigned.
     pub fn highest(&self) -> u32 {
         let last = self.0.last_key_value();
         last.map_or(DEFAULT_KEYSPACE, |(number, _)| *number)
     }
 
-    /// The floors alone.
+    /// Returns the flush watermarks of all keyspaces.
     pub fn floors(&self) -> Floors {
         Floors::of_table(&self.0)
     }
 }
 
-/// Whether a keyspace may be called so.
+/// Returns whether `name` is a valid keyspace name: 1 to 64 ASCII letters, digits or `-_.@`.
 pub fn is_name(name: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
-    !name.is_empty() && name.len() <= NAME_BYTES && name.chars().all(is_plain)
+    !name.is_empty() && name.len() <= MAX_NAME_BYTES && name.chars().all(is_plain)
 }
 
 #[cfg(test)]
@@ -407,9 +419,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a flush that comes late takes back a later one, and what that one killed lives again.
     #[test]
-    fn a_floor_only_rises() {
+    fn flush_watermark_never_decreases() {
         let mut all = Keyspaces::default();
         assert!(all.is_default() && all.floors().is_empty());
         assert!(all.raise(DEFAULT_KEYSPACE, 7) && all.raise(DEFAULT_KEYSPACE, 3));
@@ -420,9 +431,8 @@ mod tests {
         assert!(!all.raise(9, 1) && !all.is_default() && all.is_plain());
     }
 
-    /// Lost without it: a keyspace that is created anew has the keys that a node kept of its namesake.
     #[test]
-    fn numbers_are_never_given_twice() {
+    fn keyspace_numbers_are_never_reused() {
         let mut all = Keyspaces::default();
         let mut seen = Vec::new();
         for _ in 0..3 {
@@ -445,9 +455,8 @@ mod tests {
         assert!(all.named("a").unwrap().0 > 1_000 && all.floors().is_dropped(7));
     }
 
-    /// Lost without it: a member with an older program forgets a part of the ring, and has no voice any more.
     #[test]
-    fn what_is_new_has_a_later_version() {
+    fn new_features_raise_the_ring_version() {
         let create = |settings| create("a", settings);
         let version = |change| {
             let after = Keyspaces::default().after(&change, 3).unwrap();
@@ -488,9 +497,8 @@ mod tests {
         assert!(Keyspaces::default().after(&strong, 3).is_err());
     }
 
-    /// Lost without it: a wish that makes no sense changes the table, or its error names no reason.
     #[test]
-    fn what_makes_no_sense_is_refused_with_a_reason() {
+    fn invalid_changes_are_rejected_with_specific_errors() {
         let all = Keyspaces::default().after(&create("a", &[("n", "2"), ("w", "2")]), 3);
         let all = all.unwrap();
         let word = |change| all.after(&change, 3).map_err(|refusal| refusal.word());

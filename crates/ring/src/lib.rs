@@ -1,21 +1,38 @@
-//! The ring: who owns which partition, and how that changes. Pure: no clock, no randomness, no I/O.
+//! The ring: which nodes own which partitions, and how ownership changes. The crate is pure: no
+//! clock, no randomness and no I/O.
 //!
-//! **Invariant:** for each (lineage, epoch) at most one ring is ever chosen, and nobody routes by a ring that is not known
-//! to be chosen.
+//! **Invariant:** at most one ring is ever chosen for each (lineage, epoch), and no node routes by
+//! a ring that is not known to be chosen.
 //!
-//! In reading order: [`slot`] a key's place · [`member`] members and their states · [`ring`] the document that says who
-//! owns what · `difference` how it is sent to who has the one before · [`keyspace`] keyspaces and their floors · [`handoff`] settings for transfers · [`walk`] the order in which a
-//! partition considers nodes · [`mod@claim`] assigns partitions to members · [`mod@preflist`] who answers for a key ·
-//! [`change`] what can be staged · [`plan`] staging and committing · [`boot`] which start of a folder is the later ·
-//! [`refusal`] why a request is refused · [`moves`] which copies move · [`resize`] more or fewer partitions · [`claimant`] Paxos · [`cluster`] all of these as
-//! one state machine · [`keeper`] carries out its effects in order.
+//! Modules, in reading order:
+//!
+//! - [`slot`]: maps keys to slots and slots to partitions.
+//! - [`member`]: members and their states.
+//! - [`ring`]: the ring document.
+//! - `delta`: delta encoding of a ring relative to its predecessor.
+//! - [`keyspace`]: keyspaces, their flush watermarks and their shards.
+//! - [`handoff`]: cluster-wide transfer settings.
+//! - [`walk`]: the order in which a partition considers nodes.
+//! - [`mod@claim`]: assigns partitions to members.
+//! - [`mod@preflist`]: preference lists.
+//! - [`change`]: changes that an operator can stage.
+//! - [`plan`]: staging, planning and committing changes.
+//! - [`boot`]: boot IDs, which reveal a rolled-back data directory.
+//! - [`refusal`]: errors of cluster operations.
+//! - [`moves`]: ownership handoffs.
+//! - [`resize`]: changing the number of partitions.
+//! - [`claimant`]: Paxos ballots, acceptors and majorities.
+//! - [`cluster`]: the membership state machine that combines all of these.
+//! - [`keeper`]: the driver that performs the state machine's effects in order.
+//!
+//! `ALGORITHM.md` in this crate explains the design, and `SIZE.md` its scaling limits.
 
 pub mod boot;
 pub mod change;
 pub mod claim;
 pub mod claimant;
 pub mod cluster;
-mod difference;
+mod delta;
 pub mod handoff;
 pub mod keeper;
 pub mod keyspace;

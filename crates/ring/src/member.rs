@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct NodeName(Arc<str>);
 
 impl NodeName {
-    /// The name as text.
+    /// Returns the name as a string slice.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -41,8 +41,9 @@ impl fmt::Debug for NodeName {
     }
 }
 
-/// One life of a data folder: drawn at random when the folder is made. A new folder under an old name is a new
-/// incarnation, and a vote counts only for the exact incarnation that the ring lists.
+/// Identifies one data directory. It is generated at random when the directory is created. A new
+/// directory under an old node name is a new incarnation, and only the incarnation listed in the
+/// ring may vote.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnation(pub u128);
@@ -59,53 +60,59 @@ impl fmt::Debug for Incarnation {
     }
 }
 
-/// Where a member is reached: `host:port` of each listener, as advertised.
+/// The advertised `host:port` of each of a member's listeners.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Addresses {
-    /// Data and handoff (TCP), gossip (UDP on the same number).
+    /// Replication and handoff over TCP, and gossip over UDP on the same port.
     pub peer: String,
     /// The Redis protocol.
     pub redis: String,
-    /// Health, metrics and what the CLI calls.
+    /// Health checks, metrics and the API that the CLI uses.
     pub http: String,
 }
 
 /// A member's state.
 ///
-/// Legal moves: (none) → joining → valid → leaving → exiting → (gone); leaving → valid on cancel; valid or leaving ↔
-/// down; joining → (gone) on clear; any → (gone) on remove.
+/// ```text
+/// (none) -> joining -> valid -> leaving -> exiting -> (gone)
+///
+/// leaving          -> valid     on cancel
+/// valid, leaving  <-> down
+/// joining          -> (gone)    on clear
+/// any              -> (gone)    on remove
+/// ```
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Status {
-    /// Asked to join; owns nothing and decides nothing until a commit.
+    /// Has requested to join. It owns nothing and has no vote until a commit.
     Joining,
     /// A full member.
     Valid,
-    /// Still an owner, handing everything off.
+    /// Still an owner, but handing off all of its replicas.
     Leaving,
-    /// Owns nothing any more; waits to be let go.
+    /// Owns nothing and is waiting to be removed.
     Exiting,
-    /// Marked by an operator: still an owner, but not waited for.
+    /// Marked down by an operator. It is still an owner but is not waited for.
     Down,
 }
 
 impl Status {
-    /// Whether a member in this state has a voice in choosing the next epoch.
+    /// Returns whether a member in this state votes on the next ring.
     pub fn votes(self) -> bool {
         matches!(self, Status::Valid | Status::Leaving | Status::Exiting)
     }
 
-    /// Whether claim may give a member in this state new copies.
+    /// Returns whether claim may assign new replicas to a member in this state.
     pub fn claims(self) -> bool {
         matches!(self, Status::Valid)
     }
 
-    /// Whether a member in this state may stand in for owners that are down.
+    /// Returns whether a member in this state may act as a fallback.
     pub fn stands_in(self) -> bool {
         matches!(self, Status::Valid | Status::Leaving)
     }
 
-    /// Whether a member may go from this state to `next`.
+    /// Returns whether the transition from this state to `next` is allowed.
     pub fn may_become(self, next: Status) -> bool {
         use Status::*;
         matches!(
@@ -132,25 +139,26 @@ impl fmt::Display for Status {
     }
 }
 
-/// One member as the ring lists it.
+/// A member's entry in the ring.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Member {
-    /// The life of its data folder that the ring means.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
     /// Its state.
     pub status: Status,
-    /// Where it is reached.
+    /// Its advertised addresses.
     pub addresses: Addresses,
-    /// Failure domain; rows spread over zones as far as distinct nodes and balance allow.
+    /// Its failure domain. Replica sets span as many zones as distinct nodes and balance allow.
     #[serde(default)]
     pub zone: Option<String>,
-    /// Its share of copies relative to the others, above 0; 1.0 unless set.
+    /// Its share of the replicas, relative to the other members. Greater than 0, and 1.0 by
+    /// default.
     #[serde(default = "one")]
     pub weight: f64,
 }
 
 impl Member {
-    /// A member that is to be and owns nothing yet. A weight that is none becomes 1.
+    /// Creates a member in the joining state. An invalid weight is replaced by 1.
     pub fn joining(
         incarnation: Incarnation,
         addresses: Addresses,
@@ -167,10 +175,10 @@ impl Member {
     }
 }
 
-/// The most that one node may weigh: more could not be told from all of it.
+/// Maximum weight of a node. A higher weight would make no practical difference.
 pub const MOST_WEIGHT: f64 = 1_000_000.0;
 
-/// Whether `weight` is a share that a node may have: above 0 and at most [`MOST_WEIGHT`].
+/// Returns whether `weight` is greater than 0 and at most [`MOST_WEIGHT`].
 pub fn is_weight(weight: f64) -> bool {
     weight > 0.0 && weight <= MOST_WEIGHT
 }

@@ -1,15 +1,22 @@
-//! The moves of copies from one node to another.
+//! Ownership handoffs ("moves"), which transfer a replica position from one node to another.
 //!
-//! The ring says where each partition is (`rows`), where it goes (`next`) and which copy is moving now (`moves`). The
-//! functions here edit a draft of the next ring; nothing happens before that ring is chosen.
+//! The ring records each partition's current replica set (`rows`), its target (`next`) and the
+//! handoff in progress (`moves`). The functions here edit a draft of the next ring; nothing takes
+//! effect until that ring is chosen.
 //!
-//! A move goes from a node of the row to one that is to hold more places there than it does: to a node that has no copy
-//! yet, or, when all that the target row names have one, to a node that takes over another's place. The latter keeps its
-//! copy and is sent all that the source has, since the source may have acknowledged what it lacks.
+//! ```text
+//! rows: a b c   --c>d-->   a b d   --b>e-->   a e d   --reorder-->   next: d e a
+//! ```
 //!
-//! **Promise.** In every ring at most one move of a row is under way; places change hands only by a complete move; and
-//! completing moves, in any order, ends with every row as its target says. A move that was dropped or restarted shows in
-//! the ring alone: its entry is gone, or has a higher attempt number than any before it in that partition.
+//! A handoff goes from a current owner to a node that should hold more positions than it does.
+//! Nodes without a replica come first. After that, an existing owner may take over another's
+//! position. It keeps its replica and receives all of the source's data, because the source may
+//! have acknowledged writes that it lacks.
+//!
+//! **Guarantee:** Each partition has at most one handoff in progress, and positions change owner
+//! only through a completed handoff. Completing handoffs in any order leads to the target. The ring
+//! alone shows that a handoff was dropped or restarted: its entry is gone, or has a higher attempt
+//! number than any earlier one in that partition.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -20,21 +27,21 @@ use crate::member::{NodeName, Status};
 use crate::ring::{Move, Ring, Row};
 use crate::slot::Partition;
 
-/// One copy that has to be made: under way or still waiting.
+/// A replica transfer that is running or waiting.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
-    /// Of which partition.
+    /// The partition.
     pub partition: Partition,
-    /// Whose place it takes over.
+    /// The node that gives up the position.
     pub from: NodeName,
-    /// Who gets it.
+    /// The node that receives it.
     pub to: NodeName,
 }
 
-/// Makes `target` (a row for each partition) the rows that `ring` goes to, instead of those before.
+/// Replaces the ring's target with `target`, which has one replica set per partition.
 ///
-/// A row in which each node keeps as many places is put in its new order at once. Of the moves under way those stay that
-/// the new target wants as they are.
+/// A replica set that only needs reordering is updated immediately. A handoff in progress is kept
+/// if the new target still requires it.
 pub fn set_target(ring: &mut Ring, target: Vec<Row>) {
     assert_eq!(
         target.len(),
@@ -49,9 +56,9 @@ pub fn set_target(ring: &mut Ring, target: Vec<Row>) {
             ring.moves.remove(&partition);
             continue;
         }
-        if let Some(under_way) = ring.moves.get(&partition) {
-            let is_wanted = lacks(row, &target, &under_way.to) > 0;
-            if !is_wanted || lacks(&target, row, &under_way.from) == 0 {
+        if let Some(in_progress) = ring.moves.get(&partition) {
+            let is_wanted = lacks(row, &target, &in_progress.to) > 0;
+            if !is_wanted || lacks(&target, row, &in_progress.from) == 0 {
                 ring.moves.remove(&partition);
             }
         }
@@ -59,13 +66,14 @@ pub fn set_target(ring: &mut Ring, target: Vec<Row>) {
     }
 }
 
-/// Gives the places of nodes that are members no more to others, at once: to their heirs, else to nodes that the target
-/// names. Who gets one without having made a copy in a move finds that in [`Ring::completed`].
+/// Immediately reassigns the positions of nodes that are no longer members: to their replacements
+/// in `heirs`, or else to nodes in `target`. A new owner can tell from [`Ring::completed`] that it
+/// got its position without a handoff.
 pub fn evict(ring: &mut Ring, target: &[Row], heirs: &BTreeMap<NodeName, NodeName>) {
     for (partition, target) in ring.partitions.partitions().zip(target) {
-        let under_way = ring.moves.get(&partition);
+        let in_progress = ring.moves.get(&partition);
         let is_gone = |node: &NodeName| !ring.members.contains_key(node);
-        if under_way.is_some_and(|m| is_gone(&m.from) || is_gone(&m.to)) {
+        if in_progress.is_some_and(|m| is_gone(&m.from) || is_gone(&m.to)) {
             ring.moves.remove(&partition);
         }
         let half_made = ring.moves.get(&partition).map(|m| m.to.clone());
@@ -89,7 +97,7 @@ pub fn evict(ring: &mut Ring, target: &[Row], heirs: &BTreeMap<NodeName, NodeNam
     }
 }
 
-/// `node` is another life of its name: sessions with the old one are over, and its moves begin anew.
+/// Restarts all handoffs from or to `node`, whose incarnation has changed.
 pub fn begin_anew(ring: &mut Ring, node: &NodeName) {
     let concerned: Vec<Partition> = ring
         .moves
@@ -102,8 +110,8 @@ pub fn begin_anew(ring: &mut Ring, node: &NodeName) {
     }
 }
 
-/// Starts the next move in each partition that has somewhere to go and no move; a row with nothing left to add takes
-/// its target's order. Changes nothing when all that can be under way is.
+/// Starts the next handoff in each partition that has a target and no handoff in progress. A
+/// replica set that only needs reordering takes the target's order. Idempotent.
 pub fn start(ring: &mut Ring) {
     let waiting: Vec<Partition> = ring
         .next
@@ -122,14 +130,14 @@ fn start_in(ring: &mut Ring, partition: Partition) {
     };
     match next_step(ring, ring.row(partition), target) {
         Some((place, to)) => {
-            let under_way = Move {
+            let in_progress = Move {
                 place: place as u8,
                 from: ring.row(partition)[place].clone(),
                 to,
                 attempt: fresh_attempt(ring),
                 since: fresh_attempt(ring),
             };
-            ring.moves.insert(partition, under_way);
+            ring.moves.insert(partition, in_progress);
         }
         None => {
             ring.rows[partition.index()] = target.clone();
@@ -138,8 +146,8 @@ fn start_in(ring: &mut Ring, partition: Partition) {
     }
 }
 
-/// The move in `partition` is ready: its place changes hands, with as many of the same node's as the target has go the
-/// same way, and the next one starts. Says whether there was one.
+/// Completes the handoff in `partition` and starts the next one. Further positions that the target
+/// shifts between the same two nodes change owner as well. Returns whether there was a handoff.
 pub fn complete(ring: &mut Ring, partition: Partition) -> bool {
     let Some(done) = ring.moves.remove(&partition) else {
         return false;
@@ -149,7 +157,7 @@ pub fn complete(ring: &mut Ring, partition: Partition) -> bool {
     let place = usize::from(done.place);
     assert_eq!(
         row[place], done.from,
-        "a move starts from who answers for the place"
+        "a handoff's source must own the position"
     );
     match ring.next.get(&partition) {
         Some(target) => hand_over(row, target, place, &done.to),
@@ -159,7 +167,8 @@ pub fn complete(ring: &mut Ring, partition: Partition) -> bool {
     true
 }
 
-/// Gives `to` the place, and others of the node that had it as far as the target has them go to `to`.
+/// Gives position `place` to `to`, along with as many of the previous owner's other positions as
+/// `target` requires.
 fn hand_over(row: &mut Row, target: &Row, place: usize, to: &NodeName) {
     let from = row[place].clone();
     let most = lacks(row, target, to).min(lacks(target, row, &from));
@@ -170,8 +179,8 @@ fn hand_over(row: &mut Row, target: &Row, place: usize, to: &NodeName) {
     }
 }
 
-/// Gives up the session of the move in `partition`: the same copy is tried again under a higher attempt. Says whether
-/// there was one.
+/// Abandons the current attempt of the handoff in `partition`, so that it is retried with a higher
+/// attempt number. Returns whether there was a handoff.
 pub fn cancel(ring: &mut Ring, partition: Partition) -> bool {
     let fresh = fresh_attempt(ring);
     let Some(broken) = ring.moves.get_mut(&partition) else {
@@ -181,13 +190,13 @@ pub fn cancel(ring: &mut Ring, partition: Partition) -> bool {
     true
 }
 
-/// All transfers between the rows as they are and where they go, in the order in which each partition makes them.
+/// Returns all transfers needed to reach the target, in execution order within each partition.
 pub fn transfers(ring: &Ring) -> Vec<Transfer> {
     let mut transfers = Vec::new();
     for (&partition, target) in &ring.next {
         let mut row = ring.row(partition).clone();
-        let under_way = ring.moves.get(&partition);
-        let mut step = under_way.map(|m| (usize::from(m.place), m.to.clone()));
+        let in_progress = ring.moves.get(&partition);
+        let mut step = in_progress.map(|m| (usize::from(m.place), m.to.clone()));
         while let Some((place, to)) = step.or_else(|| next_step(ring, &row, target)) {
             let from = row[place].clone();
             hand_over(&mut row, target, place, &to);
@@ -202,7 +211,7 @@ pub fn transfers(ring: &Ring) -> Vec<Transfer> {
     transfers
 }
 
-/// The rows when all transfers are done.
+/// Returns the replica sets as they will be after all transfers.
 pub fn goal(ring: &Ring) -> Vec<Row> {
     let row = |partition| {
         ring.next
@@ -213,11 +222,12 @@ pub fn goal(ring: &Ring) -> Vec<Row> {
     ring.partitions.partitions().map(row).collect()
 }
 
-/// Which place of `row` changes hands next on the way to `target`, and who gets it; `None` when each node has as many
-/// places as it is to have.
+/// Returns the next position of `row` to hand off and its new owner, or `None` if every node has as
+/// many positions as in `target`.
 ///
-/// Nodes that are leaving go first, then others that the target does not name, then those that have places to spare;
-/// of equals the last place, so that the first replica stays as long as it can.
+/// Leaving nodes give up their positions first, then other nodes that are not in the target, then
+/// nodes with surplus positions. Ties go to the last position, so that the first replica changes as
+/// late as possible.
 fn next_step(ring: &Ring, row: &Row, target: &Row) -> Option<(usize, NodeName)> {
     let to = next_to(row, target)?;
     let leaving = |node: &NodeName| {
@@ -231,24 +241,24 @@ fn next_step(ring: &Ring, row: &Row, target: &Row) -> Option<(usize, NodeName)> 
             let node = &row[place];
             (target.contains(node), !leaving(node), Reverse(place))
         })
-        .expect("rows are equally long: where one node lacks a place another has one to spare");
+        .expect("rows have equal length, so a missing position implies a surplus one");
     Some((place, to.clone()))
 }
 
-/// Who is to get a place next: first those that have no copy yet.
+/// Returns the next node to receive a position, preferring nodes without a replica.
 fn next_to<'a>(row: &Row, target: &'a Row) -> Option<&'a NodeName> {
     let has_none = target.iter().find(|node| !row.contains(node));
     has_none.or_else(|| target.iter().find(|node| lacks(row, target, node) > 0))
 }
 
-/// How many places more `node` has in `target` than in `row`.
+/// Returns how many more positions `node` has in `target` than in `row`.
 fn lacks(row: &Row, target: &Row, node: &NodeName) -> usize {
     let places = |row: &Row| row.iter().filter(|other| *other == node).count();
     places(target).saturating_sub(places(row))
 }
 
-/// The attempt of a move that begins in the ring drafted here: that ring's epoch, so higher than that of any move
-/// before it, remembered or not.
+/// Returns the attempt number for a handoff that starts in the ring being drafted. This is that
+/// ring's epoch, so it exceeds all earlier attempts without any need to remember them.
 fn fresh_attempt(ring: &Ring) -> u32 {
     u32::try_from(ring.epoch.0.saturating_add(1)).unwrap_or(u32::MAX)
 }
@@ -286,7 +296,7 @@ mod tests {
         ring
     }
 
-    /// All rows go from `from` to `to`.
+    /// Returns a ring in which every partition is moving from the replica set `from` to `to`.
     fn going(from: &[usize], to: &[usize]) -> Ring {
         let mut ring = ring(6, from.len() as u8);
         ring.rows.fill(row(from));
@@ -297,7 +307,7 @@ mod tests {
 
     const P: Partition = Partition(3);
 
-    /// The moves of one partition, as `place:from>to`, until its target is reached.
+    /// Completes one partition's handoffs and renders them as `position:from>to`.
     fn script(ring: &mut Ring) -> String {
         let mut script = Vec::new();
         while let Some(m) = ring.moves.get(&P) {
@@ -309,9 +319,8 @@ mod tests {
         script.join(" ")
     }
 
-    /// Lost without it: a row could give up a node that it needs, or the first replica before it must.
     #[test]
-    fn places_change_hands_in_order() {
+    fn positions_are_handed_off_in_order() {
         for (from, to, moves) in [
             (&[0, 0, 0], &[0, 1, 2], "2:n0>n1 1:n0>n2"),
             (&[0, 1, 2], &[3, 1, 2], "0:n0>n3"),
@@ -329,9 +338,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a node that wants to go could wait behind mere rebalancing.
     #[test]
-    fn leaving_nodes_go_first() {
+    fn leaving_nodes_hand_off_first() {
         let mut ring = ring(6, 3);
         ring.rows.fill(row(&[0, 1, 2]));
         ring.members.get_mut(&name(0)).unwrap().status = Status::Leaving;
@@ -341,9 +349,8 @@ mod tests {
         assert_eq!(script(&mut ring), "0:n0>n3 1:n1>n4");
     }
 
-    /// Lost without it: a report of an old session could complete a new move, whose target lacks half the data.
     #[test]
-    fn no_attempt_comes_twice() {
+    fn attempt_numbers_strictly_increase() {
         let mut ring = going(&[0, 1, 2], &[3, 1, 2]);
         let mut seen = vec![ring.moves[&P].attempt];
         for cancelled in [true, true, false, true, false] {
@@ -362,16 +369,14 @@ mod tests {
         assert!(seen.is_sorted_by(|a, b| a < b), "{seen:?}");
     }
 
-    /// Lost without it: a second commit would throw away half-made copies that it wants too, or keep making those that
-    /// it does not.
     #[test]
-    fn a_new_target_keeps_the_moves_it_wants() {
+    fn new_target_keeps_only_handoffs_it_still_needs() {
         let before = going(&[0, 1, 2], &[3, 1, 2]);
         for (target, stays) in [
             (&[3, 1, 4], true),
             (&[4, 3, 1], true),
             (&[4, 1, 2], false),
-            // Wants n3, but no longer instead of n0.
+            // Includes n3, but no longer in place of n0.
             (&[0, 3, 2], false),
             (&[0, 1, 2], false),
         ] {
@@ -395,9 +400,8 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(500) })]
-        /// Lost without it: some order of completions, breaks and new plans could lose a copy or never end.
         #[test]
-        fn every_history_ends_at_its_target(
+        fn any_history_converges_to_the_target(
             rows in prop::collection::vec(any_row(), 8),
             targets in prop::collection::vec(prop::collection::vec(any_row(), 8), 1..4),
             picks in prop::collection::vec((0usize..8, 0u8..10), 0..60),
@@ -431,19 +435,19 @@ mod tests {
                 complete(&mut ring, p);
                 check_step(&before, &ring)?;
                 left -= 1;
-                prop_assert_eq!(transfers(&ring).len(), left, "one transfer less after each move");
+                prop_assert_eq!(transfers(&ring).len(), left, "each handoff removes one transfer");
             }
             prop_assert_eq!(&ring.rows, &target);
             prop_assert!(ring.next.is_empty() && goal(&ring) == target);
         }
     }
 
-    /// What must hold from one ring to the next.
+    /// Checks the invariants between two consecutive rings.
     fn check_step(before: &Ring, after: &Ring) -> Result<(), TestCaseError> {
         prop_assert!(Ring::decode(&after.encode()).is_ok());
         prop_assert!(
             after.next.keys().eq(after.moves.keys()),
-            "each that has somewhere to go moves"
+            "every partition with a target has a handoff"
         );
         for p in after.partitions.partitions() {
             let has = |node: &NodeName| after.row(p).contains(node);
@@ -453,12 +457,19 @@ mod tests {
                 .iter()
                 .filter(|node| !before.row(p).contains(node))
             {
-                prop_assert_eq!(Some(node), moved.map(|m| &m.to), "a copy that nobody made");
+                prop_assert_eq!(
+                    Some(node),
+                    moved.map(|m| &m.to),
+                    "new owner without a handoff"
+                );
             }
             for node in before.row(p) {
                 let gives = lacks(after.row(p), before.row(p), node) > 0;
                 let handed_on = moved.is_some_and(|m| m.from == *node && has(&m.to));
-                prop_assert!(handed_on || !gives, "a place was given up without a move");
+                prop_assert!(
+                    handed_on || !gives,
+                    "a position was given up without a handoff"
+                );
             }
         }
         Ok(())

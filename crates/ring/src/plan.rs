@@ -1,13 +1,14 @@
-//! Shows what a commit would do, and carries it out.
+//! Computes the plan for the staged changes, and commits it.
 //!
-//! `stage` says what can be staged and what happens at once; `warnings` what an operator should know. Drafts keep the epoch
-//! and the parent of the ring that they are made from; whoever proposes them sets those.
+//! `stage` stages changes and applies those that take effect immediately. `warnings` produces the
+//! plan's warnings. The functions return drafts that keep the epoch and parent of their input ring;
+//! the proposer sets those.
 //!
-//! A plan is a pure function of the ring and is not stored: a commit computes again what was shown, and the plan's id tells
-//! whether it is still the same. The id does not cover the epoch, so a plan outlives its claimant, and rings that change
-//! nothing that matters to it.
+//! A plan is a pure function of the ring and is not stored. A commit recomputes it, and the plan ID
+//! shows whether it is still the one that the operator saw. The ID does not cover the epoch, so a
+//! plan survives a change of claimant and unrelated ring changes.
 
-mod comeback;
+mod rejoin;
 mod stage;
 mod warnings;
 
@@ -23,62 +24,63 @@ pub use crate::refusal::Refusal;
 use crate::resize;
 use crate::ring::{Ring, Row};
 
-pub use comeback::take_back;
+pub use rejoin::take_back;
 pub(crate) use stage::add_join;
 pub use stage::{
     cancel, clear, mark_back, mark_down, stage_join, stage_leave, stage_remove, stage_replace,
     stage_resize, stage_weight, stage_zone,
 };
 
-use warnings::Outlook;
+use warnings::Preview;
 
-/// How many lives that were removed by force a ring remembers; the oldest are forgotten.
+/// Maximum number of force-removed incarnations that a ring records. The oldest are dropped.
 pub const MOST_REMOVED: usize = 256;
 
 /// What a commit would do.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Plan {
-    /// Digest of the staged changes and of the rows that they lead to, in hex.
+    /// Hexadecimal digest of the staged changes and the resulting replica sets.
     #[serde(rename = "plan")]
     pub id: String,
-    /// What is staged, in the order of staging.
+    /// The staged changes, in the order in which they were staged.
     pub changes: Vec<Change>,
-    /// Members as the commit leaves them, by name.
+    /// The members after the commit, sorted by name.
     pub members: Vec<MemberShare>,
-    /// All copies that are to be made once it is committed, those still pending from before among them.
+    /// All transfers that remain after the commit, including those already pending.
     pub transfers: Vec<Transfer>,
-    /// Copies that are lost, and who fills them again from the other owners: with the commit at once, before any transfer.
+    /// Lost replicas and the nodes that rebuild them from the other owners. These positions change
+    /// owner with the commit, before any transfer.
     #[serde(default)]
     pub refills: Vec<Transfer>,
     /// What the operator should know before committing.
     pub warnings: Vec<String>,
 }
 
-/// What a member has, and what it will have when all transfers are done.
+/// A member's share of the ring, now and after all transfers.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MemberShare {
-    /// Who.
+    /// The member's name.
     pub name: NodeName,
-    /// Its status; in a plan that after the commit.
+    /// Its status. In a plan, the status after the commit.
     pub status: Status,
-    /// Share of first replicas now, in percent of all partitions.
+    /// Percentage of partitions for which it is currently the first replica.
     pub ring_percent: f64,
-    /// That share when all transfers are done; none when nothing is pending.
+    /// That percentage after all transfers. `None` if no transfer is pending.
     pub pending_percent: Option<f64>,
-    /// Copies held now.
+    /// Number of replicas that it currently holds.
     pub copies: usize,
-    /// Copies held when all transfers are done; none when nothing is pending.
+    /// Number of replicas after all transfers. `None` if no transfer is pending.
     pub pending_copies: Option<usize>,
 }
 
-/// What each member of `ring` has and will have, by name.
+/// Returns the share of each member of `ring`, sorted by name.
 pub fn shares(ring: &Ring) -> Vec<MemberShare> {
     let goal = (!ring.next.is_empty()).then(|| moves::goal(ring));
     compare(ring, ring, goal.as_deref())
 }
 
 fn compare(now: &Ring, then: &Ring, goal: Option<&[Row]>) -> Vec<MemberShare> {
-    let (now, goal) = (Held::of(&now.rows), goal.map(Held::of));
+    let (now, goal) = (Ownership::of(&now.rows), goal.map(Ownership::of));
     let share = |(name, member): (&NodeName, &Member)| MemberShare {
         name: name.clone(),
         status: member.status,
@@ -90,15 +92,15 @@ fn compare(now: &Ring, then: &Ring, goal: Option<&[Row]>) -> Vec<MemberShare> {
     then.members.iter().map(share).collect()
 }
 
-/// What each node holds of some rows, counted once for all.
-struct Held<'a> {
+/// Per-node ownership counts, computed in one pass over the replica sets.
+struct Ownership<'a> {
     rows: usize,
-    /// First replicas, and copies.
+    /// The number of first replicas and of all replicas.
     by_node: BTreeMap<&'a NodeName, (usize, usize)>,
 }
 
-impl Held<'_> {
-    fn of(rows: &[Row]) -> Held<'_> {
+impl Ownership<'_> {
+    fn of(rows: &[Row]) -> Ownership<'_> {
         let mut by_node: BTreeMap<&NodeName, (usize, usize)> = BTreeMap::new();
         for row in rows {
             for (place, node) in row.iter().enumerate() {
@@ -108,7 +110,7 @@ impl Held<'_> {
             }
         }
         let rows = rows.len();
-        Held { rows, by_node }
+        Ownership { rows, by_node }
     }
 
     fn percent(&self, node: &NodeName) -> f64 {
@@ -121,7 +123,7 @@ impl Held<'_> {
     }
 }
 
-/// What a commit would do; `None` when nothing is staged.
+/// Returns what a commit would do, or `None` if nothing is staged.
 pub fn plan(ring: &Ring) -> Option<Plan> {
     if ring.staged.is_empty() {
         return None;
@@ -129,7 +131,7 @@ pub fn plan(ring: &Ring) -> Option<Plan> {
     let outcome = Outcome::of(ring);
     let goal = moves::goal(&outcome.draft);
     let now = &outcome.now;
-    let outlook = Outlook {
+    let preview = Preview {
         now,
         draft: &outcome.draft,
         goal: &goal,
@@ -138,7 +140,7 @@ pub fn plan(ring: &Ring) -> Option<Plan> {
     let is_pending = goal != now.rows;
     Some(Plan {
         members: compare(now, &outcome.draft, is_pending.then_some(&goal)),
-        warnings: outlook.warnings(),
+        warnings: preview.warnings(),
         transfers: moves::transfers(&outcome.draft),
         id: outcome.id,
         changes: ring.staged.clone(),
@@ -146,9 +148,11 @@ pub fn plan(ring: &Ring) -> Option<Plan> {
     })
 }
 
-/// Carries out what is staged: members change their status, the target is set, moves start, and a claimant that goes
-/// gives its office to the first full member. With `plan_id`, only if that is still the plan. `wall_ms` is now, in unix
-/// milliseconds.
+/// Commits the staged changes: updates member states, sets the target and starts handoffs. If the
+/// claimant is leaving, the first valid member takes its role. `wall_ms` is the current Unix time
+/// in milliseconds.
+///
+/// Fails if nothing is staged, or if `plan_id` is given and no longer matches the plan.
 pub fn commit(ring: &Ring, plan_id: Option<&str>, wall_ms: u64) -> Result<Ring, Refusal> {
     if ring.staged.is_empty() {
         return Err(Refusal::NothingPlanned);
@@ -168,7 +172,8 @@ pub fn commit(ring: &Ring, plan_id: Option<&str>, wall_ms: u64) -> Result<Ring, 
     }
 }
 
-/// `ring` without `lost`, as if their removal had been staged alone and committed, and what is lost with them.
+/// Returns `ring` as if only the removal of `lost` had been staged and committed, together with
+/// descriptions of the resulting data loss.
 pub fn without(
     ring: &Ring,
     lost: &[NodeName],
@@ -183,19 +188,19 @@ pub fn without(
     }
     let outcome = Outcome::of(&staged);
     let goal = moves::goal(&outcome.draft);
-    let outlook = Outlook {
+    let preview = Preview {
         now: &outcome.now,
         draft: &outcome.draft,
         goal: &goal,
         forced: &outcome.forced,
     };
-    let losses = outlook.losses();
+    let losses = preview.losses();
     let mut draft = outcome.draft;
     remember_removed(&staged, &mut draft, wall_ms);
     Ok((draft, losses))
 }
 
-/// Notes the lives that go without handing anything off.
+/// Records the incarnations that the staged changes remove without handoff.
 fn remember_removed(ring: &Ring, draft: &mut Ring, at_ms: u64) {
     for node in ring.staged.iter().filter_map(Change::lost) {
         if let Some(member) = ring.members.get(node) {
@@ -212,15 +217,15 @@ fn remember_removed(ring: &Ring, draft: &mut Ring, at_ms: u64) {
     }
 }
 
-/// Notes a life that goes without handing anything off.
+/// Records an incarnation that is removed without handoff.
 pub(crate) fn remember(draft: &mut Ring, removed: Removed) {
     draft.removed.push(removed);
     let excess = draft.removed.len().saturating_sub(MOST_REMOVED);
     draft.removed.drain(..excess);
 }
 
-/// Takes `node` out of the ring if it owns nothing and is to own nothing; says whether.
-pub(crate) fn let_go(ring: &mut Ring, node: &NodeName) -> bool {
+/// Removes `node` if it is in no current or target replica set. Returns whether that was the case.
+pub(crate) fn remove_if_empty(ring: &mut Ring, node: &NodeName) -> bool {
     let mut rows = ring.rows.iter().chain(ring.next.values());
     let is_free = rows.all(|row| !row.contains(node));
     if is_free {
@@ -230,22 +235,22 @@ pub(crate) fn let_go(ring: &mut Ring, node: &NodeName) -> bool {
     is_free
 }
 
-/// What comes of a commit without a move.
+/// The ownership changes that a commit makes without handoff.
 #[derive(Debug, Default)]
 struct Forced {
-    /// Who takes over a copy that is lost, from whom.
+    /// The lost replicas and their new owners.
     refills: Vec<Transfer>,
-    /// In how many partitions nobody keeps a copy of those that a node had.
+    /// For each node, the number of its partitions that lose all of their replicas.
     alone: BTreeMap<NodeName, usize>,
 }
 
 impl Forced {
-    /// Of how many partitions `node` held the only copy that there is.
+    /// Returns the number of partitions of `node` that have no surviving replica.
     fn only_copies(&self, node: &NodeName) -> usize {
         self.alone.get(node).copied().unwrap_or(0)
     }
 
-    /// Of a commit of what `ring` has staged, that makes it `draft`.
+    /// Computes the forced changes between `ring` and `draft`, the result of committing it.
     fn of(ring: &Ring, draft: &Ring) -> Forced {
         let lost: BTreeSet<&NodeName> = ring.staged.iter().filter_map(Change::lost).collect();
         let mut forced = Forced::default();
@@ -273,9 +278,9 @@ impl Forced {
     }
 }
 
-/// What comes of committing what a ring has staged.
+/// The result of committing a ring's staged changes.
 struct Outcome {
-    /// The ring before it, of as many partitions as the draft.
+    /// The ring before the commit, resized to the draft's partition count.
     now: Ring,
     draft: Ring,
     forced: Forced,
@@ -287,10 +292,10 @@ impl Outcome {
         let now = resize::resized(ring);
         let ring = &now;
         let mut draft = with_changes_made(ring);
-        let heirs = heirs(&ring.staged);
-        let target = target(&draft, &heirs);
+        let replacements = replacements(&ring.staged);
+        let target = target(&draft, &replacements);
         let id = id(&ring.staged, &target);
-        moves::evict(&mut draft, &target, &heirs);
+        moves::evict(&mut draft, &target, &replacements);
         let forced = Forced::of(ring, &draft);
         moves::set_target(&mut draft, target);
         moves::start(&mut draft);
@@ -316,15 +321,16 @@ impl Outcome {
     }
 }
 
-/// Who takes whose places.
-type Heirs = BTreeMap<NodeName, NodeName>;
+/// Maps each replaced node to its replacement.
+type Replacements = BTreeMap<NodeName, NodeName>;
 
-fn heirs(staged: &[Change]) -> Heirs {
+fn replacements(staged: &[Change]) -> Replacements {
     let heir = |change: &Change| Some((change.node()?.clone(), change.replacement()?.clone()));
     staged.iter().filter_map(heir).collect()
 }
 
-/// `ring` with the staged changes made to its members, and to nothing else: its rows may name nodes that are gone.
+/// Returns `ring` with the staged changes applied to its member list only. Its replica sets may
+/// refer to removed nodes.
 fn with_changes_made(ring: &Ring) -> Ring {
     let mut draft = ring.clone();
     for change in std::mem::take(&mut draft.staged) {
@@ -362,11 +368,12 @@ fn with_changes_made(ring: &Ring) -> Ring {
     draft
 }
 
-/// The rows that the members of `ring` should have.
+/// Returns the target replica sets for the members of `ring`.
 ///
-/// Claim sees the rows that pending transfers lead to, so that a plan stays the same while they go on, and behind them
-/// who still has a copy from before, so that taking a change back costs little. Heirs stand where they inherit.
-fn target(ring: &Ring, heirs: &Heirs) -> Vec<Row> {
+/// Claim is given the result of the pending transfers, so that a plan stays stable while they run.
+/// The current owners follow as secondary candidates, so that undoing a change is cheap. Replaced
+/// nodes are substituted by their replacements.
+fn target(ring: &Ring, replacements: &Replacements) -> Vec<Row> {
     let is_down = |member: &Member| member.status == Status::Down;
     let nodes: Vec<Claimable> = ring
         .members
@@ -379,7 +386,7 @@ fn target(ring: &Ring, heirs: &Heirs) -> Vec<Row> {
             fixed: is_down(member),
         })
         .collect();
-    let owner = |node: &NodeName| heirs.get(node).unwrap_or(node).clone();
+    let owner = |node: &NodeName| replacements.get(node).unwrap_or(node).clone();
     let holders: Vec<Row> = ring
         .rows
         .iter()
@@ -392,16 +399,17 @@ fn target(ring: &Ring, heirs: &Heirs) -> Vec<Row> {
     }
 }
 
-/// Digest of what is staged, in any order, and of the rows that it leads to: 16 digits of hex.
+/// Returns the plan ID: 16 hexadecimal digits of a hash of the sorted changes and the target.
 fn id(staged: &[Change], target: &[Row]) -> String {
     let mut staged: Vec<&Change> = staged.iter().collect();
     staged.sort_by_key(|change| (change.node(), change.kind()));
     let bytes = rmp_serde::to_vec_named(&(staged, target))
-        .expect("changes and rows hold nothing that MessagePack cannot");
+        .expect("changes and replica sets are serializable");
     blake3::hash(&bytes).to_hex()[..16].to_owned()
 }
 
-/// Leaving members that own nothing, and are to own nothing, become exiting. Says whether any did.
+/// Marks leaving members that own nothing, now or in the target, as exiting. Returns whether there
+/// were any.
 pub fn settle(ring: &mut Ring) -> bool {
     let is_leaving = |m: &Member| m.status == Status::Leaving;
     if !ring.members.values().any(is_leaving) {

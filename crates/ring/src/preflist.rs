@@ -1,42 +1,44 @@
-//! Preference lists: which nodes answer for a key now.
+//! Preference lists: the nodes that currently serve a key.
 //!
-//! Owners keep their places, up or down. Behind them come the fallbacks: members outside the row in the order of the
-//! partition's [`Walk`]. A fallback is never in the row, so no disk answers twice (Riak's lists can name a node twice).
+//! Owners keep their positions whether they are up or down. They are followed by the fallbacks,
+//! which are the other members in the order of the partition's [`Walk`]. A fallback is never an
+//! owner, so no disk is counted twice. (In Riak, a preference list can contain a node twice.)
 
 use crate::member::NodeName;
 use crate::ring::{Ring, RingId};
 use crate::slot::Partition;
 use crate::walk::Walk;
 
-/// How many fallbacks a preference list names at most: more failures at once than any quorum survives.
+/// Maximum number of fallbacks in a preference list. This exceeds the number of simultaneous
+/// failures that any quorum tolerates.
 pub const MAX_FALLBACKS: usize = 16;
 
-/// One place of a row.
+/// One replica position of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// Which place: 0 is the first replica.
+    /// The index of the position. 0 is the first replica.
     pub replica: u8,
-    /// Who answers for it. With fewer than N nodes one node answers for several.
+    /// The owner. With fewer than N nodes, a node owns several positions.
     pub node: NodeName,
-    /// Whether it is to be asked: it is up, or nobody knows yet whether it is.
+    /// Whether to contact the owner, because it is up or its state is not known yet.
     pub up: bool,
 }
 
-/// Whom a request for a partition is sent to.
+/// The nodes to which a request for a partition is sent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preflist {
-    /// The partition asked for.
+    /// The partition.
     pub partition: Partition,
-    /// The ring that this was read from.
+    /// The ring that this list was computed from.
     pub ring: RingId,
-    /// The N places, first replica first.
+    /// The N positions, first replica first.
     pub places: Vec<Place>,
-    /// Members outside the row that are up, best first; at most [`MAX_FALLBACKS`].
+    /// Up to [`MAX_FALLBACKS`] non-owners that are up, in order of preference.
     pub fallbacks: Vec<NodeName>,
 }
 
-/// The preference list of `partition` as `ring` has it and `is_up` sees it. `walk` is [`Walk::of`] that ring's
-/// members, kept by the caller as long as they stay the same.
+/// Returns the preference list of `partition`, using `is_up` for liveness. `walk` must be the
+/// result of [`Walk::of`] for `ring`; the caller can cache it while [`Walk::is_of`] holds.
 pub fn preflist(
     ring: &Ring,
     walk: &Walk,
@@ -73,7 +75,7 @@ mod tests {
     use crate::ring::ClusterId;
     use crate::slot::PartitionCount;
 
-    /// Four nodes a to d; every row is `row`, by one letter a node.
+    /// Returns a ring of the nodes a to d in which every replica set is `row`, one letter per node.
     fn ring(row: &str) -> Ring {
         let member = Member {
             incarnation: Incarnation(1),
@@ -92,7 +94,7 @@ mod tests {
         ring
     }
 
-    /// The list of partition 0: the row, upper case for who is up, and the fallbacks.
+    /// Renders the list of partition 0: the owners, in upper case if up, followed by the fallbacks.
     fn list(ring: &Ring, up: &str) -> String {
         let list = preflist(ring, &Walk::of(ring), Partition(0), |n| {
             up.contains(n.as_str())
@@ -107,9 +109,8 @@ mod tests {
         format!("{places} {fallbacks}")
     }
 
-    /// Lost without it: a request would go to the wrong nodes, or take two answers of one node for two copies.
     #[test]
-    fn owners_keep_their_places_and_others_stand_in() {
+    fn owners_keep_positions_and_only_non_owners_are_fallbacks() {
         let four = ring("abc");
         for (up, expected) in [
             ("abcd", "ABC d"),
@@ -125,9 +126,8 @@ mod tests {
         assert_eq!(list(&ring("aab"), "abcd").len(), "AAB cd".len());
     }
 
-    /// Lost without it: hints would be kept by nodes that are not members yet, or not for long.
     #[test]
-    fn only_lasting_members_stand_in() {
+    fn only_valid_and_leaving_members_are_fallbacks() {
         for (status, stands_in) in [
             (Status::Valid, true),
             (Status::Leaving, true),

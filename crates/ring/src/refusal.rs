@@ -1,4 +1,4 @@
-//! The reasons why a change of the cluster is refused.
+//! The errors of cluster operations.
 
 use std::fmt;
 
@@ -6,40 +6,42 @@ use serde::{Deserialize, Serialize};
 
 use crate::member::NodeName;
 
-/// Why a request to change the cluster is refused: nothing has changed, and the message names what helps.
+/// The reason why a request to change the cluster was rejected. Except after
+/// [`Refusal::NoMajority`], nothing has changed.
 ///
-/// Shown it gives [`Refusal::word`], which scripts read.
+/// It displays as the machine-readable [`Refusal::word`]. [`Refusal::message`] explains the error
+/// and names a remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reason", rename_all = "snake_case")]
 pub enum Refusal {
-    /// A node was asked to join the cluster that it is in.
+    /// A node tried to join its own cluster.
     SelfJoin,
-    /// Only a node that is a cluster of its own can join another.
+    /// Only a single-node cluster can join another cluster.
     NotSingleNode,
-    /// The joiner was founded under another `cluster.name`.
+    /// The joiner was bootstrapped with a different `cluster.name`.
     DifferentClusterName {
-        /// The name of the cluster that was asked.
+        /// The name of the cluster being joined.
         ours: String,
-        /// The joiner's.
+        /// The joiner's cluster name.
         theirs: String,
     },
-    /// The other side does not know the cluster's secret.
+    /// The two nodes have different cluster secrets.
     WrongSecret,
-    /// The joiner was founded with another number of partitions or replicas.
+    /// The joiner was bootstrapped with a different number of partitions or replicas.
     DifferentRingSizes {
-        /// Of the cluster that was asked.
+        /// The cluster's value.
         ours: u16,
-        /// Of the joiner.
+        /// The joiner's value.
         theirs: u16,
     },
-    /// Another life of a node has that name.
+    /// Another incarnation already uses this node name.
     DuplicateName {
         /// The name.
         node: NodeName,
     },
-    /// A node that must take part does not answer.
+    /// A required node is unreachable.
     NotReachable {
-        /// Which, or where it should be.
+        /// The node's name or address.
         node: NodeName,
     },
     /// No full member has that name.
@@ -47,111 +49,115 @@ pub enum Refusal {
         /// The name.
         node: NodeName,
     },
-    /// Nobody would be left to hand data off to.
+    /// No member would be left to receive the data.
     OnlyMember {
-        /// The last that would go.
+        /// The last remaining member.
         node: NodeName,
     },
-    /// The node is on its way out.
+    /// The node is already leaving.
     AlreadyLeaving {
-        /// Which.
+        /// The node's name.
         node: NodeName,
     },
-    /// The node is to replace another one.
+    /// The node is already staged as the replacement of another node.
     AlreadyReplacement {
-        /// Which.
+        /// The node's name.
         node: NodeName,
     },
-    /// Only a node that is joining and has no other part can replace one.
+    /// Only a joining node can be a replacement.
     InvalidReplacement {
-        /// Which.
+        /// The node's name.
         node: NodeName,
     },
-    /// The node answers, so it cannot be marked down.
+    /// The node is reachable, so it cannot be marked down or treated as lost.
     NodeIsUp {
-        /// Which.
+        /// The node's name.
         node: NodeName,
     },
     /// There is nothing to commit.
     NothingPlanned,
-    /// The plan that was shown is not what a commit would do now.
+    /// The plan has changed since it was shown.
     PlanChanged {
-        /// The id that was given.
+        /// The plan ID in the request.
         seen: String,
-        /// The plan's now.
+        /// The current plan ID.
         now: String,
-        /// What is staged now.
+        /// The currently staged changes.
         #[serde(default)]
         staged: Vec<String>,
     },
-    /// No keyspace has that number, or that name.
+    /// No keyspace has the given number or name.
     NoSuchKeyspace {
-        /// Which.
+        /// The keyspace number.
         keyspace: u32,
-        /// Its name, if it was asked for by that.
+        /// The name, if the request specified one.
         #[serde(default)]
         name: String,
     },
-    /// A keyspace has that name. Like those that follow only said to who knows keyspaces.
+    /// A keyspace with this name already exists. This and the following keyspace errors are sent
+    /// only to nodes that support keyspaces.
     KeyspaceExists {
         /// The name.
         name: String,
     },
-    /// No keyspace may have that name.
+    /// The keyspace name is invalid.
     BadName {
         /// The name.
         name: String,
     },
-    /// A keyspace cannot have that property, or not that value of it.
+    /// A keyspace property is unknown or has an invalid value.
     BadProperty {
-        /// Which, and what can be.
+        /// A description of the problem and the valid choices.
         why: String,
     },
-    /// That keyspace is always there.
+    /// A built-in keyspace cannot be dropped.
     BuiltIn {
         /// Its name.
         name: String,
     },
-    /// A node's program is too old for what was asked.
+    /// A node runs a release that is too old for the request.
     TooOld {
-        /// Whose.
+        /// The node's name.
         node: NodeName,
     },
-    /// The joining node has keys that would mix with the cluster's own.
+    /// The joining node has keys in its own keyspaces, which would mix with the cluster's.
     HasKeyspaceData {
-        /// In which keyspaces.
+        /// The affected keyspaces.
         keyspaces: Vec<String>,
     },
-    /// The joining node has keys in strong keyspaces. Only said by that node itself, like the one above.
+    /// The joining node has keys in strong keyspaces. Like `HasKeyspaceData`, this is raised
+    /// locally and never sent to a peer.
     HasStrongData {
-        /// In which.
+        /// The affected keyspaces.
         keyspaces: Vec<String>,
     },
-    /// The joining node has hashes, sets or sorted sets in an eventual keyspace, which members may not know. Only said by that node itself.
+    /// The joining node has hashes, sets, sorted sets or counters in an eventual keyspace, which
+    /// some members may not support. This is raised locally and never sent to a peer.
     HasCollections,
-    /// The ring has that many partitions. Only said to who asked for another number.
+    /// The ring already has this number of partitions. Sent only in reply to a resize request.
     SameRingSize {
-        /// How many.
+        /// The current number of partitions.
         partitions: u16,
     },
-    /// The next ring could not be agreed on in time.
+    /// The next ring was not chosen in time. It may still be chosen later.
     NoMajority,
-    /// The node that was asked cannot save a ring. Only said by that node itself: other versions do not know it.
+    /// This node cannot persist the ring. This is never sent to a peer, since older releases do not
+    /// know it.
     RingNotSaved {
-        /// What the disk says.
+        /// The I/O error.
         why: String,
     },
-    /// Nobody has to be left behind: those who are there can decide.
+    /// Forced recovery is unnecessary because a majority is reachable.
     MajorityIsThere,
-    /// What may be lost was not accepted.
+    /// The operation may lose data, and the operator has not accepted that.
     DataLoss {
-        /// What, one each.
+        /// A description of each possible loss.
         losses: Vec<String>,
     },
 }
 
 impl Refusal {
-    /// The word that scripts read.
+    /// Returns the stable, machine-readable error code.
     pub fn word(&self) -> &'static str {
         match self {
             Refusal::SelfJoin => "self_join",
@@ -186,124 +192,146 @@ impl Refusal {
         }
     }
 
-    /// What a person is told: what is the matter, and the key or command that helps.
+    /// Returns a description of the error for operators, with the setting or command that resolves
+    /// it.
     pub fn message(&self) -> String {
         match self {
             Refusal::SelfJoin => {
-                "a node cannot join the cluster that it is in: give the peer address of a node of another one".into()
+                "a node cannot join its own cluster: give the peer address of a node in \
+                 another cluster".into()
             }
             Refusal::NotSingleNode => {
-                "this node is in a cluster with others: see `rkv cluster members`, and `rkv cluster leave` it first"
+                "this node is already in a cluster with other nodes: see `rkv cluster \
+                 members`, and run `rkv cluster leave` for it first"
                     .into()
             }
             Refusal::DifferentClusterName { ours, theirs } => format!(
-                "the cluster is named {ours:?} and the joining node was founded as {theirs:?}: set its \
-                 `cluster.name` to {ours:?} and start it on an empty `node.data_dir`"
+                "the cluster is named {ours:?} but the joining node was created with \
+                 {theirs:?}: set its `cluster.name` to {ours:?} and start it on an empty \
+                 `node.data_dir`"
             ),
             Refusal::WrongSecret => {
                 "the secrets differ: set `cluster.secret` (or `cluster.secret_file`) to that of the cluster".into()
             }
             Refusal::DifferentRingSizes { ours, theirs } => format!(
-                "the cluster has {ours} and the joining node was founded with {theirs}: set its `ring.partitions` \
-                 and `ring.replicas` to the cluster's and start it on an empty `node.data_dir`"
+                "the cluster has {ours} but the joining node was created with {theirs}: set \
+                 its `ring.partitions` and `ring.replicas` to the cluster's values and start \
+                 it on an empty `node.data_dir`"
             ),
             Refusal::DuplicateName { node } => format!(
-                "a member named {node} is up already: start this node with a `node.name` of its own, on an empty \
-                 `node.data_dir`; or let that member go first with `rkv cluster leave {node}`"
+                "a member named {node} is already up: start this node with a unique \
+                 `node.name` on an empty `node.data_dir`, or first run `rkv cluster leave \
+                 {node}`"
             ),
-            // Only an address contains a colon, and an address is not a member that could be removed.
+            // Only an address contains a colon, and an address cannot be removed as a member.
             Refusal::NotReachable { node } if node.as_str().contains(':') => format!(
-                "{node} does not answer: check that a node runs there, and that both nodes can reach each other's \
-                 `advertise.peer`"
+                "{node} does not answer: check that a node is running there, and that both \
+                 nodes can reach each other's `advertise.peer`"
             ),
             Refusal::NotReachable { node } => format!(
-                "{node} does not answer: see that it runs and that its `advertise.peer` can be reached from here; a \
-                 member that is lost for good goes with `rkv cluster remove {node}`"
+                "{node} does not answer: check that it is running and that its \
+                 `advertise.peer` is reachable from this node; if it is permanently lost, run \
+                 `rkv cluster remove {node}`"
             ),
             Refusal::NotMember { node } => {
-                format!("{node} is no full member: `rkv cluster members` lists them")
+                format!("{node} is not a full member: see `rkv cluster members`")
             }
             Refusal::OnlyMember { node } => format!(
-                "without {node} nobody is left to take its data: `rkv cluster join` another node first"
+                "no other member could take over the data of {node}: add a node with `rkv \
+                 cluster join` first"
             ),
             Refusal::AlreadyLeaving { node } => {
-                format!("{node} is leaving already: `rkv cluster transfers` shows how far it is")
+                format!("{node} is already leaving: `rkv cluster transfers` shows its progress")
             }
             Refusal::AlreadyReplacement { node } => format!(
-                "{node} is to replace another node already: see `rkv cluster plan`, or `rkv cluster clear` it"
+                "{node} is already staged to replace another node: see `rkv cluster plan`, or \
+                 run `rkv cluster clear`"
             ),
             Refusal::InvalidReplacement { node } => format!(
-                "{node} cannot replace another node: only one that is joining can, so `rkv cluster join` it first"
+                "{node} cannot replace another node because it is not joining: run `rkv \
+                 cluster join` on it first"
             ),
             Refusal::NodeIsUp { node } => format!(
-                "{node} is up, and only a node that does not answer is marked down: let it go with `rkv cluster leave \
-                 {node}`, or stop it first"
+                "{node} is up, and only an unreachable node can be marked down: run `rkv \
+                 cluster leave {node}`, or stop the node first"
             ),
             Refusal::NothingPlanned => {
-                "nothing is staged: stage a change first, with `rkv cluster join`, `leave` or another".into()
+                "nothing is staged: stage a change first, for example with `rkv cluster join` \
+                 or `rkv cluster leave`".into()
             }
             Refusal::PlanChanged { seen, now, staged } => format!(
-                "the plan is no longer {seen} but {now}: what is staged or who owns what has changed since. Staged \
-                 now: {}. Read `rkv cluster plan` again",
+                "the plan has changed from {seen} to {now} because the staged changes or the \
+                 partition owners have changed. Staged now: {}. Review `rkv cluster plan` \
+                 again",
                 staged.join(", ")
             ),
             Refusal::NoSuchKeyspace { keyspace, name } if name.is_empty() => format!(
                 "no keyspace has the number {keyspace}; `default` is 0"
             ),
             Refusal::NoSuchKeyspace { name, .. } => {
-                format!("there is no keyspace {name:?}: `rkv keyspace list` has them all")
+                format!("there is no keyspace {name:?}: `rkv keyspace list` shows all keyspaces")
             }
             Refusal::KeyspaceExists { name } => format!(
-                "there is a keyspace {name:?} already: `rkv keyspace show {name}` has its properties, and `rkv keyspace \
-                 set` changes them"
+                "keyspace {name:?} already exists: `rkv keyspace show {name}` shows its \
+                 properties, and `rkv keyspace set` changes them"
             ),
             Refusal::BadName { name } => format!(
-                "a keyspace is named by 1 to 64 letters, digits and `-_.@`, not {name:?}"
+                "a keyspace name must consist of 1 to 64 letters, digits and `-_.@`, not {name:?}"
             ),
             Refusal::BadProperty { why } => format!("{why}; see `rkv keyspace create --help`"),
             Refusal::BuiltIn { name } => format!(
-                "{name} is always there: FLUSHDB empties it, and `rkv keyspace drop` is for others"
+                "{name} is built in and cannot be removed with `rkv keyspace drop`: use \
+                 FLUSHDB to empty it"
             ),
             Refusal::TooOld { node } => format!(
-                "{node} runs a version that is too old for this: upgrade it first, `rkv cluster members` has the version of each"
+                "{node} runs a version that is too old for this: upgrade it first; `rkv \
+                 cluster members` shows each member's version"
             ),
             Refusal::HasKeyspaceData { keyspaces } => format!(
-                "this node has keys in keyspaces of its own ({}), which would mix with the cluster's: move what is needed, then \
-                 `rkv keyspace drop` them here and ask again",
+                "this node has keys in its own keyspaces ({}), which would mix with the \
+                 cluster's: copy the data that you need, then run `rkv keyspace drop` on this \
+                 node and retry",
                 keyspaces.join(", ")
             ),
             Refusal::HasStrongData { keyspaces } => format!(
-                "this node has keys in strong keyspaces ({}), and two histories of one keyspace do not merge: write what is \
-                 needed to the cluster, then empty them here, with FLUSHDB (`redis-cli -n 1 flushdb`) or `rkv keyspace drop`, \
-                 and ask again",
+                "this node has keys in strong keyspaces ({}), whose histories cannot be merged \
+                 with the cluster's: copy the data that you need to the cluster, empty them on \
+                 this node with FLUSHDB (`redis-cli -n 1 flushdb`) or `rkv keyspace drop`, and \
+                 retry",
                 keyspaces.join(", ")
             ),
             Refusal::HasCollections => {
-                "this node has hashes, sets, sorted sets or counted numbers on database 0, which not all members of the cluster may know: write what is \
-                 needed to the cluster, then delete them here, or all with `FLUSHDB`, and ask again"
+                "this node has hashes, sets, sorted sets or counters in database 0, which some \
+                 members of the cluster may not support: copy the data that you need to the \
+                 cluster, delete those keys on this node (or all keys, with `FLUSHDB`), and \
+                 retry"
                     .into()
             }
             Refusal::SameRingSize { partitions } => format!(
-                "the ring has {partitions} partitions now: `rkv cluster resize` takes another power of two from 8 to 16384, and \
-                 `rkv cluster cancel` gives up a change that is under way"
+                "the ring already has {partitions} partitions: `rkv cluster resize` takes a \
+                 different power of two from 8 to 16384, and `rkv cluster cancel` aborts a \
+                 resize in progress"
             ),
             Refusal::NoMajority => {
-                "the next ring was not agreed on in time and may still come: see `rkv cluster status` for members \
-                 that do not answer, and `rkv cluster plan` for what is staged; when a majority is gone for good: \
-                 `rkv cluster recover`"
+                "the next ring was not agreed on in time, but the change may still take \
+                 effect: see `rkv cluster status` for unreachable members and `rkv cluster \
+                 plan` for staged changes; if a majority is permanently lost, run `rkv cluster \
+                 recover`"
                     .into()
             }
             Refusal::RingNotSaved { why } => format!(
-                "this node cannot save the ring ({why}), so it takes no part in changes: free some space on the disk of its \
-                 `node.data_dir`, or mend it; until then ask another node"
+                "this node cannot save the ring ({why}), so it cannot take part in changes: \
+                 free space on the disk of its `node.data_dir` or repair the disk; until then, \
+                 use another node"
             ),
             Refusal::MajorityIsThere => {
-                "a majority of the members answers, so nothing has to be given up: let lost nodes go with `rkv \
-                 cluster remove`"
+                "a majority of the members is reachable, so recovery is not needed: remove \
+                 lost nodes with `rkv cluster remove`"
                     .into()
             }
             Refusal::DataLoss { losses } => format!(
-                "this may lose data: {}. If these nodes are gone for good, ask again with `--accept-data-loss`",
+                "this may lose data: {}. If these nodes are permanently lost, retry with \
+                 `--accept-data-loss`",
                 losses.join("; ")
             ),
         }
@@ -379,9 +407,8 @@ mod tests {
         ]
     }
 
-    /// Lost without it: scripts that read the words, and nodes that send refusals on, would misunderstand.
     #[test]
-    fn words_are_those_promised_and_travel() {
+    fn error_codes_are_stable_and_round_trip() {
         let words: Vec<&str> = all().iter().map(Refusal::word).collect();
         assert_eq!(
             words.join(" "),
@@ -397,7 +424,7 @@ mod tests {
             let word = refusal.word().as_bytes();
             assert!(
                 bytes.windows(word.len()).any(|part| part == word),
-                "sent under its word"
+                "tagged with its error code"
             );
             assert_eq!(refusal.to_string().as_bytes(), word);
         }
@@ -413,9 +440,8 @@ mod tests {
         assert!(!suggests_removal("10.0.0.4:7379"));
     }
 
-    /// Lost without it: an operator would read that something is wrong and not what to do.
     #[test]
-    fn messages_name_what_helps() {
+    fn every_message_names_a_remedy() {
         for refusal in all() {
             let message = refusal.message();
             assert!(

@@ -1,12 +1,15 @@
 //! Changes the number of partitions.
 //!
-//! **More of them**: each partition is split into equal parts that begin with its row. Entries lie by slot, so nothing moves with
-//! that; the same commit has claim spread the parts, by ordinary moves.
+//! **Growing:** Each partition is split into equal parts that inherit its replica set. Entries are
+//! stored by slot, so the split moves no data. In the same commit, claim rebalances the parts
+//! through ordinary handoffs.
 //!
-//! **Fewer**: partitions that are to become one may have different owners. So first ordinary moves give them the same row, as claim
-//! wants it for the one to be. When nothing moves any more, an epoch makes them one.
+//! **Shrinking:** Partitions to be merged may have different owners. Ordinary handoffs first give
+//! them the replica set that claim chooses for the merged partition. Once no handoff remains, an
+//! epoch merges them.
 //!
-//! **Promise.** In the epoch that changes the number, each slot keeps its owners, and no move outlives it.
+//! **Guarantee:** In the epoch that changes the partition count, every slot keeps its owners, and
+//! no handoff carries over.
 
 use std::collections::BTreeMap;
 use std::iter::repeat_n;
@@ -17,7 +20,8 @@ use crate::member::NodeName;
 use crate::ring::{Ring, Row};
 use crate::slot::{Partition, PartitionCount};
 
-/// `ring` with the staged number of partitions, as far as that can be at once: fewer are only aimed at.
+/// Returns `ring` with the staged resize applied. A higher count takes effect immediately; a lower
+/// one is only recorded in `shrinks_to`.
 pub(crate) fn resized(ring: &Ring) -> Ring {
     let mut ring = ring.clone();
     let wanted = ring.staged.iter().find_map(|change| match change {
@@ -33,7 +37,8 @@ pub(crate) fn resized(ring: &Ring) -> Ring {
     ring
 }
 
-/// Splits each partition into parts, so that there are `more`. Moves under way end, and begin anew for the parts.
+/// Splits the partitions so that there are `more`. Running handoffs are dropped, and restart later
+/// for the new partitions.
 fn split(ring: &mut Ring, more: PartitionCount) {
     let Some(parts) = ring.partitions.splits_into(more) else {
         return;
@@ -59,7 +64,8 @@ fn split(ring: &mut Ring, more: PartitionCount) {
     ring.resized = true;
 }
 
-/// Makes partitions one that are to be, if nothing moves and they have the same rows. Says whether it did.
+/// Merges the partitions of a pending shrink if no handoff remains and their replica sets match.
+/// Returns whether it did so.
 pub fn join(ring: &mut Ring) -> bool {
     let Some(fewer) = ring.shrinks_to else {
         return false;
@@ -70,7 +76,7 @@ pub fn join(ring: &mut Ring) -> bool {
         ring.next.is_empty() && ring.moves.is_empty() && ring.rows.chunks(parts).all(is_one);
     if is_ready {
         ring.rows = ring.rows.iter().step_by(parts).cloned().collect();
-        // Of moves into a part nobody can say that they made the whole.
+        // A handoff of one part does not prove that the merged replica is complete.
         ring.completed.clear();
         ring.partitions = fewer;
         ring.shrinks_to = None;
@@ -79,8 +85,8 @@ pub fn join(ring: &mut Ring) -> bool {
     is_ready
 }
 
-/// The rows that the partitions of `ring` should have so that `fewer` can be made of them: claim sees the ones to be.
-/// `holders` has who should have, or has, a copy of each, the most wanted first.
+/// Returns the target replica sets for a shrink, by running claim on the `fewer` merged partitions.
+/// `holders` lists the intended and current owners of each partition, most preferred first.
 pub(crate) fn claim_together(
     ring: &Ring,
     fewer: PartitionCount,
@@ -91,15 +97,15 @@ pub(crate) fn claim_together(
     let replicas = usize::from(ring.replicas);
     let together: Vec<Row> = holders
         .chunks(parts)
-        .map(|parts| who_has_most(parts, replicas))
+        .map(|parts| best_holders(parts, replicas))
         .collect();
     let rows = claim(fewer, ring.replicas, nodes, &together).into_iter();
     rows.flat_map(|row| repeat_n(row, parts)).collect()
 }
 
-/// The nodes that would have to be sent least of partitions which are to be one.
-fn who_has_most(parts: &[Row], replicas: usize) -> Row {
-    // In how many parts each is wanted, in how many it has a copy, and how early it is named.
+/// Returns the nodes that would need the least data transferred to own the merger of `parts`.
+fn best_holders(parts: &[Row], replicas: usize) -> Row {
+    // Rank by the number of parts assigned, then the number of parts held, then first appearance.
     let mut shares: BTreeMap<&NodeName, (usize, usize)> = BTreeMap::new();
     let mut order: Vec<&NodeName> = Vec::new();
     for row in parts {

@@ -1,8 +1,16 @@
-//! The ring document: which nodes own which partitions.
+//! The ring document, which records the owners of each partition.
 //!
-//! The ring is an immutable document, numbered by epoch within a lineage. It is a table partition x replica -> node:
-//! claim makes the nodes of a row distinct whenever there are enough. Where a node stands in several places of a
-//! row it keeps one copy and answers for each place.
+//! A ring is immutable and is numbered by its epoch within a lineage. At its core is a table with
+//! one row, the replica set, per partition:
+//!
+//! ```text
+//! partition   rows (now)   next (target)   moves (handoff in progress)
+//! 0           a b c
+//! 1           b c a        b d a           position 1: c -> d
+//! ```
+//!
+//! Claim makes the nodes of a replica set distinct whenever there are enough nodes. A node that
+//! holds several positions of a partition stores one replica and replies for each of them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,26 +23,33 @@ use crate::keyspace::{DEFAULT_KEYSPACE, Keyspaces};
 use crate::member::{Incarnation, Member, NodeName, Status};
 use crate::slot::{Partition, PartitionCount, Slot};
 
-/// The latest version of the ring document that this program reads and writes. 1: no keyspace but `default`, of which only
-/// the floor is set. 2: the table of keyspaces. 3: shards, machines, and [`WITH_COLLECTIONS`]
-/// eventual keyspaces that hold more than strings. 4: [`WITH_TEXTS`] strings in parts. 5: [`WITH_RESIZE`] the number of partitions may
-/// change. 6: [`WITH_DIFFERENCES`] nothing new in the document, but it may be sent as what changed. 7: [`WITH_EVENTS`] nothing new in it either.
-/// 8: [`WITH_STRICT_QUORUMS`] the keyspace property `quorum`.
+/// The highest ring version that this release reads and writes.
+///
+/// 1. Only the keyspace `default` and its flush watermark.
+/// 2. The keyspace table.
+/// 3. Shards, user-defined state machines and collections ([`WITH_COLLECTIONS`]).
+/// 4. Counters and siblings ([`WITH_TEXTS`]).
+/// 5. A changeable partition count ([`WITH_RESIZE`]).
+/// 6. Delta encoding on the network ([`WITH_DIFFERENCES`]). The document is unchanged.
+/// 7. Keyspace events ([`WITH_EVENTS`]). The document is unchanged.
+/// 8. The keyspace property `quorum` ([`WITH_STRICT_QUORUMS`]).
 pub const RING_VERSION: u16 = WITH_STRICT_QUORUMS;
-/// The first version whose programs keep strings in parts, as counted numbers are: those before drop them.
+/// The first version that supports multi-element strings (counters and siblings). Older releases
+/// drop them.
 pub const WITH_TEXTS: u16 = 4;
-/// The first version whose programs keep the hashes, sets and sorted sets of eventual keyspaces: those before drop them.
+/// The first version that supports hashes, sets and sorted sets in eventual keyspaces. Older
+/// releases drop them.
 pub const WITH_COLLECTIONS: u16 = 3;
-/// The first version whose programs follow a ring to another number of partitions.
+/// The first version that supports changing the number of partitions.
 pub const WITH_RESIZE: u16 = 5;
-/// The first version whose programs read a ring that is sent as its difference from the one before.
+/// The first version that can decode a ring sent as a delta.
 pub const WITH_DIFFERENCES: u16 = 6;
-/// The first version whose programs read messages about keyspace events.
+/// The first version that can decode messages about keyspace events.
 pub const WITH_EVENTS: u16 = 7;
 /// The first version that enforces `quorum=strict`. Older coordinators would use sloppy quorums.
 pub const WITH_STRICT_QUORUMS: u16 = 8;
 
-/// A cluster's identity, drawn at random when it is founded.
+/// A cluster's ID, generated at random when it is bootstrapped.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ClusterId(pub u128);
@@ -51,7 +66,7 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// The number of a ring within its lineage; the founding ring is epoch 1.
+/// The number of a ring within its lineage. A cluster's first ring has epoch 1.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -64,30 +79,31 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// What fences a request: (cluster, lineage, epoch). Rings of one cluster are ordered by (lineage, epoch); rings of
-/// two clusters are not.
+/// The ID of a ring, used to fence requests. Rings of one cluster are ordered by (lineage, epoch);
+/// rings of different clusters are incomparable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RingId {
-    /// Which cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// 0 from birth; each `recover` starts one that outranks all epochs of its ancestor: [`lineage_after`].
+    /// Initially 0. Each forced recovery starts a new lineage that outranks all epochs of the
+    /// previous one. See [`lineage_after`].
     pub lineage: u64,
-    /// Which ring of that lineage.
+    /// The ring's number within its lineage.
     pub epoch: Epoch,
 }
 
 impl RingId {
-    /// Whether this ring is of the same cluster and later.
+    /// Returns whether this is a later ring of the same cluster as `other`.
     pub fn supersedes(&self, other: &RingId) -> bool {
         self.cluster == other.cluster && (self.lineage, self.epoch) > (other.lineage, other.epoch)
     }
 }
 
-/// How many bits of a lineage tell apart those that began from the same one.
+/// Number of low bits of a lineage that distinguish recoveries from the same ancestor.
 const SIBLING_BITS: u32 = 32;
 
-/// The lineage that a recovery from `ring` begins, on the node that lives as `incarnation`, at that time: one generation
-/// later, and another for each who might recover.
+/// Returns the lineage that `incarnation` starts by recovering from `ring` at `wall_ms`. The high
+/// bits are the next generation, and the low bits differ between concurrent recoveries.
 pub fn lineage_after(ring: &Ring, incarnation: Incarnation, wall_ms: u64) -> u64 {
     let generation = (ring.lineage >> SIBLING_BITS) + 1;
     let mut of = incarnation.0.to_le_bytes().to_vec();
@@ -96,12 +112,13 @@ pub fn lineage_after(ring: &Ring, incarnation: Incarnation, wall_ms: u64) -> u64
     generation << SIBLING_BITS | sibling
 }
 
-/// Whether `lineage` is of a later generation than `other`, so that its rings replace all of those.
+/// Returns whether `lineage` has a later generation than `other`, so that its rings replace all
+/// rings of `other`.
 pub fn outranks(lineage: u64, other: u64) -> bool {
     lineage >> SIBLING_BITS > other >> SIBLING_BITS
 }
 
-/// BLAKE3 of a ring's encoding, the first 16 bytes.
+/// The first 16 bytes of the BLAKE3 hash of a ring's encoding.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RingDigest(pub [u8; 16]);
@@ -118,79 +135,82 @@ impl fmt::Debug for RingDigest {
     }
 }
 
-/// The N owners of a partition, first replica first. A node may stand in several places when there are fewer than
-/// N nodes, or while moves that will end this are under way.
+/// A replica set: the N owners of a partition, first replica first. A node holds several positions
+/// if there are fewer than N nodes, or until the handoffs to additional nodes complete.
 pub type Row = Vec<NodeName>;
 
-/// One copy on its way: the place `place` of the row goes from `from` to `to` when `to` is ready.
+/// An ownership handoff: replica position `place` passes from `from` to `to` once `to` is ready.
 ///
-/// At most one is under way per partition. A report of readiness counts only for the attempt that it names.
+/// Each partition has at most one in progress. A readiness report is valid only for the attempt
+/// that it names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Move {
-    /// The place in the row that changes hands.
+    /// The index of the position in the replica set.
     pub place: u8,
-    /// Who answers for the place until then; it may go on holding other places of the row.
+    /// The position's owner until the handoff completes. It may keep other positions.
     pub from: NodeName,
-    /// Who will; it holds no place of the row yet.
+    /// The new owner. With fewer than N nodes, it may already hold another position.
     pub to: NodeName,
-    /// The epoch in which this session began: higher than that of any session before it in this partition, be it that
-    /// it was given up after it may have been ready, or that its move was dropped and came back.
+    /// The epoch in which the current attempt started. It is higher than any earlier attempt in
+    /// this partition, whether that was abandoned or its handoff was dropped and later restarted.
     pub attempt: u32,
-    /// The epoch since which this move has been listed, whatever became of its sessions; 0: not known. What they left at
-    /// the target is part of the same move.
+    /// The epoch in which this handoff was first listed, or 0 if unknown. Data that earlier
+    /// attempts left on the target belongs to the same handoff.
     #[serde(default)]
     pub since: u32,
 }
 
-/// The ring document. Equal encodings have equal digests: every collection in it is ordered.
+/// The ring document. All of its collections are ordered, so equal rings have equal encodings and
+/// digests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Ring {
-    /// Which cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// `cluster.name` at birth; a node configured with another is refused.
+    /// The `cluster.name` at bootstrap. Nodes configured with another name cannot join.
     pub cluster_name: String,
     /// See [`RingId::lineage`].
     pub lineage: u64,
-    /// Its number.
+    /// The ring's number within its lineage.
     pub epoch: Epoch,
-    /// Digest of the ring before it; all zero for the founding ring.
+    /// The digest of the previous ring. All zero for the first ring.
     pub parent: RingDigest,
-    /// Q. It changes as [`crate::resize`] says.
+    /// The number of partitions, Q. See [`crate::resize`] for how it changes.
     pub partitions: PartitionCount,
-    /// N, fixed at birth.
+    /// The number of replicas, N. Fixed at bootstrap.
     pub replicas: u8,
-    /// Who may write the next epoch without asking first.
+    /// The member that may propose the next ring without a Prepare phase.
     pub claimant: NodeName,
-    /// Everyone, by name.
+    /// All members, by name.
     pub members: BTreeMap<NodeName, Member>,
-    /// Who owns each partition now: Q rows of N.
+    /// The current replica set of each partition: Q rows of N nodes.
     pub rows: Vec<Row>,
-    /// Where partitions are going that are not there yet: the target row of each.
+    /// The target replica set of each partition that has not reached it yet.
     #[serde(default)]
     pub next: BTreeMap<Partition, Row>,
-    /// The move under way in each partition that has one to make.
+    /// The handoff in progress in each such partition.
     #[serde(default)]
     pub moves: BTreeMap<Partition, Move>,
-    /// Staged changes, by node.
+    /// The staged changes.
     #[serde(default)]
     pub staged: Vec<Change>,
-    /// The attempt of the last move that was completed in each partition that had one: by it a target knows whether it
-    /// got its place by its move or by force.
+    /// The attempt number of each partition's latest completed handoff. It tells a new owner
+    /// whether it got its position through its handoff or by force.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub completed: BTreeMap<Partition, u32>,
-    /// Lives that lost their membership by force, the latest last.
+    /// Force-removed incarnations, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed: Vec<Removed>,
-    /// The keyspaces, each with its floor.
+    /// The keyspace table.
     #[serde(default, skip_serializing_if = "Keyspaces::is_default")]
     pub keyspaces: Keyspaces,
-    /// What operators said about transfers.
+    /// The cluster-wide transfer settings.
     #[serde(default, skip_serializing_if = "Handoff::is_default")]
     pub handoff: Handoff,
-    /// Whether Q has ever changed: partitions of the same number may be others then, in an earlier ring.
+    /// Whether Q has ever changed. If so, a partition number may cover other slots in earlier
+    /// rings.
     #[serde(default, skip_serializing_if = "is_false")]
     pub resized: bool,
-    /// The lower Q to be, while partitions that are to become one are on their way to the same owners.
+    /// The target Q of a pending shrink, while the partitions to be merged move to common owners.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shrinks_to: Option<PartitionCount>,
 }
@@ -201,7 +221,11 @@ fn is_false(value: &bool) -> bool {
 }
 
 impl Ring {
-    /// The ring with which `node` founds a cluster of its own: it holds every place.
+    /// Creates the first ring of a single-node cluster, in which `node` holds every position.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `replicas` is 0 or `member` is not [`Status::Valid`].
     pub fn found(
         cluster: ClusterId,
         cluster_name: &str,
@@ -211,7 +235,11 @@ impl Ring {
         member: Member,
     ) -> Ring {
         assert!(replicas > 0, "a ring has at least one replica");
-        assert_eq!(member.status, Status::Valid, "a founder is a full member");
+        assert_eq!(
+            member.status,
+            Status::Valid,
+            "the bootstrap node must be valid"
+        );
         Ring {
             cluster,
             cluster_name: cluster_name.to_owned(),
@@ -235,7 +263,7 @@ impl Ring {
         }
     }
 
-    /// What fences requests that were routed by this ring.
+    /// Returns the ID that fences requests routed by this ring.
     pub fn id(&self) -> RingId {
         RingId {
             cluster: self.cluster,
@@ -244,8 +272,8 @@ impl Ring {
         }
     }
 
-    /// The version that a program must know to read all of it. One that knows less would take another digest from it, and
-    /// forget what it does not know.
+    /// Returns the ring version that a node must support to read this ring. An older node would
+    /// drop the unknown fields and compute a different digest.
     pub fn version(&self) -> u16 {
         let is_resize = |change: &Change| matches!(change, Change::Resize { .. });
         match self.resized || self.shrinks_to.is_some() || self.staged.iter().any(is_resize) {
@@ -254,12 +282,13 @@ impl Ring {
         }
     }
 
-    /// The ring as it is stored and sent: MessagePack with named maps.
+    /// Encodes the ring for disk and network, as MessagePack with named fields.
     pub fn encode(&self) -> Vec<u8> {
-        rmp_serde::to_vec_named(self).expect("a ring holds nothing that MessagePack cannot")
+        rmp_serde::to_vec_named(self).expect("a ring is serializable")
     }
 
-    /// Reads what [`Ring::encode`] wrote; untrusted bytes give an error.
+    /// Decodes and validates the output of [`Ring::encode`]. Fails on invalid input, so it is safe
+    /// for untrusted bytes.
     pub fn decode(bytes: &[u8]) -> Result<Ring, RingError> {
         let ring: Ring =
             rmp_serde::from_slice(bytes).map_err(|e| RingError::Unreadable(e.to_string()))?;
@@ -267,13 +296,13 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Digest of the encoding.
+    /// Returns the digest of the ring's encoding.
     pub fn digest(&self) -> RingDigest {
         let hash = blake3::hash(&self.encode());
         RingDigest(hash.as_bytes()[..16].try_into().expect("32 bytes hold 16"))
     }
 
-    /// What every ring must satisfy, whoever sent it.
+    /// Checks the structural invariants that every ring must satisfy.
     pub(crate) fn check(&self) -> Result<(), RingError> {
         let known = |node: &NodeName| self.members.contains_key(node);
         let n = usize::from(self.replicas);
@@ -287,7 +316,7 @@ impl Ring {
             .all(|row| row.len() == n && row.iter().all(known))
         {
             return Err(RingError::Inconsistent(
-                "a row has the wrong length or names a stranger",
+                "a replica set has the wrong length or contains a non-member",
             ));
         }
         if !self.keyspaces.0.contains_key(&DEFAULT_KEYSPACE) {
@@ -295,11 +324,13 @@ impl Ring {
         }
         if self.shrinks_to.is_some_and(|fewer| fewer.get() >= q) {
             return Err(RingError::Inconsistent(
-                "it is to have fewer partitions than it has",
+                "its shrink target is not below its partition count",
             ));
         }
         if !self.handoff.is_sound() {
-            return Err(RingError::Inconsistent("its limit of transfers is none"));
+            return Err(RingError::Inconsistent(
+                "its transfer limit is out of range",
+            ));
         }
         let next_ok = self.next.keys().all(|p| p.0 < q) && self.completed.keys().all(|p| p.0 < q);
         let moves_ok = self.moves.iter().all(|(p, m)| {
@@ -309,27 +340,29 @@ impl Ring {
                 && m.from != m.to
         });
         if !next_ok || !moves_ok {
-            return Err(RingError::Inconsistent("a move does not fit its row"));
+            return Err(RingError::Inconsistent(
+                "a handoff does not match its replica set",
+            ));
         }
         Ok(())
     }
 
-    /// The partition of `slot`.
+    /// Returns the partition that contains `slot`.
     pub fn partition_of(&self, slot: Slot) -> Partition {
         self.partitions.partition_of(slot)
     }
 
-    /// The owners of `partition`, first replica first.
+    /// Returns the owners of `partition`, first replica first.
     pub fn row(&self, partition: Partition) -> &Row {
         &self.rows[partition.index()]
     }
 
-    /// Whether `node` answers for a place of `partition`.
+    /// Returns whether `node` is an owner of `partition`.
     pub fn owns(&self, node: &NodeName, partition: Partition) -> bool {
         self.row(partition).contains(node)
     }
 
-    /// Members with a voice in choosing the next epoch, by name.
+    /// Returns the members that vote on the next ring, in name order.
     pub fn electorate(&self) -> impl Iterator<Item = &NodeName> {
         self.members
             .iter()
@@ -337,12 +370,12 @@ impl Ring {
             .map(|(name, _)| name)
     }
 
-    /// Copies that `node` holds: partitions in whose row it stands.
+    /// Returns the number of partitions that `node` owns.
     pub fn copies(&self, node: &NodeName) -> usize {
         self.rows.iter().filter(|row| row.contains(node)).count()
     }
 
-    /// Partitions whose first replica is `node`.
+    /// Returns the number of partitions whose first replica is `node`.
     pub fn first_replicas(&self, node: &NodeName) -> usize {
         self.rows
             .iter()
@@ -351,16 +384,16 @@ impl Ring {
     }
 }
 
-/// Why bytes are no ring.
+/// An error from decoding a ring.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
-    /// They do not decode.
+    /// The bytes are malformed.
     #[error("the ring cannot be read: {0}")]
     Unreadable(String),
-    /// They say how a ring differs from another, which is not at hand.
-    #[error("the ring that it differs from is not here")]
+    /// The bytes are a delta from a ring that is not available.
+    #[error("the base ring of the delta is not available")]
     NotAtHand,
-    /// They decode to something that is no ring.
+    /// The decoded ring violates an invariant.
     #[error("the ring is inconsistent: {0}")]
     Inconsistent(&'static str),
 }

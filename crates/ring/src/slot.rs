@@ -1,16 +1,16 @@
 //! Maps keys to slots, and slots to partitions.
 //!
-//! A key's slot is Redis Cluster's (CRC16 of the key or of its `{hashtag}`, modulo 16384), and a partition is a
-//! contiguous range of slots. So the ring can be told to a Redis client as slots, and doubling the number of
-//! partitions splits each in place.
+//! A key's slot is computed as in Redis Cluster: the CRC16 of the key or of its `{hashtag}`, modulo
+//! 16384. A partition is a contiguous range of slots. The ring can therefore be described to Redis
+//! clients as slot ranges, and doubling the partition count splits each partition in place.
 
 use memchr::memchr;
 use serde::{Deserialize, Serialize};
 
-/// How many slots there are, as in Redis Cluster.
+/// The number of hash slots, as in Redis Cluster.
 pub const SLOTS: u16 = 16384;
 
-/// A key's place: 0 to 16383. One that comes from elsewhere is judged when it is read.
+/// A hash slot, from 0 to 16383. The range is checked on deserialization.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "u16", into = "u16")]
 pub struct Slot(pub u16);
@@ -31,15 +31,16 @@ impl From<Slot> for u16 {
     }
 }
 
-/// The number given is no slot.
+/// The error for a slot number that is out of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a slot is a number below {SLOTS}, not {0}")]
 pub struct NotASlot(pub u16);
 
 impl Slot {
-    /// The slot of `key`: CRC16 (XMODEM) of its hashtag, or of the whole key when it has none, modulo 16384.
+    /// Returns the slot of `key`: the CRC16 (XMODEM) of its hashtag, or of the whole key if it has
+    /// none, modulo 16384.
     ///
-    /// The hashtag is what stands between the first `{` and the first `}` after it, unless that is empty.
+    /// The hashtag is the text between the first `{` and the next `}`, unless that is empty.
     pub fn of(key: &[u8]) -> Slot {
         Slot(crc16(hashtag(key)) % SLOTS)
     }
@@ -56,7 +57,7 @@ fn hashtag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// What a byte leaves of itself in the sum when so many others have followed it.
+/// Slicing-by-4 tables. Entry `[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
 static CRC16: [[u16; 256]; 4] = {
     let mut tables = [[0; 256]; 4];
     let mut byte = 0;
@@ -75,7 +76,7 @@ static CRC16: [[u16; 256]; 4] = {
     tables
 };
 
-/// Four bytes at once: each alone would wait for the one before it.
+/// Processes four bytes per step, which shortens the dependency chain between table lookups.
 fn crc16(bytes: &[u8]) -> u16 {
     let (fours, rest) = bytes.as_chunks::<4>();
     let crc = fours.iter().fold(0u16, |crc, &[a, b, c, d]| {
@@ -98,7 +99,7 @@ fn crc16(bytes: &[u8]) -> u16 {
 pub struct Partition(pub u16);
 
 impl Partition {
-    /// Its index in a table of rows.
+    /// Returns the partition's index in a table of replica sets.
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -116,7 +117,7 @@ impl std::fmt::Display for Partition {
 pub struct PartitionCount(u16);
 
 impl PartitionCount {
-    /// Q for `count`, or why it is none.
+    /// Validates `count`. Fails unless it is a power of two from 8 to 16384.
     pub fn new(count: u16) -> Result<PartitionCount, NotAPartitionCount> {
         if count.is_power_of_two() && (8..=SLOTS).contains(&count) {
             Ok(PartitionCount(count))
@@ -125,29 +126,30 @@ impl PartitionCount {
         }
     }
 
-    /// Q itself.
+    /// Returns the number of partitions.
     pub fn get(self) -> u16 {
         self.0
     }
 
-    /// The partition that holds `slot`.
+    /// Returns the partition that contains `slot`.
     pub fn partition_of(self, slot: Slot) -> Partition {
         Partition((u32::from(slot.0) * u32::from(self.0) / u32::from(SLOTS)) as u16)
     }
 
-    /// The slots of `partition`, first to last.
+    /// Returns the slot range of `partition`.
     pub fn slots(self, partition: Partition) -> std::ops::RangeInclusive<u16> {
         let width = SLOTS / self.0;
         let first = partition.0 * width;
         first..=first + (width - 1)
     }
 
-    /// Into how many partitions each of these is split where there are to be `more`; none: there are not more.
+    /// Returns the number of parts that each partition splits into to reach `more`, or `None` if
+    /// `more` is not larger.
     pub fn splits_into(self, more: PartitionCount) -> Option<u16> {
         (more.0 > self.0).then(|| more.0 / self.0)
     }
 
-    /// All partitions in order.
+    /// Returns all partitions in order.
     pub fn partitions(self) -> impl Iterator<Item = Partition> + Clone {
         (0..self.0).map(Partition)
     }
@@ -166,7 +168,7 @@ impl From<PartitionCount> for u16 {
     }
 }
 
-/// The number given is no power of two from 8 to 16384.
+/// The error for a partition count that is not a power of two from 8 to 16384.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("ring.partitions must be a power of two from 8 to 16384, not {0}")]
 pub struct NotAPartitionCount(pub u16);
@@ -175,9 +177,8 @@ pub struct NotAPartitionCount(pub u16);
 mod tests {
     use super::*;
 
-    /// Lost without it: cluster-aware Redis clients would go to the wrong node for every key.
     #[test]
-    fn slots_are_redis_clusters() {
+    fn slots_match_redis_cluster() {
         for (key, slot) in [
             ("foo", 12182),
             ("bar", 5061),
@@ -194,9 +195,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a slot that belongs to no partition, or to two.
     #[test]
-    fn partitions_tile_the_slots() {
+    fn every_slot_belongs_to_exactly_one_partition() {
         for q in [8u16, 16, 64, 1024, 16384] {
             let q = PartitionCount::new(q).unwrap();
             let mut next = 0;

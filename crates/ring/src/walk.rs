@@ -1,11 +1,13 @@
 //! The order in which a partition considers nodes.
 //!
-//! Every node has `POINTS_PER_NODE` points on a hash ring, every partition has one; a partition meets the nodes by walking
-//! once round from its point. Claim takes candidates in this order, and fallbacks stand in in this order. It depends on
-//! names only, so nodes that know the same members walk alike, whatever their version: points are hashed from bytes, and a
-//! test pins some of them.
+//! Every node has `POINTS_PER_NODE` points on a hash ring, and every partition has one. A
+//! partition's walk visits the nodes once around the ring from its point. Claim tries candidates in
+//! this order, and fallbacks are chosen in this order.
 //!
-//! A partition's point is that of its first slot, so when partitions are split in two, the lower half keeps its walk.
+//! The order depends only on node names, so all nodes with the same member list agree on it,
+//! whatever their release. Points are hashed from explicit bytes, and a test pins the result. A
+//! partition's point is that of its first slot, so the lower half of a split partition keeps its
+//! walk.
 
 use hashring::HashRing;
 use xxhash_rust::xxh3::Xxh3DefaultBuilder;
@@ -14,20 +16,20 @@ use crate::member::NodeName;
 use crate::ring::Ring;
 use crate::slot::{Partition, PartitionCount};
 
-/// The order in which a partition considers nodes: walk once round a hash ring from the partition's point.
+/// The order in which each partition considers nodes, derived from a consistent-hash ring.
 #[derive(Debug, Clone)]
 pub struct Walk {
     nodes: Vec<NodeName>,
     /// Owner of each node point, in the order of the points' hashes.
     points: Vec<u32>,
-    /// For each partition: where in `points` its walk begins.
+    /// For each partition, the index in `points` at which its walk starts.
     starts: Vec<u32>,
 }
 
-/// How many points each node has on the hash ring.
+/// Number of points per node on the hash ring.
 const POINTS_PER_NODE: u16 = 64;
 
-/// A point on the hash ring. Its hash is xxh3 of its bytes and nothing else: every version must walk alike.
+/// A point on the hash ring. Only explicit bytes are hashed, so that all releases agree.
 #[derive(Debug, Clone, Copy)]
 enum Point<'a> {
     Node {
@@ -58,7 +60,7 @@ impl std::hash::Hash for Point<'_> {
 }
 
 impl Walk {
-    /// The walks of all partitions over `nodes`.
+    /// Computes the walks of all partitions over `nodes`.
     pub fn new(partitions: PartitionCount, nodes: &[NodeName]) -> Walk {
         let mut nodes = nodes.to_vec();
         nodes.sort();
@@ -77,7 +79,7 @@ impl Walk {
         });
         let mut ring = HashRing::with_hasher(Xxh3DefaultBuilder::new());
         ring.batch_add(partition_points.chain(node_points).collect());
-        // Asked for more points than there are, it gives all of them, in order, from where the key falls.
+        // Requesting more points than exist returns all of them in ring order, starting at the key.
         let all = ring.get_with_replicas(&0u8, usize::MAX).unwrap_or_default();
 
         let mut points = Vec::with_capacity(nodes.len() * usize::from(POINTS_PER_NODE));
@@ -97,13 +99,13 @@ impl Walk {
         }
     }
 
-    /// The walks over those members of `ring` that may stand in for others.
+    /// Computes the walks over the members of `ring` that can act as fallbacks.
     pub fn of(ring: &Ring) -> Walk {
         let names: Vec<NodeName> = Walk::nodes_of(ring).cloned().collect();
         Walk::new(ring.partitions, &names)
     }
 
-    /// Whether these are the walks of `ring` too.
+    /// Returns whether these walks are also valid for `ring`.
     pub fn is_of(&self, ring: &Ring) -> bool {
         self.starts.len() == usize::from(ring.partitions.get())
             && self.nodes.iter().eq(Walk::nodes_of(ring))
@@ -114,14 +116,14 @@ impl Walk {
         members.map(|(name, _)| name)
     }
 
-    /// The partitions in the order of their points: a shuffle that is the same everywhere.
+    /// Returns the partitions in the order of their points, which is a deterministic shuffle.
     pub(crate) fn shuffled(&self) -> Vec<usize> {
         let mut order: Vec<usize> = (0..self.starts.len()).collect();
         order.sort_by_key(|&p| self.starts[p]);
         order
     }
 
-    /// All nodes in the order in which `partition` meets them.
+    /// Returns all nodes in the order in which the walk of `partition` first visits them.
     pub fn from(&self, partition: Partition) -> impl Iterator<Item = &NodeName> {
         let mut met = vec![false; self.nodes.len()];
         self.points_from(partition)
@@ -129,7 +131,8 @@ impl Walk {
             .map(|node| &self.nodes[node])
     }
 
-    /// Once round the ring from the point of `partition`: the owner of each node point, by index in name order.
+    /// Returns the owner of each node point, as an index in name order, once around the ring from
+    /// the point of `partition`.
     pub(crate) fn points_from(&self, partition: Partition) -> impl Iterator<Item = usize> {
         let (before, after) = self
             .points
@@ -142,9 +145,8 @@ impl Walk {
 mod tests {
     use super::*;
 
-    /// Lost without it: two versions of the program would claim differently and send hints to different fallbacks.
     #[test]
-    fn walks_are_pinned() {
+    fn walk_order_is_stable_across_releases() {
         let q = PartitionCount::new(16).unwrap();
         let names: Vec<NodeName> = ["node1", "node2", "node3", "node4", "node5"]
             .map(NodeName::from)
@@ -159,9 +161,8 @@ mod tests {
         );
     }
 
-    /// Lost without it: a member that no walk meets could never stand in for anyone.
     #[test]
-    fn every_walk_meets_every_node_once() {
+    fn every_walk_visits_every_node_once() {
         let q = PartitionCount::new(64).unwrap();
         let mut names: Vec<NodeName> = (0..20).map(|i| format!("n{i}").into()).collect();
         let walk = Walk::new(q, &names);
@@ -174,9 +175,8 @@ mod tests {
         assert_eq!(Walk::new(q, &[]).from(Partition(3)).count(), 0);
     }
 
-    /// Lost without it: splitting partitions would shuffle the fallbacks of all of them.
     #[test]
-    fn a_split_keeps_the_walk_of_the_lower_half() {
+    fn split_keeps_the_walk_of_the_lower_half() {
         let names: Vec<NodeName> = (0..7).map(|i| format!("n{i}").into()).collect();
         let coarse = Walk::new(PartitionCount::new(16).unwrap(), &names);
         let fine = Walk::new(PartitionCount::new(32).unwrap(), &names);

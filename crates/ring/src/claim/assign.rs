@@ -1,19 +1,22 @@
-//! Chooses the nodes of each row so that the fewest copies move.
+//! Chooses the nodes of each replica set (row) so that as few replicas as possible move.
 //!
-//! A flow of copies from rows to nodes: each row wants `distinct` different nodes within its zones' bounds, each node
-//! its quota, and a copy that has to be made costs 1. It starts from the copies that there are (cost 0), drops what
-//! breaks a zone's bound, fills rows that are short, and then moves copies from nodes above their quota to nodes below
-//! it: directly where possible ([`Flow::shed`]), else along the cheapest chain of exchanges ([`Flow::exchange`]).
-//! A flow that is only ever changed along cheapest chains stays the cheapest of its size, so the result is the minimum.
+//! This is a minimum-cost flow from rows to nodes. Each row needs `distinct` different nodes within
+//! its zone bounds, each node takes its quota, and creating a replica costs 1.
+//!
+//! The solver starts from the existing replicas at cost 0, drops those that violate a zone bound
+//! and fills incomplete rows. It then moves replicas from nodes above their quota to nodes below
+//! it: directly where possible ([`Flow::shed`]), and otherwise along the cheapest chain of
+//! exchanges ([`Flow::exchange`]). A flow that is only augmented along cheapest paths remains the
+//! cheapest of its size, so the result is minimal.
 
 use super::chain::{Found, Search, Step, Swap};
 use super::{Node, Problem};
 
-/// How far along a partition's walk candidates are looked for before the neediest node is taken instead: bounds the
-/// work when nearly all nodes are full.
+/// Maximum number of points of a partition's walk to search for a candidate before picking the node
+/// furthest below its quota. This bounds the work when nearly all nodes are full.
 const WALK_LIMIT: usize = 128;
 
-/// The nodes of each row, in no particular order.
+/// Returns the nodes of each row, in no particular order.
 pub(super) fn assign(problem: &Problem<'_>) -> Vec<Vec<Node>> {
     let mut flow = Flow::new(problem);
     flow.keep_zones();
@@ -28,19 +31,19 @@ pub(super) fn assign(problem: &Problem<'_>) -> Vec<Vec<Node>> {
 pub(super) struct Flow<'a> {
     pub(super) problem: &'a Problem<'a>,
     pub(super) rows: Vec<Vec<Node>>,
-    /// Copies of each node.
+    /// Number of replicas on each node.
     pub(super) load: Vec<usize>,
-    /// Copies that each node is to have: its share rounded down or up. Being rounded up may pass from one node to
-    /// another of its zone where that saves a copy.
+    /// Target number of replicas on each node: its share, rounded down or up. The rounding can
+    /// shift between nodes of one zone if that saves a transfer.
     pub(super) quota: Vec<usize>,
-    /// No chain of exchanges is cheaper than this; a search may stop at the first that is not dearer.
+    /// A lower bound on the cost of a chain. A search can stop at the first chain that meets it.
     pub(super) cheapest: i32,
 }
 
 impl<'a> Flow<'a> {
     fn new(problem: &'a Problem<'a>) -> Flow<'a> {
         let distinct = problem.distinct;
-        // Copies of fixed nodes are kept whatever else a row holds.
+        // Replicas on fixed nodes are always kept.
         let keep = |row: &Vec<Node>| -> Vec<Node> {
             let mut row = row.clone();
             row.sort_by_key(|&node| !problem.fixed(node));
@@ -54,7 +57,7 @@ impl<'a> Flow<'a> {
         }
         let spare_copies = problem.had.iter().any(|had| had.len() > distinct);
         let cheapest = if spare_copies { i32::MIN } else { 1 };
-        let quota = problem.quotas.at_first.clone();
+        let quota = problem.quotas.initial.clone();
         Flow {
             problem,
             rows,
@@ -64,7 +67,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// How many copies `node` has above its quota; negative when it has room.
+    /// Returns how many replicas `node` has above its quota. Negative if it is below its quota.
     fn excess(&self, node: Node) -> isize {
         self.load[node] as isize - self.quota[node] as isize
     }
@@ -88,7 +91,7 @@ impl<'a> Flow<'a> {
         self.add(row, to);
     }
 
-    /// Drops copies that a zone has too many of in a row, or whose place another zone must have.
+    /// Drops replicas that exceed a zone's upper bound, or whose position another zone needs.
     fn keep_zones(&mut self) {
         let zones = &self.problem.zones;
         for row in 0..self.rows.len() {
@@ -106,7 +109,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// The node of `row` that is furthest above its quota, of those that may go.
+    /// Returns the node of `row` that is furthest above its quota, among those that can be dropped.
     fn fullest(&self, row: usize, may_go: impl Fn(&[Node], Node) -> bool) -> Option<Node> {
         let members = &self.rows[row];
         let candidates = members.iter().copied();
@@ -115,7 +118,7 @@ impl<'a> Flow<'a> {
             .max_by_key(|&n| self.excess(n))
     }
 
-    /// Gives rows that are short a node that has room.
+    /// Completes rows with nodes that are below their quota.
     fn fill(&mut self) {
         for row in self.problem.walk.shuffled() {
             while self.rows[row].len() < self.problem.distinct {
@@ -129,7 +132,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Gives rows that are still short a node that has no room; chains of exchanges make up for it.
+    /// Completes the remaining rows with nodes that are already full, then rebalances by exchanges.
     fn force(&mut self) {
         let mut any = false;
         for row in 0..self.rows.len() {
@@ -159,8 +162,8 @@ impl<'a> Flow<'a> {
             && (zones.missing(members) < open || zones.misses(members, node))
     }
 
-    /// Who of those that `suit` should get a copy of `row`: one that has it already, else the first on the walk, else
-    /// the neediest.
+    /// Picks a node that satisfies `suits` for `row`. Prefers one that already holds the replica,
+    /// then the first on the walk, then the one furthest below its quota.
     fn candidate(&self, row: usize, suits: impl Fn(Node) -> bool) -> Option<Node> {
         let had = self.problem.had[row].iter().copied();
         let partition = crate::slot::Partition(row as u16);
@@ -171,7 +174,7 @@ impl<'a> Flow<'a> {
         })
     }
 
-    /// Moves copies straight from nodes above their quota to nodes below it, as far as that goes.
+    /// Moves as many replicas as possible directly from nodes above their quota to nodes below it.
     fn shed(&mut self) {
         let mut room: usize = (0..self.load.len())
             .map(|n| usize::try_from(-self.excess(n)).unwrap_or(0))
@@ -206,9 +209,9 @@ impl<'a> Flow<'a> {
             && self.problem.zones.may_swap(members, from, to)
     }
 
-    /// Moves what [`Flow::shed`] could not, along cheapest chains of exchanges.
+    /// Moves the replicas that [`Flow::shed`] could not, along cheapest chains of exchanges.
     fn exchange(&mut self) {
-        // A chain that uses one row twice may break a zone's bound halfway: that row is then left out.
+        // A chain that uses a row twice may violate a zone bound halfway. That row is then banned.
         let mut banned = vec![false; self.rows.len()];
         while (0..self.load.len()).any(|n| self.is_over(n)) {
             let Some(chain) = self.cheapest_chain(&banned) else {
@@ -224,8 +227,8 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Carries out more chains through the same nodes at the same cost, by way of other rows, as long as there are any:
-    /// they are as cheap as what a new search would find.
+    /// Applies further chains through the same nodes at the same cost, using other rows, until none
+    /// is left. A new search could not find cheaper ones.
     fn repeat(&mut self, chain: &[Step]) {
         let (Some(first), Some(last)) = (chain.first(), chain.last()) else {
             return;
@@ -251,8 +254,8 @@ impl<'a> Flow<'a> {
             let quotas = &self.problem.quotas;
             let quotas_allow = again.iter().all(|step| match *step {
                 Step::Copy(_) => true,
-                Step::Up { node, .. } => self.quota[node] < quotas.most[node],
-                Step::Down { node, .. } => self.quota[node] > quotas.least[node],
+                Step::Up { node, .. } => self.quota[node] < quotas.max[node],
+                Step::Down { node, .. } => self.quota[node] > quotas.min[node],
             });
             if !quotas_allow || self.try_chain(&again).is_err() {
                 return;
@@ -260,13 +263,13 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// What `swap` adds to the copies that have to be made.
+    /// Returns how `swap` changes the number of replicas that must be created.
     fn price(&self, Swap { row, from, to }: Swap) -> i32 {
         self.cost(row, to) - self.cost(row, from)
     }
 
-    /// Undoes what turned out not to be needed: which copies break a zone's bound is decided before all else, and only
-    /// now it shows whether others would have been cheaper.
+    /// Cancels negative-cost cycles. Replicas that violate a zone bound are dropped first, and only
+    /// now does it show whether dropping others would have been cheaper.
     fn save(&mut self) {
         if self.problem.zones.number() < 2 {
             return;
@@ -284,7 +287,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Carries out all of `chain` or nothing; says which row did not allow it.
+    /// Applies `chain` atomically. On failure, returns the row that prevented it.
     fn try_chain(&mut self, chain: &[Step]) -> Result<(), usize> {
         for (done, &step) in chain.iter().enumerate() {
             match step {
@@ -306,12 +309,13 @@ impl<'a> Flow<'a> {
         Ok(())
     }
 
-    /// What making a copy of `row` on `node` costs.
+    /// Returns the cost of placing a replica of `row` on `node`: 0 if it already has one, else 1.
     pub(super) fn cost(&self, row: usize, node: Node) -> i32 {
         if self.problem.had(row, node) { 0 } else { 1 }
     }
 
-    /// The cheapest chain from a node above its quota to one below it, or a cycle that saves copies if there is one.
+    /// Returns the cheapest chain from a node above its quota to one below it, or a negative-cost
+    /// cycle if there is one.
     fn cheapest_chain(&mut self, banned: &[bool]) -> Option<Vec<Step>> {
         let mut search = Search::new(self, banned);
         for node in (0..self.load.len()).filter(|&n| self.is_over(n)) {

@@ -1,13 +1,14 @@
-//! Finds the cheapest chain of exchanges that moves a copy from one node to another.
+//! Finds the cheapest chain of exchanges that shifts one replica from one node to another.
 //!
-//! Copies that a chain makes cost 1 each; one that it spares, because it had yet to be made, gives 1 back.
+//! Each replica that a chain creates costs 1. Each planned replica that it avoids creating costs
+//! -1.
 
 use std::collections::VecDeque;
 
 use super::Node;
 use super::assign::Flow;
 
-/// `to` takes the place of `from` in `row`.
+/// Replaces `from` with `to` in `row`.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Swap {
     pub(super) row: usize,
@@ -25,14 +26,15 @@ impl Swap {
     }
 }
 
-/// One step of a chain. A chain runs through nodes and, with the numbers after theirs, zones.
+/// One edge of a chain. The vertices are the nodes, followed by the zones.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Step {
-    /// A copy passes from node to node.
+    /// A replica moves from one node to another.
     Copy(Swap),
-    /// A node with one copy too many is rounded up instead, if some other node of its zone is rounded down.
+    /// A node with one replica too many has its quota rounded up, provided that another node of its
+    /// zone is rounded down.
     Up { node: Node, zone: usize },
-    /// That other node: it has one copy too many now.
+    /// That other node is rounded down, and now has one replica too many.
     Down { zone: usize, node: Node },
 }
 
@@ -54,26 +56,26 @@ impl Step {
     }
 }
 
-/// What a search found.
+/// The result of a search.
 pub(super) enum Found {
     Chain { steps: Vec<Step>, cost: i32 },
     Cycle(Vec<Step>),
     Nothing,
 }
 
-/// A search for the cheapest chain: Bellman and Ford's, with a queue.
+/// A queue-based Bellman-Ford search for the cheapest chain.
 pub(super) struct Search<'a, 'b> {
     flow: &'a Flow<'b>,
     nodes: usize,
-    /// For each node: the rows in which it stands, banned ones left out.
+    /// For each node, the rows that contain it, excluding banned rows.
     rows_of: Vec<Vec<usize>>,
-    /// What the cheapest chain found yet to each node and zone costs, and its last step.
+    /// For each vertex, the cost and the last step of the cheapest chain found so far.
     cost_to: Vec<i32>,
     last: Vec<Option<Step>>,
     queue: VecDeque<usize>,
     queued: Vec<bool>,
     visits: Vec<usize>,
-    /// The cheapest node below its quota found yet.
+    /// The cheapest node found so far that is below its quota.
     end: Option<Node>,
 }
 
@@ -138,14 +140,14 @@ impl<'a, 'b> Search<'a, 'b> {
     fn leave_node(&mut self, from: Node) {
         let flow = self.flow;
         let zone = self.nodes + flow.problem.zones.of(from);
-        if flow.quota[from] < flow.problem.quotas.most[from] {
+        if flow.quota[from] < flow.problem.quotas.max[from] {
             self.reach(Step::Up { node: from, zone }, self.cost_to[from]);
         }
         let rows = std::mem::take(&mut self.rows_of[from]);
         for &row in &rows {
             let left = self.cost_to[from] - flow.cost(row, from);
             for to in 0..self.nodes {
-                // The first test spares most of the work: no step costs less than nothing.
+                // This test avoids most of the work, since adding a node never has a negative cost.
                 if left < self.cost_to[to] {
                     let cost = left + flow.cost(row, to);
                     if cost < self.cost_to[to] && flow.may_swap(row, from, to) {
@@ -161,7 +163,7 @@ impl<'a, 'b> Search<'a, 'b> {
         let flow = self.flow;
         for node in 0..self.nodes {
             let same = self.nodes + flow.problem.zones.of(node) == zone;
-            if same && flow.quota[node] > flow.problem.quotas.least[node] {
+            if same && flow.quota[node] > flow.problem.quotas.min[node] {
                 self.reach(Step::Down { zone, node }, self.cost_to[zone]);
             }
         }
@@ -183,7 +185,7 @@ impl<'a, 'b> Search<'a, 'b> {
         }
     }
 
-    /// The steps that lead to `end`, first to last; the cycle among them if they never began.
+    /// Returns the steps that lead to `end`, in order, or the cycle among them if there is one.
     fn chain(&self, end: Node) -> Found {
         let mut steps = Vec::new();
         let mut at = end;
@@ -201,8 +203,8 @@ impl<'a, 'b> Search<'a, 'b> {
         }
     }
 
-    /// The cycle that `at` is on or leads back to. Chains grow longer than there are nodes only where going round
-    /// saves copies each time.
+    /// Returns the cycle that `at` is on or leads back to. A chain can only exceed the number of
+    /// vertices if it contains a negative-cost cycle.
     fn cycle(&self, mut at: usize) -> Found {
         for _ in 0..self.last.len() {
             match self.last[at] {

@@ -1,14 +1,15 @@
-//! Orders the nodes within each row.
+//! Orders the nodes within each replica set (row).
 //!
-//! Order moves no data; it says who is first replica. Each node is first in its share of the rows, rounded down or up.
-//! That can always be had: were each of the N nodes of a row its first by 1/N, all would have exactly that, and where
-//! a flow with whole bounds exists, one in whole numbers does.
+//! The order moves no data; it only determines the first replica. Each node is first in its share
+//! of the rows, rounded down or up. This is always possible: making each of a row's N nodes first
+//! with weight 1/N is an exact fractional solution, and a flow problem with integer bounds that has
+//! a fractional solution also has an integral one.
 
 use std::collections::VecDeque;
 
 use super::{Node, Problem};
 
-/// Rows of N: first replica first, and nodes repeated in turn where there are fewer than N.
+/// Returns rows of N nodes, first replica first. With fewer than N nodes, the nodes repeat.
 pub(super) fn order(problem: &Problem<'_>, owners: Vec<Vec<Node>>) -> Vec<Vec<Node>> {
     let firsts = Firsts::new(problem, &owners).choose();
     owners
@@ -24,10 +25,10 @@ pub(super) fn order(problem: &Problem<'_>, owners: Vec<Vec<Node>>) -> Vec<Vec<No
 fn row(problem: &Problem<'_>, partition: usize, mut owners: Vec<Node>, first: Node) -> Vec<Node> {
     let nodes = problem.nodes.len();
     if owners.len() == nodes {
-        // All nodes, in the order of their names from the first on: later places are as even as the first.
+        // Rotate the name order to start at `first`, so that every position is equally balanced.
         owners.sort_by_key(|&n| (n + nodes - first) % nodes);
     } else {
-        // The first, then who was there before in the order of before, then newcomers.
+        // The first replica, then previous owners in their previous order, then new owners.
         let before = |n: Node| problem.had[partition].iter().position(|&h| h == n);
         owners.sort_by_key(|&n| (n != first, before(n).unwrap_or(usize::MAX), n));
     }
@@ -42,16 +43,16 @@ fn row(problem: &Problem<'_>, partition: usize, mut owners: Vec<Node>, first: No
 /// The choice of a first replica for each row.
 struct Firsts<'a> {
     owners: &'a [Vec<Node>],
-    /// For each row; none only when the row is empty.
+    /// The first replica of each row. `None` only if the row is empty.
     first: Vec<Option<Node>>,
-    /// For each node: the rows in which it is first.
+    /// For each node, the rows in which it is first.
     rows_of: Vec<Vec<usize>>,
-    least: Vec<usize>,
-    most: Vec<usize>,
+    min: Vec<usize>,
+    max: Vec<usize>,
 }
 
 impl<'a> Firsts<'a> {
-    /// Begins with the first replicas of before where they are still owners.
+    /// Starts from the previous first replicas, where they are still owners.
     fn new(problem: &Problem<'_>, owners: &'a [Vec<Node>]) -> Firsts<'a> {
         let nodes = problem.nodes.len();
         let mut load = vec![0; nodes];
@@ -77,8 +78,8 @@ impl<'a> Firsts<'a> {
             owners,
             first,
             rows_of,
-            least: load.iter().map(|l| l * owners.len() / total).collect(),
-            most: load
+            min: load.iter().map(|l| l * owners.len() / total).collect(),
+            max: load
                 .iter()
                 .map(|l| (l * owners.len()).div_ceil(total))
                 .collect(),
@@ -90,28 +91,28 @@ impl<'a> Firsts<'a> {
     }
 
     fn choose(mut self) -> Vec<Option<Node>> {
-        // Those that are first too often pass rows on, to nodes below their least before others.
+        // Nodes above their maximum pass rows on, preferably to nodes below their minimum.
         for node in 0..self.rows_of.len() {
-            while self.count(node) > self.most[node] {
-                let passed = self.pass(node, |s, n| s.count(n) < s.least[n])
-                    || self.pass(node, |s, n| s.count(n) < s.most[n]);
+            while self.count(node) > self.max[node] {
+                let passed = self.pass(node, |s, n| s.count(n) < s.min[n])
+                    || self.pass(node, |s, n| s.count(n) < s.max[n]);
                 if !passed {
                     break;
                 }
             }
         }
-        // Those that are first too seldom then get one from nodes that can spare it; those pass on in name order from
-        // the last, so that the earliest name keeps what is over.
+        // Nodes below their minimum then take rows from nodes with a surplus. Donors go in reverse
+        // name order, so that the earliest names keep the remainder.
         for node in (0..self.rows_of.len()).rev() {
-            while self.count(node) > self.least[node]
-                && self.pass(node, |s, n| s.count(n) < s.least[n])
-            {}
+            while self.count(node) > self.min[node] && self.pass(node, |s, n| s.count(n) < s.min[n])
+            {
+            }
         }
         self.first
     }
 
-    /// Makes `from` first in one row fewer and the nearest node that `wants` it first in one row more, along a chain
-    /// of rows in which the next node of the chain stands too.
+    /// Shifts one first-replica role from `from` to the nearest node that satisfies `wants`, along
+    /// a chain of rows shared by consecutive nodes. Returns whether such a node was found.
     fn pass(&mut self, from: Node, wants: impl Fn(&Self, Node) -> bool) -> bool {
         let mut came_by: Vec<Option<usize>> = vec![None; self.rows_of.len()];
         let mut queue = VecDeque::from([from]);

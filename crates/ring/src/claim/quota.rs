@@ -1,24 +1,26 @@
-//! Computes how many copies each node gets, and how many copies of a row each zone gets.
+//! Computes how many replicas each node gets, and how many replicas of a partition each zone gets.
 
 use std::collections::BTreeMap;
 
 use super::{Claimable, Node};
 
-/// How many copies each node is to hold.
+/// The number of replicas that each node should hold.
 pub(super) struct Quotas {
-    /// At first; they add up to the copies that there are to be.
-    pub(super) at_first: Vec<usize>,
+    /// The initial quotas, which add up to the total number of replicas.
+    pub(super) initial: Vec<usize>,
     /// The share rounded down.
-    pub(super) least: Vec<usize>,
+    pub(super) min: Vec<usize>,
     /// The share rounded up.
-    pub(super) most: Vec<usize>,
+    pub(super) max: Vec<usize>,
 }
 
 impl Quotas {
-    /// Each node's share of all copies by weight, rounded so that they add up; at most one copy of each partition.
+    /// Computes each node's weighted share of the replicas, capped at one replica per partition and
+    /// rounded so that the shares add up.
     ///
-    /// Who is rounded up: first nodes of zones that are still short of a copy of each partition, then nodes that have
-    /// the copy already, then the larger fraction, then the earlier name.
+    /// Nodes are rounded up in this order: nodes in zones that have fewer replicas than there are
+    /// partitions, nodes that already hold the extra replica, the larger fraction, the earlier
+    /// name.
     pub(super) fn new(
         nodes: &[&Claimable],
         zone_of: &[usize],
@@ -47,13 +49,13 @@ impl Quotas {
             };
             (0..nodes.len()).map(of).collect()
         };
-        let (least, most) = (rounded(f64::floor), rounded(f64::ceil));
-        let mut quotas = least.clone();
+        let (min, max) = (rounded(f64::floor), rounded(f64::ceil));
+        let mut quotas = min.clone();
         let mut in_zone = vec![0; zone_of.iter().max().map_or(0, |z| z + 1)];
         for (node, &zone) in zone_of.iter().enumerate() {
             in_zone[zone] += quotas[node];
         }
-        let mut candidates: Vec<Node> = (0..nodes.len()).filter(|&n| most[n] > least[n]).collect();
+        let mut candidates: Vec<Node> = (0..nodes.len()).filter(|&n| max[n] > min[n]).collect();
         candidates.sort_by(|&a, &b| {
             let keeps = |n: Node| held[n] > quotas[n];
             let fraction = |n: Node| shares[n].fract();
@@ -77,15 +79,15 @@ impl Quotas {
             in_zone[zone_of[node]] += 1;
         }
         Quotas {
-            at_first: quotas,
-            least,
-            most,
+            initial: quotas,
+            min,
+            max,
         }
     }
 }
 
-/// Shares of `copies` by weight of the nodes that are not fixed, none above `cap`: what a heavy node cannot take
-/// goes to the others by their weight.
+/// Divides `copies` among the non-fixed nodes by weight, capping each share at `cap`. The excess of
+/// a capped node goes to the others by weight.
 fn shares(nodes: &[&Claimable], cap: usize, copies: usize) -> Vec<f64> {
     let cap = cap as f64;
     let mut shares = vec![0.0; nodes.len()];
@@ -109,7 +111,7 @@ fn shares(nodes: &[&Claimable], cap: usize, copies: usize) -> Vec<f64> {
     }
 }
 
-/// A weight that can be computed with, whatever the configuration said.
+/// Returns the node's weight, clamped to a range that is safe for the computation.
 fn weight(node: &Claimable) -> f64 {
     if node.weight.is_nan() {
         1.0
@@ -118,7 +120,7 @@ fn weight(node: &Claimable) -> f64 {
     }
 }
 
-/// Takes away what floating point added to a whole number.
+/// Rounds `share` to an integer if it differs from one only by floating-point error.
 fn near_whole(share: f64) -> f64 {
     let whole = share.round();
     if (share - whole).abs() < 1e-6 {
@@ -128,7 +130,7 @@ fn near_whole(share: f64) -> f64 {
     }
 }
 
-/// Each node's zone, numbered in the order of their names.
+/// Returns each node's zone index. Zones are numbered in name order.
 pub(super) fn number_zones(nodes: &[&Claimable]) -> Vec<usize> {
     let mut numbers: BTreeMap<Option<&str>, usize> =
         nodes.iter().map(|n| (n.zone.as_deref(), 0)).collect();
@@ -138,16 +140,17 @@ pub(super) fn number_zones(nodes: &[&Claimable]) -> Vec<usize> {
     nodes.iter().map(|n| numbers[&n.zone.as_deref()]).collect()
 }
 
-/// How many copies of one row each zone may hold.
+/// The bounds on how many replicas of one partition each zone may hold.
 ///
-/// A zone whose nodes together hold L of Q partitions' copies has L / Q of each row, rounded down or up. So a zone
-/// with at most Q copies is never twice in a row and one with at least Q is in every row, and no assignment with these
-/// quotas has more distinct zones. Without zones there is one, and the rule says nothing.
+/// With Q partitions, a zone whose nodes hold L replicas in total gets L / Q of each row, rounded
+/// down or up. A zone with at most Q replicas thus never appears twice in a row, and one with at
+/// least Q appears in every row. No assignment with these quotas has more distinct zones. If no
+/// zones are configured, there is a single zone and the bounds have no effect.
 pub(super) struct Zones {
     of: Vec<usize>,
-    least: Vec<usize>,
-    most: Vec<usize>,
-    /// Zones that must be in every row: never more than the row has nodes.
+    min: Vec<usize>,
+    max: Vec<usize>,
+    /// Zones that must appear in every row. There are never more than a row has nodes.
     everywhere: Vec<usize>,
 }
 
@@ -155,20 +158,20 @@ impl Zones {
     pub(super) fn new(of: Vec<usize>, quotas: &Quotas, partitions: usize) -> Zones {
         let mut copies = vec![0; of.iter().max().map_or(0, |z| z + 1)];
         for (node, &zone) in of.iter().enumerate() {
-            copies[zone] += quotas.at_first[node];
+            copies[zone] += quotas.initial[node];
         }
-        let least: Vec<usize> = copies.iter().map(|c| c / partitions).collect();
+        let min: Vec<usize> = copies.iter().map(|c| c / partitions).collect();
         Zones {
             of,
-            most: copies.iter().map(|c| c.div_ceil(partitions)).collect(),
-            everywhere: (0..least.len()).filter(|&z| least[z] > 0).collect(),
-            least,
+            max: copies.iter().map(|c| c.div_ceil(partitions)).collect(),
+            everywhere: (0..min.len()).filter(|&z| min[z] > 0).collect(),
+            min,
         }
     }
 
-    /// How many zones there are.
+    /// Returns the number of zones.
     pub(super) fn number(&self) -> usize {
-        self.least.len()
+        self.min.len()
     }
 
     pub(super) fn of(&self, node: Node) -> usize {
@@ -179,33 +182,33 @@ impl Zones {
         row.iter().filter(|&&n| self.of[n] == zone).count()
     }
 
-    /// Whether `row` has too many nodes of the zone of `node`.
+    /// Returns whether `row` exceeds the upper bound for the zone of `node`.
     pub(super) fn too_many(&self, row: &[Node], node: Node) -> bool {
-        self.count(row, self.of[node]) > self.most[self.of[node]]
+        self.count(row, self.of[node]) > self.max[self.of[node]]
     }
 
-    /// Whether `row` can spare one of the zone of `node`.
+    /// Returns whether `row` is above the lower bound for the zone of `node`.
     pub(super) fn can_spare(&self, row: &[Node], node: Node) -> bool {
-        self.count(row, self.of[node]) > self.least[self.of[node]]
+        self.count(row, self.of[node]) > self.min[self.of[node]]
     }
 
-    /// Whether `row` may have one more of the zone of `node`.
+    /// Returns whether `row` is below the upper bound for the zone of `node`.
     pub(super) fn has_room(&self, row: &[Node], node: Node) -> bool {
-        self.count(row, self.of[node]) < self.most[self.of[node]]
+        self.count(row, self.of[node]) < self.max[self.of[node]]
     }
 
-    /// How many nodes `row` is short of, over all zones.
+    /// Returns how many nodes `row` needs to meet the lower bounds of all zones.
     pub(super) fn missing(&self, row: &[Node]) -> usize {
-        let missing = |&z: &usize| self.least[z].saturating_sub(self.count(row, z));
+        let missing = |&z: &usize| self.min[z].saturating_sub(self.count(row, z));
         self.everywhere.iter().map(missing).sum()
     }
 
-    /// Whether `row` is short of a node of the zone of `node`.
+    /// Returns whether `row` is below the lower bound for the zone of `node`.
     pub(super) fn misses(&self, row: &[Node], node: Node) -> bool {
-        self.count(row, self.of[node]) < self.least[self.of[node]]
+        self.count(row, self.of[node]) < self.min[self.of[node]]
     }
 
-    /// Whether `to` may take the place of `from` in `row`.
+    /// Returns whether the zone bounds allow `to` to replace `from` in `row`.
     pub(super) fn may_swap(&self, row: &[Node], from: Node, to: Node) -> bool {
         self.of[from] == self.of[to] || (self.can_spare(row, from) && self.has_room(row, to))
     }

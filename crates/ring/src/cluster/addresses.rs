@@ -1,23 +1,23 @@
-//! Keeps the addresses of members current after they were restarted elsewhere.
+//! Keeps the members' addresses in the ring up to date.
 //!
-//! A restart may give a member another port or host: containers get one each time. Every member remembers what the others
-//! say of themselves, in the life that the ring lists and from the latest start of it. The claimant writes that into the next
-//! epoch, so clients that ask any node are sent to the right place.
+//! A restart can change a member's host or port, as is usual with containers. Every member records
+//! the addresses that the others advertise, accepting only the listed incarnation and its latest
+//! boot. The claimant writes them into the next ring, so that any node redirects clients correctly.
 
 use super::{Cluster, Effect, Target};
 use crate::member::{Addresses, Incarnation, NodeName};
 use crate::ring::Ring;
 
-/// What a member said last of where it is reached.
+/// The addresses that a member advertised most recently.
 #[derive(Debug)]
-pub(super) struct Heard {
+pub(super) struct Advertised {
     incarnation: Incarnation,
     addresses: Addresses,
 }
 
 impl Cluster {
-    /// `node`, in this life and this start of it, says that it is reached there.
-    pub(super) fn hear_addresses(
+    /// Records the addresses advertised by the given incarnation and boot of `node`.
+    pub(super) fn on_addresses(
         &mut self,
         now: u64,
         node: NodeName,
@@ -32,8 +32,9 @@ impl Cluster {
         }
     }
 
-    /// A message of a member says where its peers reach it; a version that does not gossip the rest says only this.
-    pub(super) fn hear_peer_address(&mut self, node: &NodeName, peer: &str) {
+    /// Records the peer address in a member's message. Releases that do not gossip their addresses
+    /// reveal only this one.
+    pub(super) fn on_peer_address(&mut self, node: &NodeName, peer: &str) {
         let Some(member) = self.stored.ring.members.get(node) else {
             return;
         };
@@ -53,16 +54,16 @@ impl Cluster {
     fn note_addresses(&mut self, node: NodeName, incarnation: Incarnation, addresses: Addresses) {
         let listed = self.stored.ring.members.get(&node);
         if listed.is_some_and(|member| member.addresses != addresses) {
-            self.has_news();
+            self.mark_dirty();
         }
-        let heard = Heard {
+        let heard = Advertised {
             incarnation,
             addresses,
         };
         self.learner.addresses.insert(node, heard);
     }
 
-    /// Lists each member of `ring` where it is reached now, this node included.
+    /// Writes the current addresses of all members, including this node, into `ring`.
     pub(super) fn list_addresses(&self, ring: &mut Ring) {
         for (node, member) in &mut ring.members {
             let mine = (self.me.incarnation, &self.me.addresses);

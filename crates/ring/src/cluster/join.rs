@@ -1,61 +1,63 @@
-//! Brings a node that is a cluster of its own into another cluster.
+//! Joins a single-node cluster to another cluster.
 //!
-//! It asks a member, who passes it on to the claimant; the claimant lists it as joining, after it has stored that
-//! proposal. Until an operator commits, both sides go on as before. The first chosen ring that lists it as more than
-//! joining becomes its ring; a chosen ring that no longer lists it means that it was cleared.
+//! The joiner sends a request to any member, which forwards it to the claimant. The claimant
+//! proposes a ring that lists the node as joining, and the joiner stores that proposal before the
+//! vote. Both clusters carry on unchanged until an operator commits. The joiner then adopts the
+//! first chosen ring that lists it as a full member. A chosen ring that no longer lists it means
+//! that the join was cleared.
 //!
-//! From the moment a joiner has stored a proposal that makes it a full member it cannot go back by itself: that ring
-//! may be chosen, and then its vote counts.
+//! Once a joiner has stored a proposal that makes it a full member, it cannot withdraw on its own,
+//! because that ring may be chosen and need its vote.
 
 use std::sync::Arc;
 
-use super::draft::{Origin, Pending, Wish};
 use super::learn::Sender;
 use super::message::{AdminReply, Body, EncodedRing, JoinRequest};
-use super::{AGAIN_MS, Cluster, Effect, Joining, Target};
+use super::proposal::{Operation, Origin, Pending};
+use super::{Cluster, Effect, Joining, RESEND_MS, Target};
 use crate::change::Change;
 use crate::claimant;
 use crate::member::{Member, NodeName, Status};
 use crate::plan::Refusal;
 use crate::ring::{RING_VERSION, Ring, RingDigest, RingId};
 
-/// How much longer than a claimant's own limit a joiner waits for its answer.
+/// Time that a joiner waits for a reply in addition to the claimant's own timeout.
 const GRACE_MS: u64 = 1_000;
-/// The number of an answer that takes an earlier one back; asks are counted from 1.
-const TAKEN_BACK: u64 = 0;
+/// The request number of a reply that revokes an earlier one. Real requests are numbered from 1.
+const REVOKED: u64 = 0;
 
-/// A node on its way into another cluster: what it need not find again after a crash.
+/// The volatile state of a node that is joining another cluster.
 #[derive(Debug, Default)]
 pub(super) struct Joiner {
-    ask: Option<Ask>,
-    /// Its way back into its own cluster.
-    pub(super) back: super::comeback::Asking,
-    /// How many asks there were in this boot.
+    ask: Option<JoinCall>,
+    /// The state of rejoining its own cluster.
+    pub(super) back: super::rejoin::RejoinState,
+    /// Number of joins requested since boot.
     asks: u64,
     /// The latest chosen ring of the other cluster that this node has seen.
     known: Option<RingId>,
-    /// When that cluster was last asked for its ring, and how often.
+    /// When the other cluster's ring was last pulled, and the number of pulls.
     pulled: Option<(u64, usize)>,
-    /// A member of this node's name is up in the cluster that it would join.
+    /// Whether a member with this node's name is up in the other cluster.
     has_namesake: bool,
 }
 
 /// A join that an operator waits for.
 #[derive(Debug)]
-struct Ask {
-    /// The operator's request.
+struct JoinCall {
+    /// The ID of the operator request.
     id: u64,
-    /// The number under which the other cluster answers it.
+    /// The request number that the other cluster replies with.
     number: u64,
     peer: String,
     began: u64,
     deadline: u64,
-    said_at: u64,
+    sent_at: u64,
 }
 
-/// On the joiner's side.
+/// The joiner's side.
 impl Cluster {
-    pub(super) fn ask_to_join(
+    pub(super) fn request_join(
         &mut self,
         now: u64,
         id: u64,
@@ -73,21 +75,21 @@ impl Cluster {
             let result = Err(refusal);
             return effects.push(Effect::Answer { id, result });
         }
-        self.end_ask(Err(Refusal::NoMajority), effects);
+        self.finish_join_call(Err(Refusal::NoMajority), effects);
         self.joiner.asks += 1;
-        let ask = Ask {
+        let ask = JoinCall {
             id,
             number: (self.me.boot << 32) + self.joiner.asks,
             peer,
             began: now,
             deadline: now + self.config.answer_within_ms + GRACE_MS,
-            said_at: now,
+            sent_at: now,
         };
-        self.say_ask(&ask, effects);
+        self.send_join_request(&ask, effects);
         self.joiner.ask = Some(ask);
     }
 
-    fn say_ask(&self, ask: &Ask, effects: &mut Vec<Effect>) {
+    fn send_join_request(&self, ask: &JoinCall, effects: &mut Vec<Effect>) {
         let ring = &self.stored.ring;
         let request = JoinRequest {
             ask: ask.number,
@@ -108,14 +110,14 @@ impl Cluster {
         self.send(to, Body::JoinRequest(Box::new(request)), effects);
     }
 
-    fn end_ask(&mut self, result: Result<AdminReply, Refusal>, effects: &mut Vec<Effect>) {
-        if let Some(Ask { id, .. }) = self.joiner.ask.take() {
+    fn finish_join_call(&mut self, result: Result<AdminReply, Refusal>, effects: &mut Vec<Effect>) {
+        if let Some(JoinCall { id, .. }) = self.joiner.ask.take() {
             effects.push(Effect::Answer { id, result });
         }
     }
 
-    /// The operator waits for an answer that will not come.
-    pub(super) fn turned_away(
+    /// Fails the operator's join request after the peer at `address` rejected the connection.
+    pub(super) fn on_connection_rejected(
         &mut self,
         address: &str,
         refusal: Refusal,
@@ -123,22 +125,23 @@ impl Cluster {
     ) {
         let ask = self.joiner.ask.as_ref();
         if self.stored.joining.is_none() && ask.is_some_and(|ask| ask.peer == address) {
-            self.end_ask(Err(refusal), effects);
+            self.finish_join_call(Err(refusal), effects);
         }
     }
 
-    /// Whether this node has stored a proposal that makes it a full member elsewhere.
+    /// Returns whether this node has stored a proposal that makes it a full member of another
+    /// cluster.
     fn is_bound(&self) -> bool {
         let joining = self.stored.joining.as_ref();
         joining.is_some_and(|joining| joining.bound.is_some())
     }
 
-    /// Whether this node was refused because a member of its name is up.
+    /// Returns whether a join was rejected because a member with the same name is up.
     pub fn has_namesake(&self) -> bool {
         self.joiner.has_namesake
     }
 
-    /// How `ring` lists this node in this life.
+    /// Returns the status of this incarnation in `ring`. A staged rejoin counts as joining.
     fn status_in(&self, ring: &Ring) -> Option<Status> {
         let member = ring.members.get(&self.me.name)?;
         if member.incarnation == self.me.incarnation {
@@ -148,7 +151,7 @@ impl Cluster {
         rejoins.then_some(Status::Joining)
     }
 
-    /// Forgets the join, if there is one that this node may forget by itself.
+    /// Abandons the pending join unless the node is bound to it. Returns whether it did so.
     pub(super) fn withdraw_join(&mut self, effects: &mut Vec<Effect>) -> bool {
         let may = self.stored.joining.is_some() && !self.is_bound();
         if may {
@@ -163,7 +166,7 @@ impl Cluster {
         }
     }
 
-    /// Asks again what was not answered, and looks how the other cluster gets on.
+    /// Resends an unanswered join request and polls the other cluster's ring.
     pub(super) fn drive_join(&mut self, now: u64, effects: &mut Vec<Effect>) {
         if let Some(mut ask) = self.joiner.ask.take() {
             if now >= ask.deadline {
@@ -174,11 +177,11 @@ impl Cluster {
                     },
                 });
                 self.joiner.ask = Some(ask);
-                self.end_ask(result, effects);
+                self.finish_join_call(result, effects);
             } else {
-                if now >= ask.said_at + 2 * AGAIN_MS {
-                    ask.said_at = now;
-                    self.say_ask(&ask, effects);
+                if now >= ask.sent_at + 2 * RESEND_MS {
+                    ask.sent_at = now;
+                    self.send_join_request(&ask, effects);
                 }
                 self.joiner.ask = Some(ask);
             }
@@ -187,13 +190,13 @@ impl Cluster {
             return;
         };
         let (at, count) = self.joiner.pulled.unwrap_or((0, 0));
-        let pause = AGAIN_MS.max(self.config.detection_ms / 4);
+        let pause = RESEND_MS.max(self.config.detection_ms / 4);
         if self.joiner.pulled.is_some() && now < at + pause {
             return;
         }
         let mut contacts = vec![joining.contact.clone()];
         if let Some(ring) = &joining.proposal {
-            // Others that are joining know no more than this node.
+            // Skip other joiners, which know no more than this node.
             let others = ring
                 .members
                 .iter()
@@ -219,7 +222,7 @@ impl Cluster {
         }
     }
 
-    /// The claimant of the other cluster wants this proposal stored before it puts it to the vote.
+    /// Stores a proposal from the other cluster's claimant, which waits for this before the vote.
     pub(super) fn on_joiner_store(
         &mut self,
         now: u64,
@@ -234,8 +237,8 @@ impl Cluster {
         let Some(status) = self.status_in(&ring) else {
             return;
         };
-        if ring.cluster == mine.cluster && self.is_coming_back() {
-            // A ring of its own cluster: it is pulled like any other when it is chosen.
+        if ring.cluster == mine.cluster && self.is_rejoining() {
+            // A ring of this node's own cluster is pulled as usual once it is chosen.
             return self.send(sender.reply.clone(), Body::JoinerStored { digest }, effects);
         }
         if ring.cluster == mine.cluster || mine.members.len() > 1 {
@@ -253,7 +256,8 @@ impl Cluster {
         } else {
             Some(ring.epoch)
         };
-        // It is told when that is chosen, and asks only if it is not: else a thousand get the ring twice.
+        // Delay the next pull. The node is notified when the ring is chosen, and pulling as well
+        // would send the ring twice to each of possibly a thousand joiners.
         let count = self.joiner.pulled.map_or(0, |(_, count)| count);
         self.joiner.pulled = Some((now, count));
         self.digests.note(ring.clone(), digest);
@@ -276,17 +280,17 @@ impl Cluster {
         result: Result<RingId, Refusal>,
         effects: &mut Vec<Effect>,
     ) {
-        if self.is_coming_back() {
-            return self.on_answer_to_comeback(now, result, effects);
+        if self.is_rejoining() {
+            return self.on_rejoin_reply(now, result, effects);
         }
         let is_duplicate = matches!(result, Err(Refusal::DuplicateName { .. }));
         let ask = self.joiner.ask.as_ref();
         let Some(ask) = ask.filter(|ask| ask.number == number) else {
-            // That this node is not expected any more it learns from the ring.
-            self.joiner.has_namesake |= number == TAKEN_BACK && is_duplicate;
+            // The node learns from the ring that its join was dropped.
+            self.joiner.has_namesake |= number == REVOKED && is_duplicate;
             return;
         };
-        // Its own former life may not be missed yet: it is asked again until it ought to be.
+        // Its own former incarnation may not be suspected yet, so retry until it should be.
         let is_soon = now < ask.began + 2 * self.config.detection_ms;
         if is_soon && is_duplicate {
             return;
@@ -306,17 +310,17 @@ impl Cluster {
                     self.persist(effects);
                 }
             }
-            // Undecided: the ring that lists this node may still be chosen.
+            // The outcome is unknown: the ring that lists this node may still be chosen.
             Err(Refusal::NoMajority) => {}
             Err(_) => {
                 self.withdraw_join(effects);
             }
         }
-        self.end_ask(result.map(|ring| AdminReply::Done { ring }), effects);
+        self.finish_join_call(result.map(|ring| AdminReply::Done { ring }), effects);
     }
 
-    /// A ring of another cluster is said to be chosen.
-    pub(super) fn hear_target_chosen(
+    /// Handles the notification that a ring of another cluster was chosen.
+    pub(super) fn on_target_chosen(
         &mut self,
         now: u64,
         sender: &Sender,
@@ -345,7 +349,8 @@ impl Cluster {
         }
     }
 
-    /// A chosen ring of another cluster: does it list this node?
+    /// Updates the pending join according to how a chosen ring of the other cluster lists this
+    /// node.
     pub(super) fn learn_of_target(
         &mut self,
         now: u64,
@@ -393,7 +398,7 @@ impl Cluster {
                 };
                 self.adopt(now, ring, digest, effects);
                 let ring = self.stored.ring.id();
-                self.end_ask(Ok(AdminReply::Done { ring }), effects);
+                self.finish_join_call(Ok(AdminReply::Done { ring }), effects);
             }
             None if is_settled && self.joiner.ask.is_none() => {
                 self.joiner.known = None;
@@ -406,9 +411,9 @@ impl Cluster {
     }
 }
 
-/// On the other cluster's side.
+/// The side of the cluster being joined.
 impl Cluster {
-    /// A node asks to join, directly or through another member.
+    /// Handles a join request, sent directly or forwarded by another member.
     pub(super) fn on_join_request(
         &mut self,
         now: u64,
@@ -420,15 +425,15 @@ impl Cluster {
             peer: request.addresses.peer.clone(),
             ask: request.ask,
         };
-        match self.judge_join(&request) {
-            Judgement::Refused(refusal) => return self.answer(origin, Err(refusal), effects),
-            Judgement::Listed if self.is_claimant() => {
+        match self.validate_join(&request) {
+            JoinCheck::Refused(refusal) => return self.send_result(origin, Err(refusal), effects),
+            JoinCheck::Listed if self.is_claimant() => {
                 let ring = self.stored.ring.id();
-                return self.answer(origin, Ok(AdminReply::Done { ring }), effects);
+                return self.send_result(origin, Ok(AdminReply::Done { ring }), effects);
             }
-            Judgement::Listed | Judgement::Fits => {}
+            JoinCheck::Listed | JoinCheck::Fits => {}
         }
-        self.reads(&request.name, request.incarnation, request.reads);
+        self.record_version(&request.name, request.incarnation, request.reads);
         if !self.is_claimant() {
             let to = Target::Node(self.stored.ring.claimant.clone());
             let is_first_hand = !request.passed_on && sender.name == request.name;
@@ -441,47 +446,49 @@ impl Cluster {
             }
             return;
         }
-        if !self.desk.awaits_join(request.incarnation) {
+        if !self.backlog.awaits_join(request.incarnation) {
             let deadline = now + self.config.answer_within_ms;
-            let wish = Wish::Join(Box::new(request));
+            let operation = Operation::Join(Box::new(request));
             self.enqueue(Pending {
                 origin,
-                wish,
+                operation,
                 deadline,
             });
         }
     }
 
-    /// Whether another life of `node` is to take its place when the plan is committed.
-    pub(super) fn is_to_be_another(&self, node: &NodeName) -> bool {
+    /// Returns whether a rejoin by another incarnation of `node` is staged.
+    pub(super) fn has_staged_rejoin(&self, node: &NodeName) -> bool {
         rejoining(&self.stored.ring).any(|(name, _)| name == node)
     }
 
-    /// Who was taken for lost when another node of its name asked to join, and is back, keeps its place. The other one is told why.
-    pub(super) fn keep_who_is_back(&mut self, ring: &mut Ring, effects: &mut Vec<Effect>) {
+    /// Unstages a rejoin if the listed incarnation, presumed failed, is reachable again. The other
+    /// node is sent a `DuplicateName` error.
+    pub(super) fn unstage_obsolete_rejoins(&mut self, ring: &mut Ring, effects: &mut Vec<Effect>) {
         let heard = &self.learner.heard;
         let is_back = |change: &mut Change| matches!(change, Change::Rejoin { node, .. } if heard.contains(node));
         let back: Vec<Change> = ring.staged.extract_if(.., is_back).collect();
         for change in back {
             if let Change::Rejoin { node, member } = change {
-                let (peer, ask) = (member.addresses.peer, TAKEN_BACK);
+                let (peer, ask) = (member.addresses.peer, REVOKED);
                 let refusal = Refusal::DuplicateName { node };
-                self.answer(Origin::Joiner { peer, ask }, Err(refusal), effects);
+                self.send_result(Origin::Joiner { peer, ask }, Err(refusal), effects);
             }
         }
     }
 
-    fn judge_join(&self, request: &JoinRequest) -> Judgement {
+    fn validate_join(&self, request: &JoinRequest) -> JoinCheck {
         let ring = &self.stored.ring;
-        let refused = Judgement::Refused;
-        let same_life = |name: &NodeName| ring.members[name].incarnation == request.incarnation;
+        let refused = JoinCheck::Refused;
+        let same_incarnation =
+            |name: &NodeName| ring.members[name].incarnation == request.incarnation;
         let rejoins = |(_, member): (_, &Member)| member.incarnation == request.incarnation;
-        if ring.members.contains_key(&request.name) && same_life(&request.name)
+        if ring.members.contains_key(&request.name) && same_incarnation(&request.name)
             || rejoining(ring).any(rejoins)
         {
-            return Judgement::Listed;
+            return JoinCheck::Listed;
         }
-        if request.cluster == ring.cluster || ring.members.keys().any(same_life) {
+        if request.cluster == ring.cluster || ring.members.keys().any(same_incarnation) {
             return refused(Refusal::SelfJoin);
         }
         if request.cluster_name != ring.cluster_name {
@@ -492,7 +499,7 @@ impl Cluster {
         }
         let mut partitions = request.partitions;
         if request.returns {
-            // Its folder may be from before they were split or joined: it follows.
+            // Its data directory may predate a resize; it will adopt the current partition count.
             partitions = ring.partitions;
         }
         let sizes = [
@@ -505,24 +512,24 @@ impl Cluster {
         if let Some(refusal) = self.joins_too_old(request) {
             return refused(refusal);
         }
-        // The claimant, which decides, sees also whether the one of that name is there.
+        // Only the claimant decides whether the listed member with that name is still alive.
         let is_other = ring.members.contains_key(&request.name);
         if is_other && self.is_claimant() && !self.is_lost(ring, &request.name) {
             return refused(Refusal::DuplicateName {
                 node: request.name.clone(),
             });
         }
-        // Two nodes that ask each other would each wait for the other's cluster.
+        // Two nodes that join each other would both wait forever.
         if self.joiner.ask.is_some() || self.stored.joining.is_some() {
             return refused(Refusal::NotReachable {
                 node: self.me.name.clone(),
             });
         }
-        Judgement::Fits
+        JoinCheck::Fits
     }
 }
 
-/// Who is to be a member again in another life, and how it is to be listed.
+/// Returns the staged rejoins, with the new member entry of each.
 pub(super) fn rejoining(ring: &Ring) -> impl Iterator<Item = (&NodeName, &Member)> {
     ring.staged.iter().filter_map(|change| match change {
         Change::Rejoin { node, member } => Some((node, &**member)),
@@ -530,12 +537,12 @@ pub(super) fn rejoining(ring: &Ring) -> impl Iterator<Item = (&NodeName, &Member
     })
 }
 
-/// What the other cluster thinks of a join.
-enum Judgement {
-    /// It cannot be.
+/// The result of validating a join request.
+enum JoinCheck {
+    /// The request is invalid.
     Refused(Refusal),
-    /// It is in the ring already: the answer was lost.
+    /// The node is already in the ring, so an earlier reply was lost.
     Listed,
-    /// It may be drafted.
+    /// The request can go into a proposal.
     Fits,
 }

@@ -1,68 +1,68 @@
-//! Hears of later rings, pulls them and checks them.
+//! Discovers newer rings, pulls them and validates them.
 //!
-//! The ring never travels by gossip: a member that hears of a higher epoch pulls that ring. Members send only chosen rings,
-//! so a sender vouches for what it sends. The receiver checks digest, cluster, lineage, epoch, and the parent if that is
-//! its present ring.
+//! Gossip never carries the ring. A member that learns of a higher epoch pulls the ring from a
+//! peer. Members serve only chosen rings, so the sender vouches for it. The receiver checks the
+//! digest, cluster, lineage and epoch, and also the parent if that should be its current ring.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::forms::Forms;
+use super::encodings::Encodings;
 use super::message::{Body, ClusterMessage, EncodedRing, Facts};
-use super::{AGAIN_MS, Cluster, Effect, Fault, Standing, Target};
+use super::{Cluster, Effect, Fault, Membership, RESEND_MS, Target};
 use crate::boot;
 use crate::claimant::Acceptor;
 use crate::member::{Incarnation, NodeName};
 use crate::ring::{Epoch, Ring, RingDigest, RingError, RingId, outranks};
 
-/// The same warning is not repeated within this time.
-const WARN_AGAIN_MS: u64 = 10_000;
-/// How many different warnings are remembered for that.
-const WARNINGS: usize = 256;
+/// Minimum interval between identical warnings.
+const WARN_INTERVAL_MS: u64 = 10_000;
+/// Maximum number of distinct warnings tracked for rate limiting.
+const MAX_WARNINGS: usize = 256;
 
-/// What a member has heard.
+/// This node's knowledge of the other members.
 #[derive(Debug, Default)]
 pub(super) struct Learner {
-    /// Members that seem dead.
+    /// Members that the failure detector suspects.
     pub(super) suspected: BTreeSet<NodeName>,
-    /// Members that were heard to be there, in the life that the ring lists, and are not suspected since.
+    /// Members whose listed incarnation was reported alive and has not been suspected since.
     pub(super) heard: BTreeSet<NodeName>,
-    /// What members of this ring say of themselves, those of this cluster and lineage.
+    /// The gossiped state of members in this cluster and lineage.
     facts: BTreeMap<NodeName, Facts>,
-    /// The latest version of the ring that members read, each in the life that said so.
+    /// The highest ring version that each node supports, with the incarnation that reported it.
     pub(super) reads: BTreeMap<NodeName, (Incarnation, u16)>,
-    /// Where members say that they are reached.
-    pub(super) addresses: BTreeMap<NodeName, super::addresses::Heard>,
-    /// The boot number seen last of each member's life, of an outdated start none.
+    /// The addresses that members advertise.
+    pub(super) addresses: BTreeMap<NodeName, super::addresses::Advertised>,
+    /// The latest valid boot ID seen for each incarnation.
     boots: BTreeMap<Incarnation, u64>,
-    /// Whether one of them may have a later ring: the list of a thousand is not looked through at each event.
+    /// Whether a member may have a newer ring. This avoids scanning all members on every event.
     is_behind: bool,
-    /// When a ring was last asked for, and how often.
+    /// When a ring was last pulled, and the number of pulls.
     pulled: Option<(u64, usize)>,
-    /// What was warned of, and when.
+    /// Recent warnings, with the time at which each was logged.
     warned: BTreeMap<String, u64>,
-    /// The present ring as it is sent to those who pull it.
-    pub(super) served: Option<Forms>,
+    /// The encodings of the current ring, for serving pulls.
+    pub(super) served: Option<Encodings>,
 }
 
 impl Learner {
-    /// The highest epoch of `lineage` heard of.
+    /// Returns the highest gossiped epoch of `lineage`.
     pub(super) fn highest(&self, lineage: u64) -> Epoch {
         let same = self.facts.values().filter(|facts| facts.lineage == lineage);
         same.map(|facts| facts.epoch).max().unwrap_or_default()
     }
 }
 
-/// Whom a message is from.
+/// The sender of a message.
 #[derive(Debug, Clone)]
 pub(super) struct Sender {
-    /// The name it goes by.
+    /// The sender's claimed name.
     pub(super) name: NodeName,
-    /// In which life.
+    /// The sender's incarnation.
     pub(super) incarnation: Incarnation,
-    /// Whether the ring lists it in that life.
+    /// Whether the ring lists this incarnation.
     pub(super) is_member: bool,
-    /// Where an answer reaches it.
+    /// The destination for replies.
     pub(super) reply: Target,
     /// Its peer address.
     pub(super) peer: String,
@@ -71,13 +71,16 @@ pub(super) struct Sender {
 impl Cluster {
     pub(super) fn warn(&mut self, now: u64, text: String, effects: &mut Vec<Effect>) {
         let warned = &mut self.learner.warned;
-        if warned.get(&text).is_some_and(|at| now < at + WARN_AGAIN_MS) {
+        if warned
+            .get(&text)
+            .is_some_and(|at| now < at + WARN_INTERVAL_MS)
+        {
             return;
         }
-        if warned.len() >= WARNINGS {
-            warned.retain(|_, at| now < *at + WARN_AGAIN_MS);
+        if warned.len() >= MAX_WARNINGS {
+            warned.retain(|_, at| now < *at + WARN_INTERVAL_MS);
         }
-        if warned.len() < WARNINGS {
+        if warned.len() < MAX_WARNINGS {
             warned.insert(text.clone(), now);
             effects.push(Effect::Warn(text));
         }
@@ -86,20 +89,20 @@ impl Cluster {
     pub(super) fn suspect(&mut self, node: &NodeName, dead: bool) {
         if dead {
             if self.learner.suspected.insert(node.clone()) {
-                self.has_news();
+                self.mark_dirty();
             }
             self.learner.heard.remove(node);
             return;
         }
         let was_suspected = self.learner.suspected.remove(node);
         let is_first = self.learner.heard.insert(node.clone());
-        if was_suspected || is_first && self.is_to_be_another(node) {
-            self.has_news();
+        if was_suspected || is_first && self.has_staged_rejoin(node) {
+            self.mark_dirty();
         }
     }
 
-    /// Whether `node` speaks from a life that the ring lists, and from a boot that is no older than one seen before. If it is older,
-    /// it is told so.
+    /// Returns whether the ring lists this incarnation of `node` and its boot ID is not outdated.
+    /// If the boot ID is outdated, also sends `OldBoot` to `reply`.
     pub(super) fn is_current(
         &mut self,
         now: u64,
@@ -120,7 +123,8 @@ impl Cluster {
         self.warn(
             now,
             format!(
-                "{node} speaks from an older state of its disk: this is start {} of it, and another start {} was seen",
+                "{node} is running on an older state of its disk: it reports boot {}, but a \
+                 different boot {} was already seen",
                 boot::count(number),
                 boot::count(seen)
             ),
@@ -131,8 +135,9 @@ impl Cluster {
         false
     }
 
-    /// A member has seen a later boot of this folder than this one: what was acknowledged and promised since is not here, so this
-    /// incarnation takes no part any more. It `may_return` with a new one if the ring at hand is that member's too.
+    /// Handles a report that a peer has seen a later boot of this data directory. The promises and
+    /// acknowledged writes of that boot are missing here, so this incarnation stops participating.
+    /// The node `may_return` with a new incarnation if its ring lists the reporting peer.
     fn on_old_boot(
         &mut self,
         now: u64,
@@ -144,8 +149,9 @@ impl Cluster {
             return;
         }
         let text = format!(
-            "this is start {} of `node.data_dir`, and another start {} of it was seen: an older state of the disk was put back, or a copy \
-             of it was started while this node was off",
+            "this is boot {} of `node.data_dir`, but a different boot {} was already seen: an \
+             older state of the disk was put back, or a clone of it was started while this \
+             node was down",
             boot::count(self.me.boot),
             boot::count(seen)
         );
@@ -153,13 +159,13 @@ impl Cluster {
         self.end(Effect::Superseded { may_return }, effects);
     }
 
-    /// Whether somebody outside the ring's members may be heard at all: not a member's life under an old boot, not
-    /// this node's own life.
-    fn is_stranger(&self, node: &NodeName, incarnation: Incarnation) -> bool {
+    /// Returns whether the sender is an incarnation other than this node's own and those in the
+    /// ring. A member with an outdated boot ID does not qualify.
+    fn is_outsider(&self, node: &NodeName, incarnation: Incarnation) -> bool {
         incarnation != self.me.incarnation && !self.is_member(node, incarnation)
     }
 
-    pub(super) fn hear(
+    pub(super) fn on_facts(
         &mut self,
         now: u64,
         node: NodeName,
@@ -173,7 +179,7 @@ impl Cluster {
         if !self.is_current(now, &node, start, reply, effects) {
             return;
         }
-        self.reads(&node, facts.incarnation, facts.reads);
+        self.record_version(&node, facts.incarnation, facts.reads);
         let mine = self.stored.ring.id();
         if facts.cluster != mine.cluster {
             return;
@@ -184,21 +190,24 @@ impl Cluster {
         }
         let same = (facts.lineage, facts.epoch) == (mine.lineage, mine.epoch);
         if same && facts.digest != self.digest {
-            return self.warn_of_two(now, &node, facts.epoch, effects);
+            return self.warn_of_conflict(now, &node, facts.epoch, effects);
         }
         self.learner.is_behind |= (facts.lineage, facts.epoch) > (mine.lineage, mine.epoch);
         self.learner.facts.insert(node, facts);
     }
 
-    /// Two rings of one epoch: one of two members breaks the protocol, or a disk was restored.
-    pub(super) fn warn_of_two(
+    /// Warns of two different rings for one epoch, which means a protocol violation or a restored
+    /// disk.
+    pub(super) fn warn_of_conflict(
         &mut self,
         now: u64,
         node: &NodeName,
         epoch: Epoch,
         effects: &mut Vec<Effect>,
     ) {
-        let text = format!("{node} has another ring of epoch {epoch} than this node: ignored");
+        let text = format!(
+            "ignoring {node}'s ring of epoch {epoch}: it differs from this node's ring of that epoch"
+        );
         self.warn(now, text, effects);
     }
 
@@ -209,15 +218,15 @@ impl Cluster {
         message: ClusterMessage,
         effects: &mut Vec<Effect>,
     ) {
-        let life = (message.incarnation, message.boot);
-        // Its name may lead to a copy of its folder, or to the node that it is a copy of.
+        let boot = (message.incarnation, message.boot);
+        // Reply by address, since the name may resolve to a clone of the sender or to its original.
         let reply = Target::Address(message.peer.clone());
-        let is_member = from != self.me.name && self.is_current(now, &from, life, reply, effects);
-        if !is_member && !self.is_stranger(&from, message.incarnation) {
+        let is_member = from != self.me.name && self.is_current(now, &from, boot, reply, effects);
+        if !is_member && !self.is_outsider(&from, message.incarnation) {
             return;
         }
         if is_member {
-            self.hear_peer_address(&from, &message.peer);
+            self.on_peer_address(&from, &message.peer);
         }
         let reply = if is_member {
             Target::Node(from.clone())
@@ -238,7 +247,7 @@ impl Cluster {
                 have,
             } => self.serve(&sender, cluster, (lineage, have), effects),
             Body::RingIs(ring) => self.learn(now, &sender, &ring, effects),
-            Body::Chosen { ring, digest } => self.hear_chosen(now, &sender, ring, digest, effects),
+            Body::Chosen { ring, digest } => self.on_chosen(now, &sender, ring, digest, effects),
             Body::JoinRequest(request) => {
                 self.on_join_request(now, &sender, *request, effects);
             }
@@ -255,7 +264,8 @@ impl Cluster {
                 ballot,
                 ring,
             } => self.on_accept(now, &sender, decree, ballot, &ring, effects),
-            // Also from outside its own ring: a folder put back to before it joined does not know the members.
+            // Accept this from non-members too: a directory rolled back to before its join does not
+            // know the members.
             Body::OldBoot { incarnation, seen } => {
                 let may_return = sender.is_member;
                 self.on_old_boot(now, (incarnation, seen), may_return, effects);
@@ -281,7 +291,7 @@ impl Cluster {
         }
     }
 
-    /// Sends the chosen ring to whoever has an older one of the same cluster.
+    /// Sends the chosen ring if the sender has an older ring of the same cluster.
     fn serve(
         &self,
         sender: &Sender,
@@ -293,9 +303,9 @@ impl Cluster {
         if ring.cluster != cluster || (ring.lineage, ring.epoch) <= have {
             return;
         }
-        let reads = self.reads_differences(&sender.name, sender.incarnation);
+        let reads = self.supports_deltas(&sender.name, sender.incarnation);
         let ring = match &self.learner.served {
-            Some(forms) => forms.for_one(reads, forms.before() == Some(have)),
+            Some(encodings) => encodings.for_one(reads, encodings.before() == Some(have)),
             None => EncodedRing::of(ring),
         };
         self.send(sender.reply.clone(), Body::RingIs(ring), effects);
@@ -311,19 +321,19 @@ impl Cluster {
         self.send(from, body, effects);
     }
 
-    /// Where this node is when it asks one after the other for the `count`th time: each begins elsewhere, so that a thousand do not
-    /// all ask the same one.
+    /// Returns the round-robin index for attempt `count`. Each node starts at a different offset,
+    /// so that they do not all contact the same peer.
     pub(super) fn turn(&self, count: usize) -> usize {
         (self.me.incarnation.0 as usize).wrapping_add(count)
     }
 
-    /// Pulls from one after the other of those that are said to have a later ring.
+    /// Pulls the ring from the members that are reported to be ahead, one at a time.
     pub(super) fn drive_pulls(&mut self, now: u64, effects: &mut Vec<Effect>) {
         if !self.learner.is_behind {
             return;
         }
         let (at, count) = self.learner.pulled.unwrap_or((0, 0));
-        if self.learner.pulled.is_some() && now < at + AGAIN_MS {
+        if self.learner.pulled.is_some() && now < at + RESEND_MS {
             return;
         }
         let mine = &self.stored.ring;
@@ -343,13 +353,17 @@ impl Cluster {
         self.pull(Target::Node(from), effects);
     }
 
-    /// Somebody sent its chosen ring.
+    /// Handles a chosen ring sent by a peer.
     fn learn(&mut self, now: u64, sender: &Sender, ring: &EncodedRing, effects: &mut Vec<Effect>) {
         let (ring, digest) = match self.open(ring) {
             Ok(opened) => opened,
             Err(RingError::NotAtHand) => return self.pull_whole(sender, effects),
             Err(error) => {
-                return self.warn(now, format!("from {}: {error}", sender.name), effects);
+                return self.warn(
+                    now,
+                    format!("invalid ring from {}: {error}", sender.name),
+                    effects,
+                );
             }
         };
         if ring.cluster != self.stored.ring.cluster {
@@ -360,7 +374,8 @@ impl Cluster {
         }
     }
 
-    /// Reads a ring that may be said as its difference from the present one, or from that of the cluster to be joined.
+    /// Decodes a ring, which may be a delta from the current ring or from that of the cluster being
+    /// joined.
     pub(super) fn open(
         &mut self,
         ring: &EncodedRing,
@@ -372,7 +387,7 @@ impl Cluster {
         ring.open_with(&at_hand)
     }
 
-    /// Pulls a ring again that was sent as its difference from one that is not here.
+    /// Pulls a ring again in full, after receiving a delta whose base ring is not available.
     fn pull_whole(&self, sender: &Sender, effects: &mut Vec<Effect>) {
         let joining = self.stored.joining.as_ref();
         let other = joining.filter(|_| !sender.is_member);
@@ -384,8 +399,9 @@ impl Cluster {
         self.send(sender.reply.clone(), body, effects);
     }
 
-    /// A ring is said to be chosen: it is at hand if this node has accepted or stored it, else it is pulled.
-    fn hear_chosen(
+    /// Handles the notification that a ring was chosen. Uses the local copy if this node has
+    /// accepted or stored it, and otherwise pulls it.
+    fn on_chosen(
         &mut self,
         now: u64,
         sender: &Sender,
@@ -395,7 +411,7 @@ impl Cluster {
     ) {
         let ring = &self.stored.ring;
         if id.cluster != ring.cluster {
-            return self.hear_target_chosen(now, sender, id, digest, effects);
+            return self.on_target_chosen(now, sender, id, digest, effects);
         }
         if !sender.is_member {
             return;
@@ -407,7 +423,7 @@ impl Cluster {
             return;
         }
         if id.epoch == ring.epoch && digest != self.digest {
-            return self.warn_of_two(now, &sender.name, id.epoch, effects);
+            return self.warn_of_conflict(now, &sender.name, id.epoch, effects);
         }
         if id.epoch <= ring.epoch {
             return;
@@ -422,11 +438,12 @@ impl Cluster {
         }
     }
 
-    /// Adopts a chosen ring of this cluster that `teller` vouches for, if it is later than the present one.
+    /// Adopts a chosen ring of this cluster, vouched for by `source`, if it is newer than the
+    /// current ring.
     fn adopt_if_later(
         &mut self,
         now: u64,
-        teller: &NodeName,
+        source: &NodeName,
         ring: Arc<Ring>,
         digest: RingDigest,
         effects: &mut Vec<Effect>,
@@ -436,18 +453,18 @@ impl Cluster {
             if outranks(ring.lineage, mine.lineage) && self.is_concerned(&ring) {
                 return self.adopt(now, ring, digest, effects);
             }
-            let text = format!("{teller} sent a ring of lineage {}: ignored", ring.lineage);
+            let text = format!("{source} sent a ring of lineage {}: ignored", ring.lineage);
             return self.warn(now, text, effects);
         }
         if ring.epoch == mine.epoch && digest != self.digest {
-            return self.warn_of_two(now, teller, ring.epoch, effects);
+            return self.warn_of_conflict(now, source, ring.epoch, effects);
         }
         if ring.epoch <= mine.epoch {
             return;
         }
         if ring.epoch.0 == mine.epoch.0 + 1 && ring.parent != self.digest {
             let text = format!(
-                "{teller} sent a ring {} that does not follow mine",
+                "ignoring ring {} from {source}: it does not follow this node's ring",
                 ring.epoch
             );
             return self.warn(now, text, effects);
@@ -455,18 +472,19 @@ impl Cluster {
         self.adopt(now, ring, digest, effects);
     }
 
-    /// Whether `ring` lists this life, or has let it go.
+    /// Returns whether `ring` lists this incarnation as a member or as removed.
     fn is_concerned(&self, ring: &Ring) -> bool {
-        let life = self.me.incarnation;
+        let incarnation = self.me.incarnation;
         let listed = ring.members.get(&self.me.name);
-        listed.is_some_and(|member| member.incarnation == life)
+        listed.is_some_and(|member| member.incarnation == incarnation)
             || ring
                 .removed
                 .iter()
-                .any(|removed| removed.incarnation == life)
+                .any(|removed| removed.incarnation == incarnation)
     }
 
-    /// Takes a chosen ring as the present one. The caller has checked that it is later, or that this node joins by it.
+    /// Makes a chosen ring the current one. The caller has checked that it is newer, or that it
+    /// completes this node's join.
     pub(super) fn adopt(
         &mut self,
         now: u64,
@@ -478,13 +496,13 @@ impl Cluster {
         let same_cluster = before.cluster == self.stored.ring.cluster;
         assert!(
             !same_cluster || self.stored.ring.id().supersedes(&before.id()),
-            "no ring at or below the present one is adopted"
+            "an adopted ring must be newer than the current one"
         );
         let of_before = std::mem::replace(&mut self.digest, digest);
         let before_it = same_cluster.then(|| (before.clone(), of_before));
-        self.learner.served = Some(Forms::of((ring, digest), before_it));
+        self.learner.served = Some(Encodings::of((ring, digest), before_it));
         let decree = self.decree();
-        // Promises about a later decree than this one can only be there after the ring's file was lost: keep them.
+        // Keep promises for a later decree. They can exist only if the ring file was lost.
         let acceptor = &self.stored.acceptor;
         let (promised, now_due) = (acceptor.decree.parent, decree.parent);
         let is_older = (promised.lineage, promised.epoch) < (now_due.lineage, now_due.epoch);
@@ -495,23 +513,26 @@ impl Cluster {
             self.stored.joining = None;
         }
         self.persist(effects);
-        // Who was removed and hands off what it holds does so to today's owners.
-        if self.is_listed() || self.standing == Standing::Outcast {
+        // A removed node needs the new ring to hand off its data to the current owners.
+        if self.is_listed() || self.membership == Membership::ForceRemoved {
             effects.push(Effect::Adopt(self.stored.ring.clone()));
         }
         if self.is_listed() {
             effects.push(Effect::Publish(self.facts()));
         }
-        self.forget_strangers();
+        self.forget_non_members();
         let drafts = self.stop_proposing(now);
         self.after_adoption(now, &before, drafts, effects);
     }
 
-    /// Drops what was heard of nodes that the ring does not list.
-    fn forget_strangers(&mut self) {
+    /// Drops the state recorded for nodes that are not in the ring.
+    fn forget_non_members(&mut self) {
         let ring = self.stored.ring.clone();
-        let lives: BTreeSet<Incarnation> = ring.members.values().map(|m| m.incarnation).collect();
-        self.learner.boots.retain(|life, _| lives.contains(life));
+        let incarnations: BTreeSet<Incarnation> =
+            ring.members.values().map(|m| m.incarnation).collect();
+        self.learner
+            .boots
+            .retain(|incarnation, _| incarnations.contains(incarnation));
         let is_member = |node: &NodeName| ring.members.contains_key(node);
         self.learner.addresses.retain(|node, _| is_member(node));
         self.learner.reads.retain(|node, _| is_member(node));

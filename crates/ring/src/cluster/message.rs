@@ -1,7 +1,7 @@
 //! The messages that members exchange about rings and membership.
 //!
-//! Any of these may be lost, repeated, late or out of order. Every answer names what it answers, and whoever needs
-//! one asks again.
+//! Any message can be lost, duplicated, delayed or reordered. Every reply identifies its request,
+//! and the requester is responsible for retries.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::claimant::{Ballot, Decree};
-use crate::difference;
+use crate::delta;
 use crate::handoff::HandoffChange;
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Addresses, Incarnation, Member, NodeName};
@@ -17,169 +17,171 @@ use crate::plan::{Plan, Refusal};
 use crate::ring::{ClusterId, Epoch, Ring, RingDigest, RingError, RingId};
 use crate::slot::{Partition, PartitionCount};
 
-/// One message, with what the receiver needs to know whose life it is from and where to answer a stranger.
+/// A message, with the sender's identity and an address for replies to non-members.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ClusterMessage {
-    /// The life of the sender's data folder.
+    /// The incarnation of the sender's data directory.
     pub incarnation: Incarnation,
-    /// The sender's boot number in that life.
+    /// The sender's boot ID.
     pub boot: u64,
     /// The sender's peer address, as advertised.
     pub peer: String,
-    /// What it says.
+    /// The payload.
     pub body: Body,
 }
 
-/// What a message says.
+/// The payload of a [`ClusterMessage`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Body {
-    /// Send me your ring, if it is later than this.
+    /// Requests the receiver's ring if it is newer than the sender's.
     PullRing {
-        /// Of which cluster.
+        /// The cluster whose ring is requested.
         cluster: ClusterId,
-        /// Of which lineage.
+        /// The lineage of the sender's ring.
         lineage: u64,
-        /// What the sender has.
+        /// The epoch of the sender's ring.
         have: Epoch,
     },
-    /// My chosen ring. Nobody sends another one in this.
+    /// The sender's current ring. This message only ever carries a chosen ring.
     RingIs(EncodedRing),
-    /// Paxos 1a: promise to answer nothing below `ballot`.
+    /// Paxos 1a: requests a promise to reject ballots below `ballot`.
     Prepare {
-        /// To be decided.
+        /// The Paxos instance.
         decree: Decree,
-        /// At which ballot.
+        /// The proposer's ballot.
         ballot: Ballot,
     },
-    /// Paxos 1b: promised.
+    /// Paxos 1b: the promise.
     Promise {
-        /// In which decree.
+        /// The Paxos instance.
         decree: Decree,
-        /// At which ballot.
+        /// The proposer's ballot.
         ballot: Ballot,
-        /// What the sender has accepted last, and at which ballot.
+        /// The value that the sender accepted most recently, with its ballot.
         accepted: Option<(Ballot, EncodedRing)>,
     },
-    /// Paxos 2a: accept this ring.
+    /// Paxos 2a: requests a vote for `ring`.
     Accept {
-        /// In which decree.
+        /// The Paxos instance.
         decree: Decree,
-        /// At which ballot.
+        /// The proposer's ballot.
         ballot: Ballot,
         /// The value.
         ring: EncodedRing,
     },
-    /// Paxos 2b: accepted, and on disk.
+    /// Paxos 2b: the vote, which is durable.
     Accepted {
-        /// In which decree.
+        /// The Paxos instance.
         decree: Decree,
-        /// At which ballot.
+        /// The proposer's ballot.
         ballot: Ballot,
     },
-    /// A higher ballot forbids it.
+    /// Rejects a `Prepare` or `Accept` because a higher ballot was promised.
     Nack {
-        /// In which decree.
+        /// The Paxos instance.
         decree: Decree,
         /// The higher ballot.
         promised: Ballot,
     },
-    /// This ring is chosen; who has accepted or stored it has it already, another pulls it.
+    /// Announces a chosen ring. Nodes that have not accepted or stored it must pull it.
     Chosen {
-        /// Which.
+        /// The ring's ID.
         ring: RingId,
         /// Its digest.
         digest: RingDigest,
     },
-    /// To a joiner: store this proposal before it is decided.
+    /// Asks a joiner to store this proposal before it is put to the vote.
     JoinerStore(EncodedRing),
-    /// The joiner's answer: it is on disk.
+    /// The joiner's confirmation that the proposal is durable.
     JoinerStored {
         /// The proposal's digest.
         digest: RingDigest,
     },
-    /// A node asks to join.
+    /// A request to join the cluster.
     JoinRequest(Box<JoinRequest>),
-    /// To the joiner: staged by this ring of that cluster, or refused.
+    /// The reply to a join request.
     JoinAnswer {
         /// The request's number.
         ask: u64,
-        /// What became of it.
+        /// The ID of the ring in which the join is staged, or an error.
         result: Result<RingId, Refusal>,
     },
-    /// To the claimant: an operator's request, made at the sender.
+    /// An operator request, forwarded to the claimant.
     Admin {
-        /// The sender's number for it.
+        /// The request ID assigned by the sender.
         id: u64,
         /// The request.
         request: AdminRequest,
     },
-    /// The claimant's answer.
+    /// The claimant's reply to an operator request.
     AdminAnswer {
-        /// The request's number.
+        /// The request ID.
         id: u64,
-        /// What became of it.
+        /// The result.
         result: Result<AdminReply, Refusal>,
-        /// The ring in which it shows: the operator's node waits for that one before it answers.
+        /// The epoch that reflects the result. The receiver adopts it before replying to the
+        /// operator.
         epoch: Epoch,
     },
-    /// Nothing was done, the sender is not the claimant (any more): find that one and ask again.
+    /// The sender is not the claimant and did not act on the request, so it should be retried.
     AdminAgain {
-        /// The request's number.
+        /// The request ID.
         id: u64,
     },
-    /// To a member that speaks from a boot which cannot have come after one that the sender has seen of that life: an older state of its
-    /// disk was put back.
+    /// Tells a member that its boot ID cannot follow one that the sender has seen, which means that
+    /// its disk was rolled back.
     OldBoot {
-        /// The life of its folder.
+        /// The affected incarnation.
         incarnation: Incarnation,
-        /// The boot of it that was seen.
+        /// The boot ID that the sender has seen.
         seen: u64,
     },
-    /// To the claimant: what a member has seen of a move or of itself, repeated until a ring shows it.
+    /// A report to the claimant. It is repeated until a ring reflects it.
     Report(Report),
 }
 
-/// What a member tells the claimant.
+/// A member's report to the claimant about a handoff or about itself.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Report {
-    /// The source of a move has persisted that the target holds everything and acknowledges nothing alone any more.
+    /// The source of a handoff has durably recorded that the target has all data, and no longer
+    /// acknowledges writes without the target.
     MoveReady {
-        /// Which partition moves.
+        /// The partition being handed off.
         partition: Partition,
-        /// Which attempt of its move; another attempt's readiness says nothing about this one.
+        /// The attempt number. The report is valid only for this attempt.
         attempt: u32,
         /// The source.
         from: NodeName,
         /// The target.
         to: NodeName,
-        /// The lives of source and target between which the copy went.
+        /// The incarnations of the source and the target.
         incarnations: (Incarnation, Incarnation),
     },
-    /// The session broke after it may have been reported ready.
+    /// The handoff session failed after it may have been reported as ready.
     MoveBroken {
-        /// Which partition moves.
+        /// The partition being handed off.
         partition: Partition,
-        /// Which attempt is given up.
+        /// The abandoned attempt.
         attempt: u32,
     },
-    /// An exiting member holds nothing any more.
+    /// An exiting member has no data left.
     Drained {
-        /// Who.
+        /// The reporting node.
         node: NodeName,
-        /// In which life.
+        /// Its incarnation.
         incarnation: Incarnation,
     },
-    /// A member that is marked down is there.
+    /// A member that is marked down is running again.
     Back {
-        /// Who.
+        /// The reporting node.
         node: NodeName,
-        /// In which life.
+        /// Its incarnation.
         incarnation: Incarnation,
     },
 }
 
 impl Report {
-    /// The partition whose move it is about.
+    /// Returns the partition if this report is about a handoff.
     pub(super) fn partition(&self) -> Option<Partition> {
         match self {
             Report::MoveReady { partition, .. } | Report::MoveBroken { partition, .. } => {
@@ -190,33 +192,33 @@ impl Report {
     }
 }
 
-/// What a node says of itself when it asks to join.
+/// A node's request to join a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct JoinRequest {
     /// The joiner's number for this request.
     pub ask: u64,
-    /// Its name.
+    /// The joiner's name.
     pub name: NodeName,
-    /// The life of its data folder.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// Where it is reached.
+    /// Its advertised addresses.
     pub addresses: Addresses,
     /// Its failure domain.
     pub zone: Option<String>,
-    /// Its share of copies.
+    /// Its weight.
     pub weight: f64,
     /// The name of the cluster that it is configured for.
     pub cluster_name: String,
-    /// Its own cluster.
+    /// The ID of its current cluster.
     pub cluster: ClusterId,
-    /// Q of its own ring.
+    /// The partition count of its current ring.
     pub partitions: PartitionCount,
-    /// N of its own ring.
+    /// The replica count of its current ring.
     pub replicas: u8,
-    /// Whether a member passed it on already; it does so once.
+    /// Whether a member has already forwarded the request. It is forwarded at most once.
     pub passed_on: bool,
-    /// Whether it is the member of its name, back with its data and a new incarnation: it takes its place at once, and nothing
-    /// is staged. A claimant that does not know this field stages it.
+    /// Whether the sender is an existing member that rejoins with its data and a new incarnation.
+    /// This takes effect without staging, unless the claimant is too old to know this field.
     #[serde(default)]
     pub returns: bool,
     /// See [`Facts::reads`].
@@ -225,117 +227,119 @@ pub struct JoinRequest {
 }
 
 impl JoinRequest {
-    /// How the joiner is listed at first.
+    /// Returns the joiner's initial member entry.
     pub(super) fn as_member(&self) -> Member {
         let addresses = self.addresses.clone();
         Member::joining(self.incarnation, addresses, self.zone.clone(), self.weight)
     }
 }
 
-/// What an operator may ask of any node.
+/// An operator request. Any node accepts it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum AdminRequest {
-    /// This node asks to join the cluster that `peer` belongs to.
+    /// Makes this node request to join the cluster that `peer` belongs to.
     Join {
         /// `host:port` of a peer listener.
         peer: String,
     },
-    /// Stages that `node` leaves.
+    /// Stages the graceful departure of `node`.
     Leave {
-        /// Who.
+        /// The affected node.
         node: NodeName,
     },
-    /// Stages that `node` is a member no more, without handing anything off.
+    /// Stages the removal of `node` without handoff.
     Remove {
-        /// Who.
+        /// The affected node.
         node: NodeName,
     },
-    /// Stages that `with`, which is joining, takes over all that `node` has.
+    /// Stages the replacement of `node` by the joining node `with`.
     Replace {
-        /// Who goes.
+        /// The node to replace.
         node: NodeName,
-        /// Who comes.
+        /// The replacement node.
         with: NodeName,
-        /// Whether nothing is handed off: the new one is filled from the copies that are left.
+        /// Whether to skip the handoff and rebuild the replicas from the remaining owners.
         force: bool,
     },
-    /// Stages another share of the copies.
+    /// Stages a new weight.
     Weight {
-        /// Whose.
+        /// The affected node.
         node: NodeName,
-        /// Above 0, relative to the others'.
+        /// The weight, relative to the other members. Must be greater than 0.
         weight: f64,
     },
-    /// Stages another failure domain.
+    /// Stages a new failure domain.
     Zone {
-        /// Whose.
+        /// The affected node.
         node: NodeName,
-        /// None: that of all who name none.
+        /// The zone. `None` is the implicit zone shared by all members without one.
         zone: Option<String>,
     },
-    /// Marks a node that does not answer as down: it has no voice and is not waited for. At once.
+    /// Marks an unreachable node as down, so that it has no vote and is not waited for. Not staged.
     Down {
-        /// Who.
+        /// The affected node.
         node: NodeName,
     },
-    /// What would a commit do?
+    /// Returns what a commit would do.
     Plan,
-    /// Carry the staged changes out.
+    /// Commits the staged changes.
     Commit {
-        /// Only if the plan still has this id.
+        /// If set, the commit fails unless the plan still has this ID.
         plan: Option<String>,
-        /// Unix time in milliseconds where it was asked.
+        /// Unix time in milliseconds on the node that received the request.
         wall_ms: u64,
     },
-    /// Give up the transfers that are pending or under way. At once.
+    /// Cancels all pending and running transfers. Not staged.
     Cancel,
-    /// Go on without members that are lost, when those who are left are no majority: the node that is asked decides alone.
+    /// Removes failed members when the survivors have no majority. The receiving node decides
+    /// alone.
     Recover {
-        /// Who is lost.
+        /// The failed members.
         without: Vec<NodeName>,
-        /// Whether what may be lost is accepted; else it is only told.
+        /// Whether the operator accepts the possible data loss. If not, the loss is only reported.
         accepted: bool,
-        /// Unix time in milliseconds where it was asked.
+        /// Unix time in milliseconds on the node that received the request.
         wall_ms: u64,
     },
-    /// Drop what is staged; joining nodes go on as clusters of their own.
+    /// Drops all staged changes. Joining nodes remain single-node clusters.
     Clear,
-    /// Raise the floor of a keyspace: what was written at or below it is dead from then on. Nothing is staged.
+    /// Raises a keyspace's flush watermark, which deletes all writes at or below it. Not staged.
     Flush {
-        /// Which.
+        /// The keyspace number.
         keyspace: u32,
-        /// Hybrid time.
+        /// The new watermark, as a hybrid time.
         floor: u64,
     },
-    /// Hold transfers, let them go on, or bound them. Nothing is staged.
+    /// Pauses, resumes or limits transfers. Not staged.
     Handoff(HandoffChange),
-    /// Stages another number of partitions. Only sent to a claimant that knows it.
+    /// Stages a new partition count. Sent only to a claimant that supports it.
     Resize {
-        /// How many.
+        /// The new number of partitions.
         partitions: PartitionCount,
     },
-    /// Create, change or drop a keyspace. Nothing is staged. Only sent to a claimant that knows it.
+    /// Creates, changes or drops a keyspace. Not staged, and sent only to a claimant that supports
+    /// it.
     Keyspace(KeyspaceChange),
 }
 
-/// What came of an operator's request.
+/// The result of a successful operator request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum AdminReply {
-    /// It is in this chosen ring.
+    /// The request took effect.
     Done {
-        /// Which.
+        /// A chosen ring that reflects the request.
         ring: RingId,
     },
     /// The plan; `None` when nothing is staged.
     Plan(Option<Box<Plan>>),
 }
 
-/// What a node publishes of itself by gossip.
+/// The state that a node publishes by gossip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Facts {
-    /// The life of its data folder.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// Its boot number in that life.
+    /// Its boot ID.
     pub boot: u64,
     /// Its cluster.
     pub cluster: ClusterId,
@@ -345,7 +349,7 @@ pub struct Facts {
     pub epoch: Epoch,
     /// Its ring's digest.
     pub digest: RingDigest,
-    /// The latest version of the ring document that it reads: see [`Ring::version`].
+    /// The highest ring version that it supports. See [`Ring::version`].
     #[serde(default = "first_version")]
     pub reads: u16,
     /// Whether its ring lists another node, as a member or as joining. Older versions set this only
@@ -359,48 +363,51 @@ fn is_false(value: &bool) -> bool {
     !*value
 }
 
-/// What a node reads that says nothing.
+/// The ring version assumed for nodes that do not report one.
 fn first_version() -> u16 {
     1
 }
 
-/// A ring on its way: the bytes of [`Ring::encode`], or its difference from a ring that the receiver has. Cheap to clone.
+/// A ring as sent over the network: either the output of [`Ring::encode`] or a delta from a ring
+/// that the receiver has. Cheap to clone.
 #[derive(Clone)]
 pub struct EncodedRing(Arc<Encoded>);
 
 struct Encoded {
     bytes: Box<[u8]>,
-    /// The ring, once it was read: clones in one process share it.
+    /// The decoded ring, cached and shared by all clones.
     opened: OnceLock<(Arc<Ring>, RingDigest)>,
 }
 
 impl EncodedRing {
-    /// Encodes `ring` as every version reads it.
+    /// Encodes `ring` in the full format, which every release can read.
     pub fn of(ring: &Ring) -> EncodedRing {
         EncodedRing::from(ring.encode())
     }
 
-    /// Encodes `ring`, of that digest, for those who read differences and have `before`, or without it for those who have none.
-    pub(super) fn difference(
+    /// Encodes a ring as a delta from `before`, or in the compact format without a base if that is
+    /// `None`. The receiver must support deltas.
+    pub(super) fn delta(
         ring: (&Ring, RingDigest),
         before: Option<(&Ring, RingDigest)>,
     ) -> EncodedRing {
-        difference::write(ring, before).map_or_else(|| EncodedRing::of(ring.0), EncodedRing::from)
+        delta::write(ring, before).map_or_else(|| EncodedRing::of(ring.0), EncodedRing::from)
     }
 
-    /// The ring, or why these bytes are none, for somebody who has no other ring.
+    /// Decodes the ring. Fails if the bytes are invalid or need a base ring.
     pub fn open(&self) -> Result<Ring, RingError> {
         let (ring, _) = self.open_with(&[])?;
         Ok(Arc::unwrap_or_clone(ring))
     }
 
-    /// The ring and its digest, or why these bytes are none. `at_hand` are rings that it may differ from.
+    /// Decodes the ring and returns it with its digest. `at_hand` contains the candidate base
+    /// rings. Fails if the bytes are invalid or the base ring is missing.
     pub(super) fn open_with(
         &self,
         at_hand: &[(&Ring, RingDigest)],
     ) -> Result<(Arc<Ring>, RingDigest), RingError> {
         let bytes = &self.0.bytes;
-        let from = difference::begins_from(bytes);
+        let from = delta::base_digest(bytes);
         let before = match from.flatten() {
             None => None,
             Some(from) => {
@@ -413,7 +420,7 @@ impl EncodedRing {
             return Ok((ring.clone(), *digest));
         }
         let (ring, digest) = match from {
-            Some(_) => difference::read(bytes, before)?,
+            Some(_) => delta::read(bytes, before)?,
             None => {
                 let ring = Ring::decode(bytes)?;
                 let digest = ring.digest();
@@ -424,7 +431,7 @@ impl EncodedRing {
         Ok(opened.clone())
     }
 
-    /// How many bytes it is.
+    /// Returns the encoded length in bytes.
     #[expect(clippy::len_without_is_empty, reason = "no ring is empty")]
     pub fn len(&self) -> usize {
         self.0.bytes.len()
@@ -487,9 +494,8 @@ mod tests {
     use super::*;
     use crate::cluster::{Identity, Stored};
 
-    /// Lost without it: a message or a stored ring that one version writes could not be read back.
     #[test]
-    fn messages_and_stored_rings_survive_their_encoding() {
+    fn messages_and_stored_state_round_trip() {
         let me = Identity {
             name: "a".into(),
             incarnation: Incarnation(u128::MAX),

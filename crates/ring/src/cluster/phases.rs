@@ -1,24 +1,25 @@
-//! Carries a proposal through its phases until it is the chosen ring.
+//! Runs a proposal through the Paxos phases until its ring is chosen.
 //!
-//! Prepare, if the ballot is not round 0; then the joiners store the draft, if there are any; then Accept. The proposer
-//! counts its own promise and vote like any other, once they are on disk.
+//! The phases are Prepare (skipped in round 0), Store (only if there are joiners, which must
+//! persist the proposal) and Accept. The proposer counts its own promise and vote like any other,
+//! once they are durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::draft::Pending;
-use super::forms::Forms;
+use super::encodings::Encodings;
 use super::join::rejoining;
 use super::learn::Sender;
 use super::message::{Body, EncodedRing};
-use super::propose::{Attempt, Phase};
+use super::proposal::Pending;
+use super::proposer::{Attempt, Phase};
 use super::{Cluster, Effect, Fault, Target};
 use crate::claimant::{self, Accepted, Ballot, Decree};
 use crate::member::{Incarnation, NodeName, Status};
 use crate::ring::{Ring, RingDigest};
 
 impl Cluster {
-    /// Phase 1 at a round above all that this member has met.
+    /// Starts phase 1 with a round above all that this member has seen.
     pub(super) fn prepare(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let promised = self
             .stored
@@ -41,10 +42,10 @@ impl Cluster {
                 promises: BTreeSet::from([self.me.name.clone()]),
                 best: self.stored.acceptor.accepted.clone(),
             },
-            said_at: now,
+            sent_at: now,
             is_repeated: false,
         });
-        self.say(effects);
+        self.send_phase(effects);
         self.count_promises(now, effects);
     }
 
@@ -64,7 +65,7 @@ impl Cluster {
             Some((ballot, Ok((ring, _)))) if decree.admits(&ring) => {
                 Some(Accepted { ballot, ring })
             }
-            // Its promise cannot be counted: the ring that it hides may be chosen.
+            // Do not count this promise: the invalid ring may hide a value that was chosen.
             Some(_) => {
                 let text = format!("{} has accepted a ring that does not follow", sender.name);
                 return self.warn(now, text, effects);
@@ -89,7 +90,8 @@ impl Cluster {
         self.count_promises(now, effects);
     }
 
-    /// With a majority of promises: the value accepted at the highest ballot, or a free choice if there is none.
+    /// Once a majority has promised, proposes the value accepted at the highest ballot, or a new
+    /// ring if no value was accepted.
     fn count_promises(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let Some(Attempt {
             ballot,
@@ -109,7 +111,7 @@ impl Cluster {
         }
     }
 
-    /// Proposes what there is to do, after its joiners have stored it.
+    /// Builds a new ring and proposes it, after its joiners have stored it.
     pub(super) fn propose_draft(&mut self, now: u64, ballot: Ballot, effects: &mut Vec<Effect>) {
         self.proposer.attempt = None;
         let Some(draft) = self.draft(now, effects) else {
@@ -128,10 +130,10 @@ impl Cluster {
                 missing,
                 until: now + self.config.detection_ms,
             },
-            said_at: now,
+            sent_at: now,
             is_repeated: false,
         });
-        self.say(effects);
+        self.send_phase(effects);
     }
 
     pub(super) fn on_joiner_stored(
@@ -149,7 +151,7 @@ impl Cluster {
                     until,
                     ..
                 },
-            said_at,
+            sent_at,
             ..
         }) = &mut self.proposer.attempt
         else {
@@ -160,8 +162,9 @@ impl Cluster {
         }
         missing.remove(&sender.name);
         if !missing.is_empty() {
-            // A thousand get the ring one after the other: as long as some answer, the others may still be on their turn.
-            (*said_at, *until) = (now, now + self.config.detection_ms);
+            // The ring is sent to many joiners sequentially, so extend the timeout while replies
+            // arrive.
+            (*sent_at, *until) = (now, now + self.config.detection_ms);
             return;
         }
         if let Some(Attempt {
@@ -174,7 +177,8 @@ impl Cluster {
         }
     }
 
-    /// The joiners that have not stored the draft in time are refused; the rest is drafted anew at the same ballot.
+    /// Rejects the joiners that did not store the proposal in time, and rebuilds the proposal
+    /// without them at the same ballot.
     pub(super) fn drop_joiners(&mut self, now: u64, effects: &mut Vec<Effect>) {
         if let Some(Attempt {
             ballot,
@@ -182,13 +186,13 @@ impl Cluster {
             ..
         }) = self.proposer.attempt.take()
         {
-            self.refuse_unreachable(draft.granted, &missing, effects);
+            self.reject_unreachable(draft.granted, &missing, effects);
             self.propose_draft(now, ballot, effects);
         }
     }
 
-    /// Phase 2, beginning with this member's own vote: once that is on disk, `ring` is the only value that this
-    /// member will ever propose at `ballot`.
+    /// Starts phase 2 with this member's own vote. Once that is durable, `ring` is the only value
+    /// that this member will ever propose at `ballot`.
     pub(super) fn put_to_vote(
         &mut self,
         now: u64,
@@ -198,13 +202,13 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) {
         if let Err(promised) = self.stored.acceptor.accept(&ballot, ring.clone()) {
-            self.desk.take_back(granted);
-            return self.stand_down(now, promised.round);
+            self.backlog.requeue(granted);
+            return self.back_off(now, promised.round);
         }
         self.persist(effects);
         let digest = self.digests.of(&ring);
         if !granted.is_empty() {
-            self.desk.await_decision(digest, granted);
+            self.backlog.await_decision(digest, granted);
         }
         self.proposer.attempt = Some(Attempt {
             ballot,
@@ -213,10 +217,10 @@ impl Cluster {
                 digest,
                 votes: BTreeSet::from([self.me.name.clone()]),
             },
-            said_at: now,
+            sent_at: now,
             is_repeated: false,
         });
-        self.say(effects);
+        self.send_phase(effects);
         self.count_votes(now, effects);
     }
 
@@ -234,19 +238,20 @@ impl Cluster {
         if let Some(Attempt {
             ballot: mine,
             phase: Phase::Accept { votes, .. },
-            said_at,
+            sent_at,
             ..
         }) = &mut self.proposer.attempt
             && *mine == ballot
         {
             if votes.insert(sender.name.clone()) {
-                *said_at = now;
+                *sent_at = now;
             }
             self.count_votes(now, effects);
         }
     }
 
-    /// With a majority of votes the ring is chosen: it becomes the present one, and everybody is told.
+    /// Once a majority has voted, adopts the ring and announces it to all current and removed
+    /// members.
     fn count_votes(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let Some(Attempt {
             phase:
@@ -286,12 +291,12 @@ impl Cluster {
             return;
         };
         if decree == self.decree() && attempt.ballot < promised {
-            self.stand_down(now, promised.round);
+            self.back_off(now, promised.round);
         }
     }
 
-    /// Says the present phase to all who have not answered it.
-    pub(super) fn say(&self, effects: &mut Vec<Effect>) {
+    /// Sends the current phase's message to all nodes that have not replied.
+    pub(super) fn send_phase(&self, effects: &mut Vec<Effect>) {
         let Some(attempt) = &self.proposer.attempt else {
             return;
         };
@@ -309,15 +314,15 @@ impl Cluster {
                 digest,
                 votes,
             } => {
-                // Who votes has the ring before.
+                // A voter always has the parent ring.
                 let before = (self.stored.ring.clone(), self.digest);
-                let forms = Forms::of((ring.clone(), *digest), Some(before));
+                let encodings = Encodings::of((ring.clone(), *digest), Some(before));
                 for node in self.voters_but(votes) {
-                    let life = self.stored.ring.members[node].incarnation;
+                    let incarnation = self.stored.ring.members[node].incarnation;
                     let body = Body::Accept {
                         decree,
                         ballot: ballot.clone(),
-                        ring: forms.for_one(self.reads_differences(node, life), true),
+                        ring: encodings.for_one(self.supports_deltas(node, incarnation), true),
                     };
                     self.send(Target::Node(node.clone()), body, effects);
                 }
@@ -330,19 +335,24 @@ impl Cluster {
             } => {
                 let ring = &draft.ring;
                 let before = (self.stored.ring.clone(), self.digest);
-                let forms = Forms::of((ring.clone(), *digest), Some(before));
-                for (node, life) in missing {
-                    // Who was listed as joining has stored that ring; should it lack it, the repetition helps.
-                    let has_before = self.is_member(node, *life) && !attempt.is_repeated;
-                    let reads = self.reads_differences(node, *life);
-                    let body = Body::JoinerStore(forms.for_one(reads, has_before));
-                    self.send(self.newcomers_target(node, *life, ring), body, effects);
+                let encodings = Encodings::of((ring.clone(), *digest), Some(before));
+                for (node, incarnation) in missing {
+                    // A node already listed as joining should have the parent. If not, the retry
+                    // sends it all.
+                    let has_before = self.is_member(node, *incarnation) && !attempt.is_repeated;
+                    let reads = self.supports_deltas(node, *incarnation);
+                    let body = Body::JoinerStore(encodings.for_one(reads, has_before));
+                    self.send(
+                        self.newcomers_target(node, *incarnation, ring),
+                        body,
+                        effects,
+                    );
                 }
             }
         }
     }
 
-    /// Who has a voice and is not among `answered`.
+    /// Returns the voting members that are not in `answered`.
     fn voters_but<'a>(
         &'a self,
         answered: &'a BTreeSet<NodeName>,
@@ -351,16 +361,18 @@ impl Cluster {
         electorate.filter(|node| !answered.contains(*node))
     }
 
-    /// Where `node`, in the `life` in which `draft` has it join or be a member, is reached.
-    fn newcomers_target(&self, node: &NodeName, life: Incarnation, draft: &Ring) -> Target {
-        let mut rejoining = rejoining(draft).filter(|(_, member)| member.incarnation == life);
+    /// Returns the destination for the incarnation of `node` that `draft` adds or promotes.
+    fn newcomers_target(&self, node: &NodeName, incarnation: Incarnation, draft: &Ring) -> Target {
+        let mut rejoining =
+            rejoining(draft).filter(|(_, member)| member.incarnation == incarnation);
         match rejoining.next() {
             Some((_, member)) => Target::Address(member.addresses.peer.clone()),
             None => self.target(node, draft),
         }
     }
 
-    /// Where `node`, a member of `ring`, is reached: by name if the present ring lists it in that life.
+    /// Returns the destination for `node`, a member of `ring`: its name if the current ring lists
+    /// the same incarnation, otherwise its address.
     fn target(&self, node: &NodeName, ring: &Ring) -> Target {
         match ring.members.get(node) {
             Some(member) if !self.is_member(node, member.incarnation) => {
@@ -371,18 +383,20 @@ impl Cluster {
     }
 }
 
-/// Members whom `ring` does not list, in that life, in the state that `draft` gives them: joining, or fresh from it.
+/// Returns the incarnations that `draft` adds to `ring`, promotes from joining or stages for a
+/// rejoin.
 fn newcomers(ring: &Ring, draft: &Ring) -> BTreeMap<NodeName, Incarnation> {
-    let is_new = |name: &NodeName, life: Incarnation, status: Status| {
+    let is_new = |name: &NodeName, incarnation: Incarnation, status: Status| {
         let listed = ring
             .members
             .get(name)
-            .filter(|member| member.incarnation == life);
+            .filter(|member| member.incarnation == incarnation);
         listed.is_none_or(|member| member.status == Status::Joining && status != Status::Joining)
     };
     let members = draft.members.iter();
     let joining = members.filter(|(name, m)| is_new(name, m.incarnation, m.status));
-    let known = |life: Incarnation| rejoining(ring).any(|(_, m)| m.incarnation == life);
+    let known =
+        |incarnation: Incarnation| rejoining(ring).any(|(_, m)| m.incarnation == incarnation);
     let rejoining = rejoining(draft).filter(|(_, m)| !known(m.incarnation));
     let all = joining.chain(rejoining);
     all.map(|(name, m)| (name.clone(), m.incarnation)).collect()

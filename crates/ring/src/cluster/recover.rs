@@ -1,9 +1,12 @@
-//! Continues without a majority when that is lost for good.
+//! Forced recovery after a majority was permanently lost.
 //!
-//! One survivor, on an operator's command, writes a ring without the lost members. It begins a new lineage, which outranks
-//! all epochs of the old one; whoever hears of it no longer votes in the old one. Survivors that it lists adopt it. Those
-//! that it dropped hand off what they hold, if they turn out to live, and end. Two such rings, written on two sides of a
-//! network partition, do not outrank each other, and their members do not mix.
+//! On an operator's command, one survivor writes a ring without the lost members. This starts a new
+//! lineage, which outranks all epochs of the old one, and a node that adopts it no longer votes in
+//! the old one. The listed survivors adopt it. Dropped members that turn out to be alive hand off
+//! their data and exit.
+//!
+//! If both sides of a network partition recover, neither lineage outranks the other, and the two
+//! clusters stay separate.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +19,8 @@ use crate::refusal::Refusal;
 use crate::ring::{Epoch, Ring, lineage_after};
 
 impl Cluster {
-    /// An operator wants this node to go on without `lost`; unless the loss is `accepted`, it is only told.
+    /// Handles a request to recover without `lost`. Unless the data loss is `accepted`, only
+    /// reports it.
     pub(super) fn recover(
         &mut self,
         now: u64,
@@ -31,7 +35,7 @@ impl Cluster {
                 let digest = ring.digest();
                 let before = self.stored.ring.clone();
                 self.adopt(now, ring.into(), digest, effects);
-                self.tell_of_recovery(&before, effects);
+                self.announce_recovery(&before, effects);
                 let ring = self.stored.ring.id();
                 Ok(AdminReply::Done { ring })
             }
@@ -39,7 +43,7 @@ impl Cluster {
         effects.push(Effect::Answer { id, result });
     }
 
-    /// The ring without `lost`, and what is lost with them.
+    /// Returns the ring without `lost`, and descriptions of the data that may be lost.
     fn recovered(&self, lost: &[NodeName], wall_ms: u64) -> Result<(Ring, Vec<String>), Refusal> {
         let ring = &self.stored.ring;
         for node in lost {
@@ -60,7 +64,7 @@ impl Cluster {
         draft.epoch = Epoch(ring.epoch.0 + 1);
         draft.parent = self.digest;
         draft.claimant = self.me.name.clone();
-        // The lost may have chosen rings with keyspaces that nobody here has heard of.
+        // The lost members may have chosen rings with keyspace numbers that no survivor knows.
         if !draft.keyspaces.is_plain() {
             draft.keyspaces.leave_gap();
         }
@@ -76,7 +80,7 @@ impl Cluster {
         }
     }
 
-    fn tell_of_recovery(&self, before: &Ring, effects: &mut Vec<Effect>) {
+    fn announce_recovery(&self, before: &Ring, effects: &mut Vec<Effect>) {
         let (ring, digest) = (self.stored.ring.id(), self.digest);
         let others = before.members.keys().filter(|node| **node != self.me.name);
         for node in others {
@@ -93,9 +97,8 @@ mod tests {
     use crate::ring::{ClusterId, outranks};
     use crate::slot::PartitionCount;
 
-    /// Lost without it: two halves of a cluster that each went on alone would take each other's rings for later ones.
     #[test]
-    fn lineages_of_two_recoveries_do_not_outrank_each_other() {
+    fn concurrent_recoveries_do_not_outrank_each_other() {
         let identity = super::super::Identity {
             name: "a".into(),
             incarnation: Incarnation(1),

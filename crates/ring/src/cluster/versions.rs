@@ -1,8 +1,9 @@
-//! Whether all members can read what is new in a ring.
+//! Checks that all members support a ring's version before it is proposed.
 //!
-//! An older program reads a ring and forgets what it does not know, so it takes another digest from it and cannot vote on the
-//! next. So nothing is written that a member cannot read ([`Ring::version`]). Each says by gossip what it reads, and whoever
-//! joins says so when it asks. Once such a ring is chosen, no older program can come back.
+//! An older release drops unknown fields when it decodes a ring, so it computes a different digest
+//! and cannot vote on the next ring. A ring is therefore written only if every member supports its
+//! [`Ring::version`]. Members gossip the version that they support, and joiners include it in their
+//! request. Once such a ring is chosen, nodes cannot be downgraded below its version.
 
 use super::Cluster;
 use super::message::{AdminRequest, JoinRequest};
@@ -13,8 +14,13 @@ use crate::ring::{RING_VERSION, Ring, WITH_RESIZE};
 use crate::slot::PartitionCount;
 
 impl Cluster {
-    /// A member or a joiner reads rings up to this version.
-    pub(super) fn reads(&mut self, node: &NodeName, incarnation: Incarnation, version: u16) {
+    /// Records the highest ring version that a member or joiner supports.
+    pub(super) fn record_version(
+        &mut self,
+        node: &NodeName,
+        incarnation: Incarnation,
+        version: u16,
+    ) {
         let reads = &mut self.learner.reads;
         reads.insert(node.clone(), (incarnation, version));
     }
@@ -23,12 +29,13 @@ impl Cluster {
         if *node == self.me.name {
             return Some(RING_VERSION);
         }
-        let (life, version) = self.learner.reads.get(node)?;
+        let (incarnation, version) = self.learner.reads.get(node)?;
         let member = ring.members.get(node)?;
-        (member.incarnation == *life).then_some(*version)
+        (member.incarnation == *incarnation).then_some(*version)
     }
 
-    /// Why a ring of this version may not follow `ring`; `None`: all members read it.
+    /// Returns the error that prevents raising `ring` to `version`, or `None` if all members
+    /// support it.
     fn cannot_read(&self, ring: &Ring, version: u16) -> Option<Refusal> {
         if ring.version() >= version {
             return None;
@@ -45,7 +52,7 @@ impl Cluster {
         unheard.map(|node| Refusal::NotReachable { node })
     }
 
-    /// The ring with `change` made to its keyspaces.
+    /// Returns `ring` with `change` applied to its keyspaces.
     pub(super) fn change_keyspaces(
         &self,
         ring: &Ring,
@@ -59,7 +66,7 @@ impl Cluster {
         }
     }
 
-    /// The ring with another number of partitions staged.
+    /// Returns `ring` with a new partition count staged.
     pub(super) fn stage_resize(
         &self,
         ring: &Ring,
@@ -72,13 +79,14 @@ impl Cluster {
         }
     }
 
-    /// Why `request` cannot be sent to the claimant, which might not even understand it.
+    /// Returns an error if a member is known to be too old for `request`. This is checked before
+    /// forwarding, because an old claimant could not even decode the request.
     pub(super) fn is_too_new(&self, request: &AdminRequest) -> Option<Refusal> {
         let refusal = self.cannot_read(&self.stored.ring, version_of(request)?)?;
         matches!(refusal, Refusal::TooOld { .. }).then_some(refusal)
     }
 
-    /// Whether the claimant is known to understand `request`.
+    /// Returns whether the claimant is known to support `request`.
     pub(super) fn is_understood(&self, request: &AdminRequest) -> bool {
         let Some(version) = version_of(request) else {
             return true;
@@ -88,12 +96,13 @@ impl Cluster {
         ring.version() >= version || claimant().is_some_and(|reads| reads >= version)
     }
 
-    /// Why a joiner cannot read the ring that it would get. An old program knows no better reason, and shows this text.
+    /// Returns an error if the joiner cannot read the current ring. An old release knows no
+    /// specific error for this, so the explanation is embedded in the node name, which it displays.
     pub(super) fn joins_too_old(&self, request: &JoinRequest) -> Option<Refusal> {
         let version = self.stored.ring.version();
         let text = || {
             format!(
-                "the program of {} is too old for this cluster: upgrade it. It",
+                "the rkv version of {} is too old for this cluster: upgrade it. It",
                 request.name
             )
         };
@@ -103,7 +112,7 @@ impl Cluster {
     }
 }
 
-/// The version of the ring that a program must know to understand `request`; none: all do.
+/// Returns the ring version required to decode `request`, or `None` if every release can.
 fn version_of(request: &AdminRequest) -> Option<u16> {
     match request {
         AdminRequest::Keyspace(change) => Some(change.version()),

@@ -1,7 +1,7 @@
-//! Answers proposals as a Paxos acceptor.
+//! The Paxos acceptor.
 //!
-//! It answers only for the decree that follows its own chosen ring, only to members, and only after its promise or vote is
-//! on disk.
+//! It replies only for the decree that follows its own chosen ring, only to members, and only after
+//! its promise or vote is durable.
 
 use super::learn::Sender;
 use super::message::{Body, EncodedRing};
@@ -10,7 +10,8 @@ use crate::claimant::{Ballot, Decree};
 use crate::member::NodeName;
 
 impl Cluster {
-    /// Whether this member may vote in `decree` on a proposal of `sender`. Whoever is behind learns the later ring.
+    /// Returns whether this member may vote in `decree` on a proposal from `sender`. If their
+    /// epochs differ, the node that is behind is made to catch up.
     fn may_vote(
         &mut self,
         now: u64,
@@ -36,19 +37,20 @@ impl Cluster {
             return false;
         }
         if decree.digest != mine.digest {
-            self.warn_of_two(now, &sender.name, theirs.epoch, effects);
+            self.warn_of_conflict(now, &sender.name, theirs.epoch, effects);
             return false;
         }
         self.has_vote(&sender.name) && self.can_vote()
     }
 
-    /// Whether the ring gives `node` a voice in the next one.
+    /// Returns whether `node` is a voting member of the current ring.
     pub(super) fn has_vote(&self, node: &NodeName) -> bool {
         let member = self.stored.ring.members.get(node);
         member.is_some_and(|member| member.status.votes())
     }
 
-    /// Whether this node, in this life, has a voice, and all that it promised about this decree is at hand.
+    /// Returns whether this incarnation is a voting member and its acceptor state belongs to the
+    /// current decree.
     pub(super) fn can_vote(&self) -> bool {
         self.is_listed()
             && self.has_vote(&self.me.name)
@@ -72,7 +74,7 @@ impl Cluster {
                 if self.config.fault != Fault::PromiseNotPersisted {
                     self.persist(effects);
                 }
-                self.stand_down(now, ballot.round);
+                self.back_off(now, ballot.round);
                 let accepted = self.stored.acceptor.accepted.as_ref();
                 let accepted = accepted.map(|a| (a.ballot.clone(), EncodedRing::of(&a.ring)));
                 Body::Promise {
@@ -110,13 +112,17 @@ impl Cluster {
                 return self.warn(now, text, effects);
             }
             Err(error) => {
-                return self.warn(now, format!("{} proposed: {error}", sender.name), effects);
+                return self.warn(
+                    now,
+                    format!("{} proposed an invalid ring: {error}", sender.name),
+                    effects,
+                );
             }
         };
         let body = match self.stored.acceptor.accept(&ballot, ring) {
             Ok(()) => {
                 self.persist(effects);
-                self.stand_down(now, ballot.round);
+                self.back_off(now, ballot.round);
                 Body::Accepted { decree, ballot }
             }
             Err(promised) => Body::Nack { decree, promised },

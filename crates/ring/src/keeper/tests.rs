@@ -1,4 +1,4 @@
-//! A keeper on a disk that refuses to save.
+//! Tests of the driver with a disk that fails to save.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,7 +8,7 @@ use crate::{Addresses, ClusterId, HandoffChange, Incarnation, PartitionCount};
 
 use super::*;
 
-/// What is on disk, and whether it refuses.
+/// A mock disk that can be made to fail.
 #[derive(Default)]
 struct Disk {
     refuses: AtomicBool,
@@ -27,7 +27,7 @@ impl RingStore for Arc<Disk> {
     }
 }
 
-/// Looks at everything that leaves the keeper: a ring must be on disk before.
+/// Records the driver's output, and checks that a ring is durable before it is adopted.
 struct World {
     disk: Arc<Disk>,
     adopted: Mutex<Vec<Arc<Ring>>>,
@@ -82,10 +82,8 @@ fn pause(id: u64) -> Event {
     Event::Admin { id, request }
 }
 
-/// Lost without it: a disk that was full for a moment keeps its node out of every later ring until it is restarted; or the
-/// node says what it may have forgotten after a crash.
 #[test]
-fn a_save_that_fails_is_tried_again_and_nothing_overtakes_it() {
+fn failed_save_is_retried_before_any_later_effect() {
     let disk = Arc::new(Disk::default());
     let world = World {
         disk: disk.clone(),
@@ -117,11 +115,9 @@ fn a_save_that_fails_is_tried_again_and_nothing_overtakes_it() {
     assert!(matches!(world.answers.lock().unwrap().get(&1), Some(Ok(_))));
 }
 
-/// Lost without it: who died or came back while the disk was full is judged by what held before, for as long as nothing
-/// else happens to it.
 #[test]
-fn what_happened_meanwhile_is_not_forgotten() {
-    let mut missed = Missed::default();
+fn latest_liveness_events_are_buffered_during_a_stall() {
+    let mut buffered = Buffered::default();
     let (b, c) = (NodeName::from("b"), NodeName::from("c"));
     for event in [
         Event::Down(b.clone()),
@@ -130,8 +126,8 @@ fn what_happened_meanwhile_is_not_forgotten() {
         Event::Down(c.clone()),
         Event::Drained,
     ] {
-        missed.note(event);
+        buffered.note(event);
     }
-    let events: Vec<Event> = missed.into_events().collect();
+    let events: Vec<Event> = buffered.into_events().collect();
     assert_eq!(events, [Event::Up(b), Event::Down(c)]);
 }

@@ -1,22 +1,23 @@
-//! The floors of keyspaces: up to when what was written is deleted.
+//! The flush watermarks ("floors") of keyspaces.
 //!
-//! A **floor** is a hybrid time that only rises: whatever was written at or below it is deleted, wherever it turns up.
-//! FLUSHALL raises it. The ring carries it, so that nodes that route by one ring agree on what is deleted. A keyspace that
-//! was dropped has the highest of all floors for ever, so its data is freed as that of a flushed one is.
+//! A watermark is a hybrid time that never decreases. Any data written at or below it is deleted,
+//! wherever it appears. FLUSHALL raises it. It is stored in the ring, so nodes with the same ring
+//! agree on what is deleted. A dropped keyspace permanently has the maximum watermark, so its data
+//! is freed in the same way as flushed data.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Keyspace;
 
-/// The floor of a keyspace that was dropped: nothing is written above it.
+/// The watermark of a dropped keyspace. No write is above it.
 pub const DROPPED: u64 = u64::MAX;
 
-/// The floors that were ever raised: few, cheap to clone, looked at with every entry.
+/// The non-zero flush watermarks. The table is small, cheap to clone and consulted for every entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Floors(Arc<[Raised]>);
 
-/// Keyspaces of neighbouring numbers that have one floor.
+/// A range of keyspace numbers with the same watermark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Raised {
     first: u32,
@@ -25,8 +26,9 @@ struct Raised {
 }
 
 impl Floors {
-    /// Of a table of keyspaces. A number below the highest that is not listed belonged to one that was dropped; one above it
-    /// is of a later ring, and nothing is known of it.
+    /// Extracts the watermarks from a keyspace table. An unlisted number below the highest belonged
+    /// to a dropped keyspace. A number above the highest belongs to a later ring and has no
+    /// watermark.
     pub(super) fn of_table(table: &BTreeMap<u32, Keyspace>) -> Floors {
         let mut all = Vec::new();
         let mut next = 0;
@@ -45,30 +47,30 @@ impl Floors {
         Floors(all.into())
     }
 
-    /// The floor of a keyspace; 0: nothing of it is dead.
+    /// Returns the watermark of `keyspace`, or 0 if it was never flushed.
     pub fn of(&self, keyspace: u32) -> u64 {
         let mut floors = self.0.iter();
         let found = floors.find(|raised| (raised.first..=raised.last).contains(&keyspace));
         found.map_or(0, |raised| raised.floor)
     }
 
-    /// Whether a keyspace was dropped.
+    /// Returns whether `keyspace` was dropped.
     pub fn is_dropped(&self, keyspace: u32) -> bool {
         self.of(keyspace) == DROPPED
     }
 
-    /// The highest of those that are there: a stamp above it is above each.
+    /// Returns the highest watermark of any keyspace that was not dropped.
     pub fn highest(&self) -> u64 {
         let floors = self.0.iter().map(|raised| raised.floor);
         floors.filter(|floor| *floor != DROPPED).max().unwrap_or(0)
     }
 
-    /// Whether none was ever raised.
+    /// Returns whether no keyspace was ever flushed or dropped.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether it is the very same table in memory: equal for certain, without a look at it.
+    /// Returns whether both share one allocation, which is a cheap sufficient test for equality.
     pub fn is_same(&self, other: &Floors) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

@@ -1,6 +1,6 @@
-//! The groups of strong keyspaces, as the ring lists them: who begins one, and where it is to be.
+//! The ring's record of a strong keyspace's Raft group: its bootstrap node and desired placement.
 //!
-//! The ring says no more. Who belongs to a group at any moment is in the group's own log.
+//! The group's actual membership is recorded in its own Raft log, not in the ring.
 
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
@@ -10,29 +10,30 @@ use crate::member::NodeName;
 use crate::refusal::Refusal;
 use crate::slot::{SLOTS, Slot};
 
-/// The strong keyspace that every cluster has, from the first request for it on.
+/// The name of the built-in strong keyspace, which is created on its first request.
 pub const STRONG_NAME: &str = "strong";
 
-/// The number of a keyspace's first group: there is room for those that it may be split into.
+/// Returns the cluster-wide number of a keyspace's first group. The low 32 bits are reserved for
+/// the numbers of its other shards.
 pub fn group_number(keyspace: u32) -> u64 {
     u64::from(keyspace) << 32
 }
 
-/// The group of a strong keyspace.
+/// The first Raft group of a strong keyspace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
-    /// Raised when it begins again after a majority of its replicas was lost for good.
+    /// Incremented when the group is recovered after permanently losing a majority of its replicas.
     pub generation: u32,
-    /// Who begins it.
+    /// The node that bootstraps this generation.
     pub founder: NodeName,
-    /// With this store, and no other that the node may have.
+    /// The ID of the store that bootstraps it. No other store on that node may do so.
     pub store: u64,
-    /// It is wanted on the row of this slot's partition.
+    /// The group should be placed on the replica set of this slot's partition.
     pub home: Slot,
 }
 
 impl Keyspaces {
-    /// Lists the group of a strong keyspace, or its next generation.
+    /// Records a new group of a strong keyspace, or a group's next generation.
     pub(super) fn begin(
         &mut self,
         name: &str,
@@ -60,7 +61,7 @@ impl Keyspaces {
             return Err(Refusal::BadProperty { why });
         }
         if listed.group.as_ref().map(|group| group.generation) != over {
-            // Somebody else was first.
+            // Another node bootstrapped this generation first.
             let name = name.to_owned();
             return Err(Refusal::KeyspaceExists { name });
         }
@@ -71,10 +72,11 @@ impl Keyspaces {
             store,
             home: Slot(u16::try_from(hash).expect("below the number of slots")),
         };
-        let listed = self.0.get_mut(&number).expect("looked at");
+        let listed = self.0.get_mut(&number).expect("the keyspace exists");
         listed.group = Some(group);
         if over.is_none() {
-            // Nothing is there that would have to be split.
+            // The keyspace is empty, so it can start with its minimum shard count without
+            // splitting.
             let least = u16::try_from(listed.policy.least()).unwrap_or(1);
             listed.shards = Shards::evenly(least, founder, store);
         }
@@ -83,7 +85,7 @@ impl Keyspaces {
 }
 
 impl Keyspaces {
-    /// Lists the next generation of the group of a shard behind the first.
+    /// Records the next generation of a shard other than the first.
     fn begin_shard(
         &mut self,
         name: &str,
@@ -92,11 +94,11 @@ impl Keyspaces {
         store: u64,
     ) -> Result<(), Refusal> {
         let number = self.listed(name)?.0;
-        let listed = self.0.get_mut(&number).expect("looked at");
+        let listed = self.0.get_mut(&number).expect("the keyspace exists");
         let mut all = listed.shards.beside.values_mut();
         let is_it = |it: &&mut Shard| it.group == shard && Some(it.generation) == over;
         let Some(shard) = all.find(is_it) else {
-            // Somebody else was first.
+            // Another node bootstrapped this generation first.
             let name = name.to_owned();
             return Err(Refusal::KeyspaceExists { name });
         };
@@ -111,9 +113,8 @@ mod tests {
     use super::super::KeyspaceChange;
     use super::*;
 
-    /// Lost without it: two nodes that are asked at once begin two histories of one keyspace.
     #[test]
-    fn one_store_begins_a_group() {
+    fn only_one_store_bootstraps_each_generation() {
         let begin = |name: &str, over, node: &str| KeyspaceChange::Begin {
             name: name.to_owned(),
             group: 0,
@@ -148,9 +149,8 @@ mod tests {
         assert_eq!(words, ["bad_property", "no_such_keyspace"]);
     }
 
-    /// Lost without it: a machine takes the keys of a keyspace for its state, or the other way round.
     #[test]
-    fn a_machine_has_its_keyspace_for_itself() {
+    fn state_machine_cannot_share_a_data_keyspace() {
         let begin = |name: &str| KeyspaceChange::Begin {
             name: name.to_owned(),
             group: 0,

@@ -1,12 +1,13 @@
-//! Keyspaces of machines, which the nodes' own program makes.
+//! Keyspaces of user-defined state machines, which the embedding application creates.
 //!
-//! One state for all is one shard for ever. Where there is one for each key, the keyspace splits and merges as a strong one does.
+//! A state machine with a single state always has one shard. One with a state per key splits and
+//! merges like a strong keyspace.
 
 use super::{Keyspace, Keyspaces, Policy, Rule, Settings};
 use crate::refusal::Refusal;
 
 impl Keyspaces {
-    /// Lists the keyspace of a machine with one state for each key.
+    /// Creates the keyspace of a state machine with one state per key.
     pub(super) fn make_for_machine(
         &mut self,
         name: &str,
@@ -27,8 +28,8 @@ impl Keyspaces {
 }
 
 impl Keyspace {
-    /// Refuses a policy that its machine cannot have.
-    pub(super) fn fits_its_machine(&self) -> Result<(), Refusal> {
+    /// Fails if a state machine with a single state has a sharding policy.
+    pub(super) fn check_machine_policy(&self) -> Result<(), Refusal> {
         let rest = Policy {
             stale_reads: None,
             ..self.policy
@@ -37,7 +38,8 @@ impl Keyspace {
             true => Ok(()),
             false => Err(Refusal::BadProperty {
                 why: format!(
-                    "machine {} has one state for all, which is never split: only stale_reads can be set",
+                    "state machine {} has a single state, which is never split: only \
+                     stale_reads can be set",
                     self.name
                 ),
             }),
@@ -64,9 +66,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a state for all is to be split and never is, or one for each key stays on three nodes.
     #[test]
-    fn only_states_by_key_are_split() {
+    fn only_keyed_state_machines_can_be_sharded() {
         let begin = |name: &str| KeyspaceChange::Begin {
             name: name.to_owned(),
             group: 0,
@@ -98,9 +99,8 @@ mod tests {
         );
     }
 
-    /// Lost without it: a program with a name or a policy that makes no sense changes the ring, or waits without a word.
     #[test]
-    fn what_a_program_brings_is_checked() {
+    fn invalid_state_machine_name_or_policy_is_rejected() {
         let all = Keyspaces::default().after(&machines("stock", &[]), 3);
         let all = all.unwrap();
         let word = |change| all.after(&change, 3).unwrap_err().word();

@@ -1,56 +1,56 @@
-//! Into how many shards a strong keyspace is split, and when.
+//! The policy for splitting and merging the shards of a strong keyspace.
 
 use serde::{Deserialize, Serialize};
 
 use super::properties::Settings;
 use crate::refusal::Refusal;
 
-/// What takes a property back.
+/// The value that resets a property.
 const UNSET: &str = "default";
-/// More shards than any cluster has use for.
-const MOST_SHARDS: u16 = 1_024;
-/// Where nothing else is said, a shard is split when it holds more keys.
-const KEYS: u64 = 1_000_000;
-/// In percent: neighbours become one if both together use less of a shard than this.
+/// Maximum number of shards per keyspace.
+const MAX_SHARDS: u16 = 1_024;
+/// Number of keys above which a shard is split if no limit is configured.
+const DEFAULT_KEYS_PER_SHARD: u64 = 1_000_000;
+/// Default for [`Policy::merge_percent`].
 const MERGE_PERCENT: u8 = 50;
 
-/// When a strong keyspace splits and merges its shards. What is `None` is as if it did not matter, or has its default.
+/// The sharding policy of a strong keyspace. `None` means no limit or the default value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {
-    /// At least and at most so many shards. None: one.
+    /// The minimum and maximum number of shards. `None` means exactly one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shards: Option<(u16, u16)>,
-    /// A shard with more keys is split.
+    /// Number of keys above which a shard is split.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys_per_shard: Option<u64>,
-    /// So is one with more bytes.
+    /// Size in bytes above which a shard is split.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_per_shard: Option<u64>,
-    /// And one that gets more commands a second.
+    /// Commands per second above which a shard is split.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub load_per_shard: Option<u64>,
-    /// Neighbours are merged if both together use less of what one may than so many percent.
+    /// Adjacent shards are merged if their combined usage is below this percentage of the limits.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub merge_percent: Option<u8>,
-    /// Whether any replica may answer who does not mind an old answer. None: yes.
+    /// Whether any replica may serve clients that accept stale reads. `None` means yes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stale_reads: Option<bool>,
 }
 
-/// What a shard holds and is asked.
+/// The size and load of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Usage {
-    /// How many keys.
+    /// Number of keys.
     pub keys: u64,
-    /// How many bytes, as counted last.
+    /// Size in bytes, as of the latest count.
     pub bytes: u64,
-    /// Commands a second.
+    /// Commands per second.
     pub load: u64,
 }
 
 impl Usage {
-    /// Of two shards that become one.
+    /// Returns the combined usage of two shards.
     #[must_use]
     pub fn with(self, other: Usage) -> Usage {
         Usage {
@@ -62,25 +62,28 @@ impl Usage {
 }
 
 impl Policy {
-    /// Whether nothing is set.
+    /// Returns whether no property is set.
     pub fn is_default(&self) -> bool {
         *self == Policy::default()
     }
 
-    /// At least so many shards.
+    /// Returns the minimum number of shards.
     pub fn least(&self) -> usize {
         self.shards.map_or(1, |(least, _)| usize::from(least))
     }
 
-    /// At most so many. Above 1 the keys of one command share a slot.
+    /// Returns the maximum number of shards. If it exceeds 1, all keys of a command must share a
+    /// slot.
     pub fn most(&self) -> usize {
         self.shards.map_or(1, |(_, most)| usize::from(most))
     }
 
-    /// How much of a shard is used, in percent: of what is used most.
+    /// Returns a shard's utilisation in percent of whichever limit it is closest to.
     pub fn percent(&self, usage: Usage) -> u64 {
         let has_limit = self.bytes_per_shard.or(self.load_per_shard).is_some();
-        let keys = self.keys_per_shard.or((!has_limit).then_some(KEYS));
+        let keys = self
+            .keys_per_shard
+            .or((!has_limit).then_some(DEFAULT_KEYS_PER_SHARD));
         let all = [
             (usage.keys, keys),
             (usage.bytes, self.bytes_per_shard),
@@ -88,23 +91,23 @@ impl Policy {
         ];
         let percent = all.into_iter().filter_map(|(used, limit)| {
             let limit = limit?.max(1);
-            // Above the limit by whatever is above it.
+            // Round up, so that any excess over the limit yields more than 100.
             Some(used.saturating_mul(100).div_ceil(limit))
         });
         percent.max().unwrap_or(0)
     }
 
-    /// Below so many percent neighbours are merged.
+    /// Returns the combined utilisation, in percent, below which adjacent shards are merged.
     pub fn merges_below(&self) -> u64 {
         u64::from(self.merge_percent.unwrap_or(MERGE_PERCENT))
     }
 
-    /// Whether any replica may answer who does not mind an old answer.
+    /// Returns whether any replica may serve clients that accept stale reads.
     pub fn takes_stale_reads(&self) -> bool {
         self.stale_reads.unwrap_or(true)
     }
 
-    /// Sets what `settings` name.
+    /// Applies `settings`. Fails on an unknown property or an invalid value.
     pub(super) fn change(&mut self, settings: &Settings) -> Result<(), Refusal> {
         for (name, value) in &settings.0 {
             let text = (value != UNSET).then_some(value.as_str());
@@ -120,15 +123,17 @@ impl Policy {
                     self.load_per_shard = text.map(|it| number(name, it)).transpose()?
                 }
                 "merge_ratio" => self.merge_percent = text.map(ratio).transpose()?,
-                "stale_reads" => self.stale_reads = text.map(truth).transpose()?,
+                "stale_reads" => self.stale_reads = text.map(boolean).transpose()?,
                 "rule" => {
-                    let text = "the rule of a keyspace is fixed at birth: create another one";
+                    let text =
+                        "the rule of a keyspace is fixed at creation: create another keyspace";
                     return Err(bad(text.to_owned()));
                 }
                 _ => {
                     return Err(bad(format!(
-                        "a strong keyspace has no property {name:?}: a majority decides; there are shards, keys_per_shard, \
-                         bytes_per_shard, load_per_shard, merge_ratio and stale_reads"
+                        "a strong keyspace has no property {name:?}: it always uses a \
+                         majority; its properties are shards, keys_per_shard, bytes_per_shard, \
+                         load_per_shard, merge_ratio and stale_reads"
                     )));
                 }
             }
@@ -136,7 +141,7 @@ impl Policy {
         Ok(())
     }
 
-    /// What is set, by name.
+    /// Returns the properties that are set, as text.
     pub fn set(&self) -> Settings {
         let shards = self.shards.map(|(least, most)| match least == most {
             true => least.to_string(),
@@ -163,16 +168,17 @@ impl Policy {
     }
 }
 
-/// `4`, `1..16`, or `1..=16` as Rust has it.
+/// Parses `4`, `1..16` or `1..=16`. Both range forms are inclusive.
 fn shards(text: &str) -> Result<(u16, u16), Refusal> {
     let (least, most) = text.split_once("..").unwrap_or((text, text));
     let most = most.strip_prefix('=').unwrap_or(most);
     match (least.parse(), most.parse()) {
-        (Ok(least), Ok(most)) if 1 <= least && least <= most && most <= MOST_SHARDS => {
+        (Ok(least), Ok(most)) if 1 <= least && least <= most && most <= MAX_SHARDS => {
             Ok((least, most))
         }
         _ => Err(bad(format!(
-            "shards is a number or LEAST..MOST, from 1 to {MOST_SHARDS}, or `{UNSET}`, not {text:?}"
+            "shards must be a number or MIN..MAX, from 1 to {MAX_SHARDS}, or `{UNSET}`, not \
+             {text:?}"
         ))),
     }
 }
@@ -181,7 +187,7 @@ fn number(name: &str, text: &str) -> Result<u64, Refusal> {
     let number = text.parse().ok().filter(|number| *number > 0);
     number.ok_or_else(|| {
         bad(format!(
-            "{name} is a whole number from 1 on, or `{UNSET}`, not {text:?}"
+            "{name} must be a positive integer, or `{UNSET}`, not {text:?}"
         ))
     })
 }
@@ -191,15 +197,15 @@ fn ratio(text: &str) -> Result<u8, Refusal> {
     let percent = ratio.map(|ratio: f64| (ratio * 100.0).round() as u8);
     percent.map(|percent| percent.min(99)).ok_or_else(|| {
         bad(format!(
-            "merge_ratio is a number from 0 to below 1, or `{UNSET}`, not {text:?}"
+            "merge_ratio must be at least 0 and less than 1, or `{UNSET}`, not {text:?}"
         ))
     })
 }
 
-fn truth(text: &str) -> Result<bool, Refusal> {
+fn boolean(text: &str) -> Result<bool, Refusal> {
     text.parse().map_err(|_| {
         bad(format!(
-            "stale_reads is true or false, or `{UNSET}`, not {text:?}"
+            "stale_reads must be true or false, or `{UNSET}`, not {text:?}"
         ))
     })
 }
@@ -212,9 +218,8 @@ fn bad(why: String) -> Refusal {
 mod tests {
     use super::*;
 
-    /// Lost without it: a policy is shown as another one than was set, or one that makes no sense is taken.
     #[test]
-    fn policies_are_shown_as_they_are_set() {
+    fn policy_round_trips_and_rejects_invalid_values() {
         let all = [
             ("shards", "1..16"),
             ("keys_per_shard", "100"),
@@ -248,9 +253,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a shard is split at its limit and merged again, for ever.
     #[test]
-    fn what_was_just_split_is_not_merged() {
+    fn freshly_split_shards_are_not_merged() {
         let policy = Policy {
             keys_per_shard: Some(100),
             ..Policy::default()
@@ -266,7 +270,7 @@ mod tests {
         let large = Policy::default();
         assert!(
             large.percent(Usage {
-                keys: KEYS + 1,
+                keys: DEFAULT_KEYS_PER_SHARD + 1,
                 ..Usage::default()
             }) > 100
         );

@@ -1,4 +1,4 @@
-//! A keyspace's rule and properties, as people set them.
+//! A keyspace's rule and properties, and their textual form.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -7,40 +7,41 @@ use serde::{Deserialize, Serialize};
 
 use crate::refusal::Refusal;
 
-/// What takes a property back: then the node's own `default.*` holds.
+/// The value that resets a property, so that each node's `default.*` setting applies.
 const UNSET: &str = "default";
-/// The longest time to live: a hundred years.
-const MOST_TTL_MS: u64 = 3_155_760_000_000;
-/// What can be set.
+/// Maximum default TTL: one hundred years.
+const MAX_TTL_MS: u64 = 3_155_760_000_000;
+/// The list of properties, for error messages.
 const KNOWN: &str = "n, r, w, pr, pw, quorum, notfound_ok, ttl_ms, collections and counters";
 
-/// How concurrent writes of one key end.
+/// How concurrent writes to a key are resolved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Rule {
     /// The last write wins.
     #[default]
     Lww,
-    /// Each write leaves what its writer has not seen: there may be several values.
+    /// A write replaces only the values that its writer has seen, so a key can have siblings.
     Siblings,
-    /// Every command takes effect at one moment, and a majority of the replicas has it.
+    /// Commands are linearizable and replicated to a majority with Raft.
     Strong,
-    /// The same for a machine of the nodes' own program, which makes the keyspace itself.
+    /// Like `Strong`, for a user-defined state machine. The application creates the keyspace.
     Machine,
 }
 
 impl Rule {
-    /// Whether it is the one that need not be named.
+    /// Returns whether this is the default rule.
     pub fn is_default(&self) -> bool {
         *self == Rule::default()
     }
 
-    /// Whether each replica answers by itself, and what they hold merges.
+    /// Returns whether the keyspace is eventually consistent: replicas reply independently and
+    /// merge their state.
     pub fn is_eventual(self) -> bool {
         matches!(self, Rule::Lww | Rule::Siblings)
     }
 
-    /// Its name.
+    /// Returns the rule's name.
     pub fn as_str(self) -> &'static str {
         match self {
             Rule::Lww => "lww",
@@ -50,7 +51,7 @@ impl Rule {
         }
     }
 
-    /// The rule that `settings` name, and the rest of them.
+    /// Splits `settings` into the rule and the remaining settings. Fails if the rule is unknown.
     pub(super) fn taken_from(settings: &Settings) -> Result<(Rule, Settings), Refusal> {
         let mut rest = settings.clone();
         let rule = match rest.0.remove("rule").as_deref() {
@@ -58,7 +59,7 @@ impl Rule {
             Some("strong") => Rule::Strong,
             Some("siblings") => Rule::Siblings,
             Some(word) => {
-                let text = format!("rule is `lww`, `siblings` or `strong`, not {word:?}");
+                let text = format!("rule must be `lww`, `siblings` or `strong`, not {word:?}");
                 return Err(bad(text));
             }
         };
@@ -86,54 +87,56 @@ impl Quorum {
         match value.trim().to_ascii_lowercase().as_str() {
             "sloppy" | UNSET => Ok(Quorum::Sloppy),
             "strict" => Ok(Quorum::Strict),
-            _ => Err(is_none("quorum", value, "`sloppy` or `strict`")),
+            _ => Err(invalid_value("quorum", value, "`sloppy` or `strict`")),
         }
     }
 }
 
-/// Properties as text, by name: what people write behind `rkv keyspace create NAME`. Whoever decides reads them, so that a
-/// node need not know all that a later one can set.
+/// Properties as name-value text, as given to `rkv keyspace create NAME`. Only the claimant parses
+/// them, so a forwarding node need not know the properties of later releases.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Settings(pub BTreeMap<String, String>);
 
 impl Settings {
-    /// Of names and values.
+    /// Creates settings from name-value pairs.
     pub fn of(pairs: &[(&str, &str)]) -> Settings {
         let owned = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         Settings(pairs.iter().map(owned).collect())
     }
 }
 
-/// What holds for requests that do not say otherwise; what is `None` each node takes from its `default.*`.
+/// A keyspace's request defaults and features. For `None`, each node uses its `default.*` setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Properties {
-    /// Replicas that take part.
+    /// Number of replicas that take part in a request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub n: Option<u8>,
-    /// Answers that a read waits for.
+    /// Number of replies that a read waits for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub r: Option<u8>,
-    /// Answers that a write waits for.
+    /// Number of acknowledgements that a write waits for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub w: Option<u8>,
-    /// How many of a read's must be owners.
+    /// Minimum number of a read's replies that must come from owners.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pr: Option<u8>,
-    /// How many of a write's must be owners.
+    /// Minimum number of a write's acknowledgements that must come from owners.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pw: Option<u8>,
-    /// Whether an owner's word that it holds nothing counts for r.
+    /// Whether an owner's "not found" counts towards r.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub notfound_ok: Option<bool>,
-    /// How long a value lives whose writer names no end.
+    /// The TTL of values that are written without one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// Whether it holds hashes, sets and sorted sets. Programs that do not know them would drop them, so this is never taken back.
+    /// Whether hashes, sets and sorted sets are enabled. This cannot be unset, because older
+    /// releases would drop them.
     #[serde(skip_serializing_if = "is_false")]
     pub collections: bool,
-    /// Whether INCR and its kin merge. Programs that do not know such numbers would drop them, so this is never taken back either.
+    /// Whether INCR and related commands use CRDT counters. This cannot be unset, because older
+    /// releases would drop them.
     #[serde(skip_serializing_if = "is_false")]
     pub counters: bool,
     /// Whether fallbacks count towards quorums.
@@ -147,12 +150,13 @@ fn is_false(value: &bool) -> bool {
 }
 
 impl Properties {
-    /// Whether none is set.
+    /// Returns whether no property is set.
     pub fn is_default(&self) -> bool {
         *self == Properties::default()
     }
 
-    /// Sets what `settings` name, in a ring of so many replicas.
+    /// Applies `settings` for a ring with the given replica count. Fails on an unknown property or
+    /// an invalid value.
     pub(super) fn change(&mut self, settings: &Settings, replicas: u8) -> Result<(), Refusal> {
         for (name, value) in &settings.0 {
             match name.as_str() {
@@ -162,27 +166,30 @@ impl Properties {
                 "pr" => self.pr = number(name, value, 0, replicas)?,
                 "pw" => self.pw = number(name, value, 0, replicas)?,
                 "quorum" => self.quorum = Quorum::parse(value)?,
-                "ttl_ms" => self.ttl_ms = number(name, value, 1, MOST_TTL_MS)?,
+                "ttl_ms" => self.ttl_ms = number(name, value, 1, MAX_TTL_MS)?,
                 "notfound_ok" => {
                     self.notfound_ok = parsed(name, value, "true or false")?;
                 }
                 "collections" if value == "true" => self.collections = true,
                 "collections" => {
-                    let text = "collections=true stays: there may be hashes, sets and sorted sets from then on";
+                    let text = "collections can only be set to true: once enabled, the keyspace may \
+                     contain hashes, sets and sorted sets";
                     return Err(bad(text.to_owned()));
                 }
                 "counters" if value == "true" => self.counters = true,
                 "counters" => {
-                    let text = "counters=true stays: there may be numbers that were counted so from then on";
+                    let text = "counters can only be set to true: once enabled, the keyspace may contain \
+                     counters";
                     return Err(bad(text.to_owned()));
                 }
                 "rule" => {
-                    let text = "the rule of a keyspace is fixed at birth: create another one";
+                    let text =
+                        "the rule of a keyspace is fixed at creation: create another keyspace";
                     return Err(bad(text.to_owned()));
                 }
                 _ => {
                     return Err(bad(format!(
-                        "there is no property {name:?}: there are {KNOWN}"
+                        "there is no property {name:?}: the properties are {KNOWN}"
                     )));
                 }
             }
@@ -190,7 +197,7 @@ impl Properties {
         self.fit()
     }
 
-    /// Nobody can wait for more answers than replicas take part.
+    /// Fails if r, w, pr or pw exceeds n.
     fn fit(&self) -> Result<(), Refusal> {
         let waits = [
             ("r", self.r),
@@ -205,7 +212,7 @@ impl Properties {
         }
     }
 
-    /// Those that are set, by name.
+    /// Returns the properties that are set, as text.
     pub fn set(&self) -> Settings {
         let numbers = [
             ("n", self.n.map(u64::from)),
@@ -239,7 +246,7 @@ where
     let range = format!("a whole number from {least} to {most}");
     let number = parsed(name, value, &range)?;
     match number {
-        Some(number) if number < least || number > most => Err(is_none(name, value, &range)),
+        Some(number) if number < least || number > most => Err(invalid_value(name, value, &range)),
         number => Ok(number),
     }
 }
@@ -249,11 +256,15 @@ fn parsed<T: FromStr>(name: &str, value: &str, what: &str) -> Result<Option<T>, 
         return Ok(None);
     }
     let parsed = value.parse().ok();
-    parsed.map(Some).ok_or_else(|| is_none(name, value, what))
+    parsed
+        .map(Some)
+        .ok_or_else(|| invalid_value(name, value, what))
 }
 
-fn is_none(name: &str, value: &str, what: &str) -> Refusal {
-    bad(format!("{name} is {what}, or `{UNSET}`, not {value:?}"))
+fn invalid_value(name: &str, value: &str, what: &str) -> Refusal {
+    bad(format!(
+        "{name} must be {what}, or `{UNSET}`, not {value:?}"
+    ))
 }
 
 fn bad(why: String) -> Refusal {

@@ -1,8 +1,10 @@
-//! The shards of a strong keyspace as the ring lists them: ranges of slots with their groups, and what is wished of those.
+//! The ring's record of a strong keyspace's shards: slot ranges, their Raft groups, and pending
+//! splits and merges.
 //!
-//! A shard is split or merged in two epochs: one says what is wished, a later one what came of it. Between them the groups' logs
-//! decide, and the ring follows what their leaders report. The lower part of a split, and the left one of a merge, goes on under
-//! its number: so the first shard is always the keyspace's first group.
+//! A split or merge takes two epochs. The first records the request ([`Wish`]), and a later one
+//! records the outcome. In between, the groups decide through their Raft logs, and the ring follows
+//! their leaders' reports. The lower half of a split and the left side of a merge keep their group
+//! number, so the first shard is always the keyspace's first group.
 
 use std::collections::BTreeMap;
 
@@ -13,40 +15,40 @@ use crate::member::NodeName;
 use crate::refusal::Refusal;
 use crate::slot::{SLOTS, Slot};
 
-/// What a strong keyspace has beside its first shard.
+/// The sharding state of a strong keyspace, apart from its first shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Shards {
-    /// The others, by their first slots.
+    /// The other shards, by first slot.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub beside: BTreeMap<u16, Shard>,
-    /// The highest number that was given to a group or to a wish. None is given twice.
+    /// The highest number assigned to a group or a request. Numbers are never reused.
     pub last: u32,
-    /// What is wished, by its number.
+    /// The pending splits and merges, by request number.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub wishes: BTreeMap<u32, Wish>,
-    /// Groups that others have taken in, the last ones: whoever has a replica of one lets it go.
+    /// The groups most recently merged into others. Nodes delete their replicas of these groups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retired: Vec<u32>,
 }
 
-/// So many of those are remembered.
-const MOST_RETIRED: usize = 64;
+/// Maximum length of [`Shards::retired`].
+const MAX_RETIRED: usize = 64;
 
-/// A shard behind the first.
+/// A shard other than the first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shard {
     /// The number of its group in the keyspace.
     pub group: u32,
     /// See [`super::Group::generation`].
     pub generation: u32,
-    /// Who begins that generation, with which store; none: the group came from a split.
+    /// The node and store that bootstrap this generation. `None` if the group came from a split.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub founder: Option<(NodeName, u64)>,
 }
 
 impl Shards {
-    /// So many with the first, of equally many slots, all begun by this store.
+    /// Creates `count` equal shards, including the first, all bootstrapped by the given store.
     pub(super) fn evenly(count: u16, founder: &NodeName, store: u64) -> Shards {
         let shard = |group: u16| {
             let first = u32::from(SLOTS) * u32::from(group) / u32::from(count);
@@ -66,21 +68,22 @@ impl Shards {
     }
 }
 
-/// What is wished of groups.
+/// A pending split or merge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Wish {
-    /// The group lets the slots from `at` on go to a new one, whose number is the wish's.
+    /// The group hands the slots from `at` onwards to a new group, which gets this request's
+    /// number.
     Split {
-        /// Which.
+        /// The group to split.
         group: u32,
         /// The new group's first slot.
         at: u16,
     },
-    /// The left group takes its neighbour in.
+    /// The left group absorbs its right neighbour.
     Merge {
-        /// Who stays.
+        /// The surviving group.
         left: u32,
-        /// Who goes.
+        /// The absorbed group.
         right: u32,
     },
 }
@@ -94,65 +97,67 @@ impl Wish {
     }
 }
 
-/// What leaders of groups ask of the ring, and report to it.
+/// A request or report from a group's leader to the ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShardChange {
-    /// This group is to be split.
+    /// Requests a split.
     Split {
-        /// Which.
+        /// The group to split.
         group: u32,
         /// The new group's first slot.
         at: u16,
     },
-    /// This group is to take its right neighbour in.
+    /// Requests that a group absorb its right neighbour.
     Merge {
-        /// Who stays.
+        /// The surviving group.
         left: u32,
     },
-    /// A group that came from a split serves. A ring that was recovered may have forgotten who wished for it.
+    /// Reports that a group created by a split is serving. After a forced recovery, the ring may no
+    /// longer contain the request.
     IsSplit {
-        /// Which.
+        /// The new group.
         group: u32,
         /// Its first slot.
         at: u16,
     },
-    /// A group has taken its neighbour in.
+    /// Reports that a merge has completed.
     IsMerged {
-        /// Who stays.
+        /// The surviving group.
         left: u32,
-        /// Who goes.
+        /// The absorbed group.
         right: u32,
     },
-    /// Nothing came of this wish, nor will.
+    /// Reports that a split or merge was aborted.
     CalledOff {
-        /// Which.
+        /// The request number.
         wish: u32,
     },
 }
 
-/// One shard, with all that the ring says of it.
+/// The ring's complete view of one shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedShard<'a> {
-    /// Its group's number among all of the cluster.
+    /// The cluster-wide number of its group.
     pub number: u64,
     /// See [`super::Group::generation`].
     pub generation: u32,
     /// Its first slot.
     pub first: u16,
-    /// The first slot behind it.
+    /// The exclusive end of its slot range.
     pub end: u16,
-    /// It is wanted on the row of this slot's partition.
+    /// The group should be placed on the replica set of this slot's partition.
     pub home: Slot,
-    /// Who begins this generation of its group; none: the group came from a split.
+    /// The node and store that bootstrap this generation. `None` if the group came from a split.
     pub founder: Option<(&'a NodeName, u64)>,
-    /// The wish that it is part of.
+    /// The pending split or merge that involves this shard, with its request number.
     pub wish: Option<(u32, &'a Wish)>,
-    /// It is to come from a split, and may not be there yet.
+    /// Whether the shard is the result of a pending split and may not exist yet.
     pub is_expected: bool,
 }
 
 impl Keyspace {
-    /// All shards by their slots, and behind them those that are to come. Without a group there are none.
+    /// Returns the shards in slot order, followed by those expected from pending splits. The result
+    /// is empty if the keyspace has no group.
     pub fn shards(&self, keyspace: u32) -> Vec<ListedShard<'_>> {
         let Some(group) = &self.group else {
             return Vec::new();
@@ -207,7 +212,7 @@ impl Keyspace {
         [first].into_iter().chain(others).chain(expected).collect()
     }
 
-    /// How many shards there are, and how many there will be when nothing is wished any more.
+    /// Returns the number of shards now and after all pending splits and merges.
     pub fn shard_count(&self) -> (usize, usize) {
         let now = 1 + self.shards.beside.len();
         let wishes = self.shards.wishes.values();
@@ -225,14 +230,14 @@ fn outdated(why: &str) -> Refusal {
 }
 
 impl Keyspaces {
-    /// Notes a wish, or what came of one. What is known already, or does not fit any more, is refused.
+    /// Records a split or merge request, or its outcome. Fails if it is a duplicate or outdated.
     pub(super) fn change_shards(
         &mut self,
         name: &str,
         change: &ShardChange,
     ) -> Result<(), Refusal> {
         let number = self.listed(name)?.0;
-        let listed = self.0.get_mut(&number).expect("looked at");
+        let listed = self.0.get_mut(&number).expect("the keyspace exists");
         let (_, then) = listed.shard_count();
         let (least, most) = (listed.policy.least(), listed.policy.most());
         let all: Vec<(u32, u16, u16, bool)> = listed
@@ -267,7 +272,7 @@ impl Keyspaces {
                     return Err(outdated("this shard cannot be merged now"));
                 };
                 if then <= least {
-                    return Err(outdated("there are few enough shards"));
+                    return Err(outdated("the keyspace is at its minimum shard count"));
                 }
                 shards.last += 1;
                 let wish = Wish::Merge {
@@ -279,7 +284,7 @@ impl Keyspaces {
             ShardChange::IsSplit { group, at } => {
                 let is_known = place(*group).is_some() || shards.beside.contains_key(at);
                 if is_known || *at == 0 || shards.retired.contains(group) {
-                    return Err(outdated("this split is known, or over"));
+                    return Err(outdated("this split is already recorded or obsolete"));
                 }
                 let shard = Shard {
                     group: *group,
@@ -294,16 +299,16 @@ impl Keyspaces {
                 let neighbours = place(*left).and_then(|place| all.get(place..place + 2));
                 match neighbours {
                     Some([_, (next, first, ..)]) if next == right => shards.beside.remove(first),
-                    _ => return Err(outdated("these are no neighbours")),
+                    _ => return Err(outdated("these shards are not adjacent")),
                 };
                 shards.wishes.retain(|_, wish| !wish.is_about(*right));
                 shards.retired.push(*right);
-                let excess = shards.retired.len().saturating_sub(MOST_RETIRED);
+                let excess = shards.retired.len().saturating_sub(MAX_RETIRED);
                 shards.retired.drain(..excess);
             }
             ShardChange::CalledOff { wish } => {
                 if shards.wishes.remove(wish).is_none() {
-                    return Err(outdated("nothing of that kind is wished"));
+                    return Err(outdated("no such split or merge is pending"));
                 }
             }
         }
@@ -347,13 +352,12 @@ mod tests {
         all.after(&begin, 3).unwrap()
     }
 
-    /// Lost without it: slots that two groups are asked for, or none.
     #[test]
-    fn shards_cover_all_slots_whatever_is_wished() {
+    fn shards_cover_all_slots_through_splits_and_merges() {
         let all = orders("1..3");
         assert_eq!(ranges(&all), [(0, 0, SLOTS)]);
         let all = change(&all, ShardChange::Split { group: 0, at: 9 }).unwrap();
-        assert_eq!(ranges(&all), [(0, 0, SLOTS)], "only wished");
+        assert_eq!(ranges(&all), [(0, 0, SLOTS)], "only requested");
         let expected = all.named("orders").unwrap().1.shards(1);
         assert_eq!(
             (expected.len(), expected[1].first, expected[1].is_expected),
@@ -361,7 +365,7 @@ mod tests {
         );
         assert!(
             change(&all, ShardChange::Split { group: 0, at: 5 }).is_err(),
-            "one a shard"
+            "one request per shard"
         );
         let is_split = |group, at| ShardChange::IsSplit { group, at };
         let all = change(&all, is_split(1, 9)).unwrap();
@@ -380,32 +384,34 @@ mod tests {
         assert_eq!(ranges(&all), [(0, 0, 9), (1, 9, 20), (2, 20, SLOTS)]);
         assert!(
             change(&all, ShardChange::Merge { left: 2 }).is_err(),
-            "nobody is behind it"
+            "no right neighbour"
         );
         let all = change(&all, ShardChange::Merge { left: 0 }).unwrap();
         assert!(
             change(&all, ShardChange::Merge { left: 1 }).is_err(),
-            "one a shard"
+            "one request per shard"
         );
         let merged = ShardChange::IsMerged { left: 0, right: 1 };
         let all = change(&all, merged.clone()).unwrap();
         assert_eq!(ranges(&all), [(0, 0, 20), (2, 20, SLOTS)]);
         assert!(all.named("orders").unwrap().1.shards.wishes.is_empty());
         assert!(change(&all, merged).is_err());
-        assert!(change(&all, is_split(1, 9)).is_err(), "it is over");
+        assert!(
+            change(&all, is_split(1, 9)).is_err(),
+            "the group is retired"
+        );
         let all = change(&all, ShardChange::Merge { left: 0 }).unwrap();
         assert!(
             change(&all, ShardChange::Merge { left: 0 }).is_err(),
-            "one is the least"
+            "at the minimum"
         );
         let off = ShardChange::CalledOff { wish: 4 };
         let all = change(&all, off).unwrap();
         assert_eq!(all.named("orders").unwrap().1.shard_count(), (2, 2));
     }
 
-    /// Lost without it: a new keyspace that is to have a thousand shards is split for hours.
     #[test]
-    fn as_many_as_there_must_be_are_there_from_birth() {
+    fn new_keyspace_starts_with_minimum_shard_count() {
         let all = orders("4..8");
         let quarter = SLOTS / 4;
         let expected: Vec<_> = (0..4_u16)
@@ -418,9 +424,8 @@ mod tests {
         assert!(listed.shards.wishes.contains_key(&4), "a number of its own");
     }
 
-    /// Lost without it: existing keyspaces change their digest, or are split although nobody has asked for it.
     #[test]
-    fn one_shard_is_the_default() {
+    fn single_shard_keyspace_is_not_split_and_homes_follow_slots() {
         let one = orders("1");
         assert!(change(&one, ShardChange::Split { group: 0, at: 9 }).is_err());
         let home = |all: &Keyspaces, which: usize| {

@@ -1,6 +1,6 @@
-//! Stages changes, and makes those that happen at once.
+//! Stages changes, and applies those that take effect without a commit.
 //!
-//! Each function takes the present ring and gives the draft of the next one, or the reason why not.
+//! Each function takes the current ring and returns a draft of the next one, or an error.
 
 use crate::change::Change;
 use crate::member::{Member, NodeName, Status};
@@ -10,10 +10,11 @@ use crate::refusal::Refusal;
 use crate::ring::Ring;
 use crate::slot::PartitionCount;
 
-/// Stages that `member` joins as `name`. The same incarnation again only refreshes its addresses, zone and weight, and
-/// changes nothing once it is a full member.
+/// Stages the join of `member` as `name`. Repeating this for the same incarnation refreshes its
+/// addresses, zone and weight, and has no effect once it is a full member.
 ///
-/// Another incarnation of a member that is lost (`is_lost`: it does not answer, or is marked down) rejoins in its stead.
+/// If the ring lists another incarnation under `name` that is unreachable or marked down
+/// (`is_lost`), a rejoin is staged instead.
 pub fn stage_join(
     ring: &Ring,
     name: NodeName,
@@ -25,8 +26,8 @@ pub fn stage_join(
     Ok(draft)
 }
 
-/// The same in a draft, which stays as it is when this is refused: a thousand may ask at once, and a copy of the ring for each
-/// takes seconds.
+/// Like [`stage_join`], but edits `draft` in place and leaves it unchanged on error. Cloning the
+/// ring for each of a thousand concurrent joins would take seconds.
 pub(crate) fn add_join(
     draft: &mut Ring,
     name: NodeName,
@@ -57,22 +58,22 @@ fn list_joining(draft: &mut Ring, name: NodeName, member: Member) {
     draft.members.insert(name, member);
 }
 
-/// Stages that `node` hands everything off and leaves. Staged already: nothing changes.
+/// Stages the departure of `node` with handoff. Idempotent.
 pub fn stage_leave(ring: &Ring, node: &NodeName) -> Result<Ring, Refusal> {
     may_go(ring, node, false)?;
     let leave = Change::Leave { node: node.clone() };
-    leaving_somebody(ring, leave)
+    stage_departure(ring, leave)
 }
 
-/// Stages that `node` is a member no more, without handing anything off. Staged already: nothing changes.
+/// Stages the removal of `node` without handoff. Idempotent.
 pub fn stage_remove(ring: &Ring, node: &NodeName) -> Result<Ring, Refusal> {
     may_go(ring, node, true)?;
     let remove = Change::Remove { node: node.clone() };
-    leaving_somebody(ring, remove)
+    stage_departure(ring, remove)
 }
 
-/// Stages that `with`, which is joining, takes over all that `node` has: from `node` itself, or by `force` from the
-/// copies that are left. Staged already: nothing changes.
+/// Stages the replacement of `node` by the joining node `with`. The data is handed off by `node`,
+/// or rebuilt from the remaining owners if `force` is set. Idempotent.
 pub fn stage_replace(
     ring: &Ring,
     node: &NodeName,
@@ -103,7 +104,7 @@ pub fn stage_replace(
     Ok(draft)
 }
 
-/// Stages another share of the copies for `node`. The weight that it has: takes a staged one back.
+/// Stages a new weight for `node`. Staging its current weight undoes a staged weight change.
 pub fn stage_weight(ring: &Ring, node: &NodeName, weight: f64) -> Result<Ring, Refusal> {
     stays(ring, node)?;
     let mut draft = ring.clone();
@@ -112,7 +113,7 @@ pub fn stage_weight(ring: &Ring, node: &NodeName, weight: f64) -> Result<Ring, R
     Ok(draft)
 }
 
-/// Stages another failure domain for `node`; `None`: that of all who name none.
+/// Stages a new failure domain for `node`. `None` is the zone shared by all members without one.
 pub fn stage_zone(ring: &Ring, node: &NodeName, zone: Option<String>) -> Result<Ring, Refusal> {
     stays(ring, node)?;
     let mut draft = ring.clone();
@@ -121,13 +122,13 @@ pub fn stage_zone(ring: &Ring, node: &NodeName, zone: Option<String>) -> Result<
     Ok(draft)
 }
 
-/// Stages another number of partitions.
+/// Stages a new partition count. Fails if it is unchanged, or if it is lower and a member is down.
 pub fn stage_resize(ring: &Ring, partitions: PartitionCount) -> Result<Ring, Refusal> {
     if partitions == ring.partitions {
         let partitions = partitions.get();
         return Err(Refusal::SameRingSize { partitions });
     }
-    // Copies of partitions that are to become one may have to leave it, or to go there.
+    // Merging partitions may require handoffs from or to any member.
     let mut members = ring.members.iter();
     let down = members.find(|(_, member)| member.status == Status::Down);
     if let Some((node, _)) = down.filter(|_| partitions.get() < ring.partitions.get()) {
@@ -138,7 +139,7 @@ pub fn stage_resize(ring: &Ring, partitions: PartitionCount) -> Result<Ring, Ref
     Ok(draft)
 }
 
-/// Whether `node` is there and on its way nowhere.
+/// Fails unless `node` is listed and is not leaving or exiting.
 fn stays(ring: &Ring, node: &NodeName) -> Result<(), Refusal> {
     let node = || node.clone();
     match ring.members.get(&node()).map(|member| member.status) {
@@ -148,21 +149,21 @@ fn stays(ring: &Ring, node: &NodeName) -> Result<(), Refusal> {
     }
 }
 
-/// Whether `node` is a full member that may be told to go; `by_force`: also one that is lost or going.
+/// Fails unless `node` is a valid member. With `by_force`, it may also be down, leaving or exiting.
 fn may_go(ring: &Ring, node: &NodeName, by_force: bool) -> Result<(), Refusal> {
     let node = || node.clone();
     match ring.members.get(&node()).map(|member| member.status) {
         None | Some(Status::Joining) => Err(Refusal::NotMember { node: node() }),
         Some(_) if by_force => Ok(()),
         Some(Status::Leaving | Status::Exiting) => Err(Refusal::AlreadyLeaving { node: node() }),
-        // It cannot hand anything off.
+        // A down member cannot hand off.
         Some(Status::Down) => Err(Refusal::NotReachable { node: node() }),
         Some(Status::Valid) => Ok(()),
     }
 }
 
-/// Stages `change` if somebody is left who can own something.
-fn leaving_somebody(ring: &Ring, change: Change) -> Result<Ring, Refusal> {
+/// Stages `change`. Fails if no member would be left to own partitions.
+fn stage_departure(ring: &Ring, change: Change) -> Result<Ring, Refusal> {
     let mut draft = ring.clone();
     let node = change.node().cloned();
     stage(&mut draft, change);
@@ -174,7 +175,7 @@ fn leaving_somebody(ring: &Ring, change: Change) -> Result<Ring, Refusal> {
     }
 }
 
-/// Stages `change` in place of another of its kind for the same node.
+/// Stages `change`, replacing any staged change of the same kind for the same node.
 fn stage(draft: &mut Ring, change: Change) {
     if draft.staged.contains(&change) {
         return;
@@ -184,7 +185,7 @@ fn stage(draft: &mut Ring, change: Change) {
     draft.staged.push(change);
 }
 
-/// Drops what is staged, and the members that were joining: they go on as clusters of their own.
+/// Drops all staged changes and all joining members, which remain single-node clusters.
 pub fn clear(ring: &Ring) -> Ring {
     let mut draft = ring.clone();
     draft.staged.clear();
@@ -194,8 +195,8 @@ pub fn clear(ring: &Ring) -> Ring {
     draft
 }
 
-/// Marks `node`, which does not answer, as down: it has no voice and is not waited for until it is back. Marked
-/// already: nothing changes.
+/// Marks `node` as down, so that it has no vote and is not waited for until it returns. Idempotent.
+/// Fails if it is up, is not a full member or is the last valid member.
 pub fn mark_down(ring: &Ring, node: &NodeName, is_up: bool) -> Result<Ring, Refusal> {
     let status = ring.members.get(node).map(|member| member.status);
     let node = || node.clone();
@@ -214,14 +215,14 @@ pub fn mark_down(ring: &Ring, node: &NodeName, is_up: bool) -> Result<Ring, Refu
         .ok_or_else(|| Refusal::OnlyMember { node: node() })
 }
 
-/// `node` was marked down and is back: it is what it was. Says whether it was marked.
+/// Restores the previous status of a member that was marked down. Returns whether it was marked.
 pub fn mark_back(ring: &mut Ring, node: &NodeName) -> bool {
     let is_down = ring
         .members
         .get(node)
         .is_some_and(|member| member.status == Status::Down);
     if is_down {
-        // It was leaving if all that it has is on its way to others.
+        // The member was leaving if it has replicas and the target gives it none.
         let is_left_nothing = moves::goal(ring).iter().all(|row| !row.contains(node));
         let goes = ring.copies(node) > 0 && is_left_nothing;
         let status = if goes { Status::Leaving } else { Status::Valid };
@@ -230,8 +231,9 @@ pub fn mark_back(ring: &mut Ring, node: &NodeName) -> bool {
     is_down
 }
 
-/// Gives up all transfers that are pending or under way, and with them fewer partitions that they were to lead to: every row stays as it
-/// is now, and nodes that were leaving stay. What was moved before is not moved back.
+/// Cancels all pending and running transfers, and any pending reduction of the partition count. The
+/// replica sets stay as they are, and leaving members become valid again. Completed transfers are
+/// not undone.
 pub fn cancel(ring: &Ring) -> Ring {
     let mut draft = ring.clone();
     draft.next.clear();

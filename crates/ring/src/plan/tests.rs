@@ -1,4 +1,4 @@
-//! Tests that a plan does what it says, and that impossible changes are refused.
+//! Tests that a commit matches its plan, and that invalid changes are rejected.
 
 use super::*;
 use crate::member::{Addresses, Incarnation};
@@ -51,7 +51,7 @@ fn cluster(count: u32) -> Ring {
     })
 }
 
-/// `ring` when all its moves are complete.
+/// Returns `ring` after completing all of its handoffs.
 fn finished(mut ring: Ring) -> Ring {
     while let Some(&partition) = ring.moves.keys().next() {
         moves::complete(&mut ring, partition);
@@ -69,9 +69,8 @@ fn statuses(ring: &Ring) -> String {
     words.join(" ")
 }
 
-/// Lost without it: three nodes would not come to 6, 5 and 5 of 16 partitions as its plan says.
 #[test]
-fn two_nodes_join_one() {
+fn two_joins_split_16_partitions_into_6_5_and_5() {
     assert_eq!(plan(&founded()), None);
     let staged = joined(founded(), &[3, 2]);
     assert_eq!(statuses(&staged), "valid joining joining");
@@ -123,9 +122,8 @@ fn two_nodes_join_one() {
     assert_eq!(shares, [(37.5, None), (31.25, None), (31.25, None)]);
 }
 
-/// Lost without it: what an operator read and agreed to could differ from what a commit does.
 #[test]
-fn a_plans_id_is_what_it_does() {
+fn plan_id_depends_only_on_changes_and_target() {
     let staged = joined(founded(), &[2, 3]);
     let id = plan(&staged).unwrap().id;
     let mut later = joined(founded(), &[3, 2]);
@@ -156,9 +154,8 @@ fn a_plans_id_is_what_it_does() {
     );
 }
 
-/// Lost without it: a plan made while transfers run could never be committed.
 #[test]
-fn a_plan_stays_while_transfers_go_on() {
+fn plan_id_is_stable_while_transfers_run() {
     let mut ring = commit_now(&joined(cluster(4), &[5]), None).unwrap();
     ring = joined(ring, &[6]);
     let id = plan(&ring).unwrap().id;
@@ -168,9 +165,8 @@ fn a_plan_stays_while_transfers_go_on() {
     }
 }
 
-/// Lost without it: taking a join back would move data that is still where it was.
 #[test]
-fn taking_a_change_back_moves_little() {
+fn undoing_a_join_needs_no_transfers() {
     for count in 3..8 {
         let ring = commit_now(&joined(cluster(count), &[9]), None).unwrap();
         let ring = commit_now(&stage_leave(&ring, &node(9)).unwrap(), None).unwrap();
@@ -179,9 +175,8 @@ fn taking_a_change_back_moves_little() {
     }
 }
 
-/// Lost without it: a node could go before its copies are elsewhere, or hold its office for ever.
 #[test]
-fn a_node_leaves() {
+fn leaving_node_exits_after_handoff_and_gives_up_claimant_role() {
     let before = cluster(5);
     let staged = stage_leave(&before, &node(1)).unwrap();
     assert_eq!(stage_leave(&staged, &node(1)).unwrap(), staged);
@@ -200,9 +195,8 @@ fn a_node_leaves() {
     assert_eq!(statuses(&ring), "exiting valid valid valid valid");
 }
 
-/// Lost without it: three nodes could not become two.
 #[test]
-fn a_node_leaves_fewer_than_n() {
+fn cluster_can_shrink_below_n_nodes() {
     let before = cluster(3);
     let staged = stage_leave(&before, &node(2)).unwrap();
     let plan = plan(&staged).unwrap();
@@ -224,9 +218,8 @@ fn a_node_leaves_fewer_than_n() {
     assert!(settle(&mut ring));
 }
 
-/// Lost without it: rows that one rack's failure takes down would go unnoticed.
 #[test]
-fn shared_zones_are_warned_of() {
+fn plan_warns_of_replicas_that_share_a_zone() {
     let mut ring = joined(founded(), &[2, 3, 4]);
     for (i, zone) in [(1, "a"), (2, "a"), (3, "b"), (4, "b")] {
         ring.members.get_mut(&node(i)).unwrap().zone = Some(zone.to_owned());
@@ -241,9 +234,8 @@ fn shared_zones_are_warned_of() {
     );
 }
 
-/// Lost without it: a commit would order copies from and to a node that cannot make them.
 #[test]
-fn a_node_that_is_down_keeps_what_it_has() {
+fn down_node_keeps_its_replicas() {
     let mut ring = cluster(4);
     ring.members.get_mut(&node(3)).unwrap().status = Status::Down;
     let staged = stage_leave(&joined(ring, &[5, 6]), &node(4)).unwrap();
@@ -258,9 +250,8 @@ fn a_node_that_is_down_keeps_what_it_has() {
     finished(commit_now(&staged, None).unwrap());
 }
 
-/// Lost without it: a request that cannot be would change something, or be refused with a word that misleads.
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_changes_are_rejected_with_specific_errors() {
     let word = |result: Result<Ring, Refusal>| result.map(|_| "done").unwrap_or_else(|r| r.word());
     let alone = founded();
     let three = cluster(3);
@@ -335,9 +326,8 @@ fn what_cannot_be_is_refused() {
     }
 }
 
-/// Lost without it: a join whose answer was lost could not be asked for again.
 #[test]
-fn joining_twice_is_joining_once() {
+fn join_is_idempotent() {
     let once = joined(founded(), &[2]);
     assert_eq!(joined(once.clone(), &[2]), once);
     let addresses = Addresses {
@@ -354,15 +344,14 @@ fn joining_twice_is_joining_once() {
     assert_eq!(clear(&refreshed), founded());
 }
 
-/// What goes at once and by whom it is filled again, as `partition:from>to`, in one partition.
+/// Returns the old and new owner of each replica of `partition` that must be rebuilt.
 fn refills(plan: &Plan, partition: u16) -> Vec<(NodeName, NodeName)> {
     let of = plan.refills.iter().filter(|t| t.partition.0 == partition);
     of.map(|t| (t.from.clone(), t.to.clone())).collect()
 }
 
-/// Lost without it: a node that died for good could never be taken out, or would go on owning what nobody can read.
 #[test]
-fn a_node_is_removed_without_a_move() {
+fn forced_removal_reassigns_positions_without_handoff() {
     let before = cluster(5);
     let staged = stage_remove(&before, &node(3)).unwrap();
     assert_eq!(stage_remove(&staged, &node(3)).unwrap(), staged);
@@ -374,7 +363,7 @@ fn a_node_is_removed_without_a_move() {
             .iter()
             .all(|t| t.from != node(3) && t.to != node(3))
     );
-    let told = format!("its {} copies are lost", before.copies(&node(3)));
+    let told = format!("its {} replicas are lost", before.copies(&node(3)));
     assert!(plan.warnings[0].contains(&told), "{:?}", plan.warnings);
 
     let after = commit_now(&staged, Some(&plan.id)).unwrap();
@@ -384,7 +373,7 @@ fn a_node_is_removed_without_a_move() {
         let (was, is) = (before.row(partition), after.row(partition));
         let lost = was.iter().filter(|n| **n == node(3)).count();
         let stay = was.iter().filter(|n| is.contains(n)).count();
-        assert_eq!(stay, 3 - lost, "only the lost places change hands at once");
+        assert_eq!(stay, 3 - lost, "only the lost positions are reassigned");
         let nodes: BTreeSet<_> = is.iter().collect();
         assert_eq!(nodes.len(), 3, "rows stay on distinct nodes");
         assert_eq!(refills(&plan, partition.0).len(), lost);
@@ -394,9 +383,8 @@ fn a_node_is_removed_without_a_move() {
     finished(after);
 }
 
-/// Lost without it: a move from or to a node that is gone would stand for ever.
 #[test]
-fn a_removal_ends_the_moves_of_the_node() {
+fn forced_removal_drops_handoffs_of_the_node() {
     for gone in [1, 5] {
         let moving = commit_now(&joined(cluster(4), &[5]), None).unwrap();
         assert!(
@@ -413,23 +401,21 @@ fn a_removal_ends_the_moves_of_the_node() {
     }
 }
 
-/// Lost without it: what only one node held would be thrown away without a word.
 #[test]
-fn a_removal_says_what_is_lost() {
+fn forced_removal_warns_of_data_loss() {
     let q = PartitionCount::new(16).unwrap();
     let mut ring = Ring::found(ClusterId(7), "rkv", q, 1, node(1), member(1));
     ring = finished(commit_now(&joined(ring, &[2]), None).unwrap());
     let plan = plan(&stage_remove(&ring, &node(2)).unwrap()).unwrap();
     assert!(
-        plan.warnings[0].contains("of 8 partitions there is NO OTHER"),
+        plan.warnings[0].contains("8 partitions have NO OTHER"),
         "{:?}",
         plan.warnings
     );
 }
 
-/// Lost without it: a new machine in place of an old one would have half the cluster move.
 #[test]
-fn a_replacement_takes_exactly_what_the_other_had() {
+fn replacement_takes_exactly_the_old_nodes_positions() {
     let before = cluster(4);
     for force in [false, true] {
         let staged =
@@ -453,9 +439,10 @@ fn a_replacement_takes_exactly_what_the_other_had() {
     }
 }
 
-/// Lost without it: half-made copies of a move would be taken for whole ones when their node becomes owner by force.
+/// Verifies that a partial replica is not considered complete when its node becomes an owner by
+/// force.
 #[test]
-fn only_a_completed_move_is_noted() {
+fn only_completed_handoffs_are_recorded() {
     let mut settled = cluster(4);
     settled.epoch = Epoch(9);
     let moving = commit_now(&joined(settled, &[5]), None).unwrap();
@@ -468,9 +455,8 @@ fn only_a_completed_move_is_noted() {
     assert_eq!(by_move.completed[&partition], under_way.attempt);
 }
 
-/// Lost without it: a node that lost its disk could come back only under another name, or its old life could vote on.
 #[test]
-fn a_lost_node_rejoins_in_another_life() {
+fn lost_node_rejoins_with_new_incarnation() {
     let before = cluster(4);
     let word = stage_join(&before, node(2), newcomer(22), false);
     assert_eq!(word, Err(Refusal::DuplicateName { node: node(2) }));
@@ -478,7 +464,7 @@ fn a_lost_node_rejoins_in_another_life() {
     assert_eq!(staged.members, before.members, "not before a commit");
     assert_eq!(Ring::decode(&staged.encode()).unwrap(), staged);
     let plan = plan(&staged).unwrap();
-    assert!(plan.warnings[0].starts_with("node2 comes back with an empty folder"));
+    assert!(plan.warnings[0].starts_with("node2 rejoins with an empty data directory"));
     assert_eq!(
         (plan.transfers.len(), plan.refills.len()),
         (0, before.copies(&node(2)))
@@ -491,9 +477,8 @@ fn a_lost_node_rejoins_in_another_life() {
     assert_eq!(clear(&staged), before);
 }
 
-/// Lost without it: a heavy machine would get no more than a light one.
 #[test]
-fn weights_and_zones_are_staged() {
+fn weight_and_zone_take_effect_on_commit() {
     let before = cluster(4);
     let staged = stage_weight(&before, &node(1), 2.0).unwrap();
     let staged = stage_zone(&staged, &node(1), Some("a".to_owned())).unwrap();
@@ -511,9 +496,8 @@ fn weights_and_zones_are_staged() {
     assert!(after.copies(&node(1)) < before.copies(&node(1)));
 }
 
-/// Lost without it: a member that is down for an hour would come back as something else.
 #[test]
-fn a_node_is_marked_down_and_back() {
+fn marking_down_and_back_restores_previous_status() {
     let before = cluster(4);
     let up = mark_down(&before, &node(2), true);
     assert_eq!(up, Err(Refusal::NodeIsUp { node: node(2) }));
@@ -530,9 +514,8 @@ fn a_node_is_marked_down_and_back() {
     assert_eq!(down, leaving);
 }
 
-/// Lost without it: a change that turned out a mistake could only be waited for.
 #[test]
-fn transfers_are_given_up() {
+fn cancel_drops_transfers_and_keeps_current_owners() {
     let mut moving = commit_now(&joined(cluster(4), &[5]), None).unwrap();
     moving = commit_now(&stage_leave(&moving, &node(2)).unwrap(), None).unwrap();
     let &partition = moving.moves.keys().next().unwrap();

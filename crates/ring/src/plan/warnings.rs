@@ -8,22 +8,22 @@ use crate::plan::Forced;
 use crate::ring::{Ring, Row};
 use crate::slot::SLOTS;
 
-/// A ring before a commit, and what the commit makes of it.
-pub(super) struct Outlook<'a> {
-    /// Before.
+/// The rings before and after a commit.
+pub(super) struct Preview<'a> {
+    /// The ring before the commit.
     pub(super) now: &'a Ring,
-    /// After.
+    /// The ring after the commit.
     pub(super) draft: &'a Ring,
-    /// The rows that the draft goes to.
+    /// The replica sets after all transfers.
     pub(super) goal: &'a [Row],
-    /// What comes without a move.
+    /// The ownership changes made without handoff.
     pub(super) forced: &'a Forced,
 }
 
-impl Outlook<'_> {
-    /// What is wrong with the rows that are to be, what will be lost, and who takes no part.
+impl Preview<'_> {
+    /// Returns warnings about data loss, poor placement and members that are down.
     pub(super) fn warnings(&self) -> Vec<String> {
-        // What strong keyspaces lose depends on who runs: whoever shows the plan knows that.
+        // The loss in strong keyspaces depends on which nodes are up, so the caller reports it.
         let mut warnings = self.losses_of_copies();
         warnings.extend(self.too_few_nodes());
         warnings.extend(self.shared_zones());
@@ -31,7 +31,7 @@ impl Outlook<'_> {
         warnings
     }
 
-    /// What goes with those who do not hand anything off.
+    /// Describes the data lost with the nodes that are removed without handoff.
     pub(super) fn losses(&self) -> Vec<String> {
         let mut losses = self.losses_of_copies();
         losses.extend(self.strong_losses());
@@ -47,7 +47,7 @@ impl Outlook<'_> {
         lost.map(|change| self.loss(change)).collect()
     }
 
-    /// Strong keyspaces that lose the majority of their copies.
+    /// Describes the shards of strong keyspaces that lose a majority of their replicas.
     fn strong_losses(&self) -> Vec<String> {
         let lost: BTreeSet<&NodeName> = self.now.staged.iter().filter_map(Change::lost).collect();
         let all = self.now.keyspaces.all();
@@ -64,14 +64,15 @@ impl Outlook<'_> {
                 (0, SLOTS) => keyspace.name.clone(),
                 (first, end) => format!("{}, slots {first} to {}", keyspace.name, end - 1),
             };
-            // Where no more than half are lost, one of the others has all that was acknowledged.
+            // If at most half are lost, a survivor has every acknowledged write.
             match gone {
                 all if all == owners.len() => Some(format!(
-                    "ALL copies of strong keyspace {name} are lost: it begins empty"
+                    "ALL replicas of strong keyspace {name} are lost: it restarts empty"
                 )),
                 most if most > owners.len() / 2 => Some(format!(
-                    "{gone} of {} copies of strong keyspace {name} are lost: it goes on from the one that has most, and what was \
-                     acknowledged last may be missing there",
+                    "{gone} of {} replicas of strong keyspace {name} are lost: it continues \
+                     from the most up-to-date survivor, which may lack the latest acknowledged \
+                     writes",
                     owners.len()
                 )),
                 _ => None,
@@ -87,23 +88,25 @@ impl Outlook<'_> {
         let copies = self.now.copies(node);
         let only = self.forced.only_copies(node);
         let what = match change {
-            Change::Rejoin { .. } => format!("{node} comes back with an empty folder"),
-            _ => format!("{node} goes without handing anything off"),
+            Change::Rejoin { .. } => format!("{node} rejoins with an empty data directory"),
+            _ => format!("{node} is removed without handoff"),
         };
         let refill = match (copies, only) {
-            (0, _) => "it holds no copy".to_owned(),
+            (0, _) => "it holds no replicas".to_owned(),
             (_, 0) => format!(
-                "its {copies} copies are lost and filled again from the other owners; what only it held, or it and \
-                 others that fail before that, is lost"
+                "its {copies} replicas are lost and will be rebuilt from the other owners; \
+                 data stored only on it, or also on nodes that fail before the rebuild, is \
+                 lost"
             ),
             _ => format!(
-                "its {copies} copies are lost, and of {only} partitions there is NO OTHER: all that they hold is lost"
+                "its {copies} replicas are lost, and {only} partitions have NO OTHER replica: \
+                 all of their data is lost"
             ),
         };
         let is_present = matches!(change, Change::Remove { .. } | Change::ForceReplace { .. });
         let instead = if is_present && copies > 0 {
             format!(
-                "; if it runs, `rkv cluster leave {node}` or a replace without --force loses nothing"
+                "; if it is running, `rkv cluster leave {node}` or a replace without --force loses nothing"
             )
         } else {
             String::new()
@@ -119,14 +122,15 @@ impl Outlook<'_> {
         let all = self.goal.len();
         if owners.len() < replicas {
             Some(format!(
-                "{} of the {replicas} nodes that {replicas} replicas need: no partition will have its replicas on \
-                 distinct nodes ({now} of {all} have not now); join more with `rkv cluster join`",
+                "{} of the {replicas} nodes that {replicas} replicas need: no partition will \
+                 have its replicas on distinct nodes (currently {now} of {all} do not); add \
+                 nodes with `rkv cluster join`",
                 owners.len()
             ))
         } else if then > 0 {
             Some(format!(
-                "{then} of {all} partitions will not have their {replicas} replicas on distinct nodes ({now} have not \
-                 now)"
+                "{then} of {all} partitions will not have their {replicas} replicas on \
+                 distinct nodes (currently {now} do not)"
             ))
         } else {
             None
@@ -168,8 +172,8 @@ impl Outlook<'_> {
         let down = members.filter(|(_, member)| member.status == Status::Down);
         down.map(|(name, _)| {
             format!(
-                "{name} is down: it keeps the copies it has and gets no others until it is back; without it for good: \
-                 `rkv cluster remove {name}`"
+                "{name} is down: it keeps its replicas and gets no new ones until it returns; \
+                 to remove it permanently, run `rkv cluster remove {name}`"
             )
         })
         .collect()

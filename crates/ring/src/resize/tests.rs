@@ -1,4 +1,4 @@
-//! Tests that no slot changes hands unseen while partitions are split and joined.
+//! Tests that slots change owner only through handoffs while partitions are split and merged.
 
 use std::collections::BTreeSet;
 
@@ -48,10 +48,10 @@ fn cluster(nodes: usize, partitions: u16, replicas: u8) -> Ring {
     moved(ring)
 }
 
-/// `ring` when all its moves are complete, as it is before partitions are joined.
+/// Returns `ring` after completing all handoffs, before any partitions are merged.
 fn moved(mut ring: Ring) -> Ring {
     while let Some(&partition) = ring.moves.keys().next() {
-        assert!(!join(&mut ring), "something moves");
+        assert!(!join(&mut ring), "handoffs are in progress");
         moves::complete(&mut ring, partition);
         ring.epoch.0 += 1;
     }
@@ -63,7 +63,7 @@ fn resize(ring: &Ring, partitions: u16) -> Ring {
     commit(&staged, None, 0).unwrap()
 }
 
-/// The owners of each slot, whatever their order: that moves no data.
+/// Returns the sorted owners of each slot. Their order is irrelevant because it moves no data.
 fn owners(ring: &Ring) -> Vec<Row> {
     let row = |slot| {
         let mut row = ring.row(ring.partition_of(Slot(slot))).clone();
@@ -73,7 +73,8 @@ fn owners(ring: &Ring) -> Vec<Row> {
     (0..SLOTS).map(row).collect()
 }
 
-/// Each node within one copy and one first replica of its share, on distinct nodes.
+/// Asserts that each node is within one replica of its share, and that replicas are on distinct
+/// nodes.
 fn is_balanced(ring: &Ring, nodes: usize) {
     let distinct = nodes.min(usize::from(ring.replicas));
     let all = usize::from(ring.partitions.get()) * distinct;
@@ -86,9 +87,8 @@ fn is_balanced(ring: &Ring, nodes: usize) {
     }
 }
 
-/// Lost without it: a split that moves data, or parts that stay where they began however full that is.
 #[test]
-fn more_partitions_begin_where_they_were_and_are_spread() {
+fn split_keeps_owners_and_then_rebalances() {
     let before = cluster(5, 16, 3);
     let after = resize(&before, 64);
     assert!(owners(&after) == owners(&before));
@@ -98,9 +98,8 @@ fn more_partitions_begin_where_they_were_and_are_spread() {
     is_balanced(&after, 5);
 }
 
-/// Lost without it: two partitions with different owners become one that nobody has whole.
 #[test]
-fn fewer_partitions_are_made_when_nothing_moves() {
+fn partitions_merge_only_after_all_handoffs() {
     let before = cluster(5, 64, 3);
     let mut ring = resize(&before, 16);
     assert_eq!((ring.partitions, ring.shrinks_to), (q(64), Some(q(16))));
@@ -115,9 +114,8 @@ fn fewer_partitions_are_made_when_nothing_moves() {
     Ring::decode(&ring.encode()).unwrap();
 }
 
-/// Lost without it: the plan shows other transfers than the commit makes, or is another one at each look.
 #[test]
-fn a_plan_shows_what_a_resize_moves() {
+fn resize_plan_matches_commit() {
     for (from, to) in [(16, 64), (64, 16)] {
         let staged = stage_resize(&cluster(4, from, 3), q(to)).unwrap();
         let shown = plan(&staged).unwrap();
@@ -128,9 +126,8 @@ fn a_plan_shows_what_a_resize_moves() {
     }
 }
 
-/// Lost without it: an operator who gives up gets fewer partitions all the same, or no way back.
 #[test]
-fn fewer_partitions_can_be_given_up() {
+fn pending_shrink_can_be_cancelled() {
     let mut ring = resize(&cluster(5, 64, 3), 16);
     let first = *ring.moves.keys().next().unwrap();
     moves::complete(&mut ring, first);
@@ -141,9 +138,8 @@ fn fewer_partitions_can_be_given_up() {
     is_balanced(&moved(resize(&given_up, 128)), 5);
 }
 
-/// Lost without it: a request that cannot be changes something, or is refused with a word that misleads.
 #[test]
-fn what_cannot_be_is_refused() {
+fn invalid_resize_is_rejected() {
     let ring = cluster(3, 16, 3);
     let word = |ring: &Ring, partitions| {
         let staged = stage_resize(ring, q(partitions));
@@ -153,10 +149,10 @@ fn what_cannot_be_is_refused() {
     let mut down = ring.clone();
     down.members.get_mut(&node(2)).unwrap().status = Status::Down;
     assert_eq!(word(&down, 8), Err("not_reachable"));
-    assert!(word(&down, 32).is_ok(), "nothing has to move for more");
+    assert!(word(&down, 32).is_ok(), "growing needs no handoff");
 }
 
-/// Something that operators do.
+/// An operator action or a batch of completed handoffs.
 #[derive(Debug, Clone)]
 enum Act {
     Resize(u16),
@@ -165,7 +161,7 @@ enum Act {
     Remove(usize),
     Weight(usize, u8),
     Cancel,
-    /// So many moves are completed.
+    /// Completes this number of handoffs.
     Move(usize),
 }
 
@@ -184,14 +180,12 @@ fn act() -> impl Strategy<Value = Act> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Lost without it: some order of changes leaves a ring that no node can read, joins partitions of different owners, or never
-    /// comes to an end.
     #[test]
-    fn any_changes_end_with_the_wanted_number(acts in prop::collection::vec(act(), 1..24)) {
+    fn any_change_sequence_reaches_the_requested_partition_count(acts in prop::collection::vec(act(), 1..24)) {
         let mut ring = cluster(4, 16, 3);
         let mut joined = 4;
         for act in acts {
-            // As each draft begins.
+            // Every proposal starts with this step.
             let before = owners(&ring);
             if join(&mut ring) {
                 prop_assert!(owners(&ring) == before);

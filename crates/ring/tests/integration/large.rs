@@ -1,6 +1,8 @@
-//! Very many nodes that join at once: how long they take, and what they send.
+//! Measures the time and traffic needed for many nodes to join concurrently.
 //!
-//!     cargo test --release -p rkv-ring --test integration large:: -- --ignored --nocapture
+//! ```text
+//! cargo test --release -p rkv-ring --test integration large:: -- --ignored --nocapture
+//! ```
 
 mod cost;
 mod network;
@@ -9,7 +11,7 @@ mod transfers;
 
 use simulator::{Large, Options, Outcome};
 
-/// One gigabit.
+/// One gigabit per second.
 const LINK_BYTES_PER_S: u64 = 125_000_000;
 
 fn join(nodes: usize, partitions: u16, within_ms: u64) -> Outcome {
@@ -22,8 +24,8 @@ fn join(nodes: usize, partitions: u16, within_ms: u64) -> Outcome {
     Large::new(options).join_at_once(within_ms).unwrap()
 }
 
-/// Lost without it: each epoch sends the whole ring to everybody, or the lists of all members are read at each event, and a large
-/// cluster chokes on its own membership.
+/// Verifies that an epoch sends each member only a fraction of the ring, and that a large cluster
+/// settles in time.
 #[test]
 fn hundreds_of_nodes_join_at_once() {
     let outcome = join(200, 1_024, 20_000);
@@ -35,7 +37,8 @@ fn hundreds_of_nodes_join_at_once() {
     );
 }
 
-/// A table of sizes up to a thousand nodes with all partitions that there may be, and what the largest costs a processor.
+/// Prints a table for clusters of up to 1,000 nodes and 16,384 partitions, and the CPU cost of the
+/// largest ring.
 #[test]
 #[ignore = "takes minutes"]
 fn a_thousand_nodes_join_at_once() {

@@ -1,10 +1,10 @@
-//! Members that agree on rings: each file another promise. One program, since each takes seconds to build.
+//! Membership tests, one guarantee per file. They share one binary to save build time.
 
 mod addresses;
 mod claim;
+mod claimant_liveness;
 mod cluster;
-mod heeded;
-mod namesakes;
+mod duplicate_names;
 mod network;
 mod paxos;
 mod resize;

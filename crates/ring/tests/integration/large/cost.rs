@@ -8,10 +8,10 @@ use std::time::Instant;
 use rkv_ring::plan::{commit, plan};
 use rkv_ring::{Ring, Walk, moves};
 
-/// What was done, and how many milliseconds it took.
+/// An operation and its duration in milliseconds.
 pub(crate) type Cost = (&'static str, f64);
 
-/// What it takes to carry out what `staged` has staged: to plan, write, read and follow it.
+/// Times the planning, commit, encoding, decoding and handoffs of the changes in `staged`.
 pub(crate) fn of(staged: &Ring) -> Vec<Cost> {
     let mut costs = Vec::new();
     timed("plan", &mut costs, || plan(staged));

@@ -1,16 +1,17 @@
-//! A network in which each node sends and receives one message after the other, at a limited rate.
+//! A network model in which each node sends and receives messages sequentially at a limited rate.
 
 use rkv_ring::cluster::{Body, ClusterMessage};
 
-/// What a message takes beside a ring.
+/// Assumed size of a message, excluding any ring.
 const HEAD_BYTES: u64 = 200;
-/// How long a message is on its way, at least and at most; the same between two nodes, since a connection keeps the order.
+/// Minimum and maximum latency. It is constant for each pair of nodes, since a connection preserves
+/// order.
 const LATENCY_US: (u64, u64) = (200, 2_000);
 
 /// All links.
 pub(crate) struct Network {
     bytes_per_s: u64,
-    /// When each node has sent all that it has to, in microseconds.
+    /// The time at which each node's send queue is empty, in microseconds.
     sends_until: Vec<u64>,
     receives_until: Vec<u64>,
     sent: Vec<u64>,
@@ -32,7 +33,7 @@ impl Network {
         }
     }
 
-    /// When a message that leaves at `at_us` has arrived.
+    /// Transmits a message at `at_us` and returns its arrival time.
     pub(crate) fn carry(
         &mut self,
         at_us: u64,
@@ -63,7 +64,7 @@ impl Network {
     }
 }
 
-/// How long the ring in a message is.
+/// Returns the size of the ring in a message.
 fn ring_bytes(body: &Body) -> u64 {
     let ring = match body {
         Body::RingIs(ring) | Body::JoinerStore(ring) | Body::Accept { ring, .. } => Some(ring),

@@ -1,8 +1,8 @@
-//! Many nodes that each run the program's own [`Cluster`] under its own keeper.
+//! Simulates many nodes, each running the real [`Cluster`] state machine and its driver.
 //!
-//! Who is listed, which ring is chosen and when, and what is said for it are the program's. Two things are models: the network, a
-//! data centre in which each node sends and receives at a limited rate, and the moves of copies with little in them. What nodes store
-//! is not simulated: a thousand with all their copies do not fit into one process.
+//! Membership, consensus and their messages are production code. Two parts are modelled: a
+//! data-centre network with rate-limited links, and the handoff of small replicas. Stored data is
+//! not simulated, because the replicas of a thousand nodes do not fit into one process.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,61 +20,61 @@ use rkv_ring::{Addresses, ClusterId, Incarnation, NodeName, PartitionCount, Refu
 use crate::large::network::Network;
 use crate::large::transfers::{self, Transfers};
 
-/// How long each is alone before it asks.
+/// How long each node runs alone before it requests to join.
 const ALONE_MS: u64 = 1_000;
 const TICK_MS: u64 = 200;
-/// How often a node hears by gossip how some others are, and of how many.
+/// The gossip interval, and the number of peers that each round reports on.
 const GOSSIP_MS: u64 = 1_000;
 const GOSSIP_OF: usize = 8;
-/// What saving a ring takes: what depends on it leaves so much later.
+/// Time to save a ring, by which dependent messages are delayed.
 const SAVE_MS: u64 = 5;
-/// How often it is looked whether something has come true.
-const LOOK_MS: u64 = 100;
+/// Interval at which conditions are polled.
+const POLL_MS: u64 = 100;
 
-/// Who joins, and over what.
+/// The parameters of a simulation.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Options {
-    /// All that is random comes from it.
+    /// The seed for all randomness.
     pub(crate) seed: u64,
-    /// How many nodes there are in the end.
+    /// The final number of nodes.
     pub(crate) nodes: usize,
     /// Q.
     pub(crate) partitions: u16,
-    /// What a node sends in a second at most, and what it receives.
+    /// Maximum send rate and maximum receive rate of each node.
     pub(crate) bytes_per_s: u64,
 }
 
-/// How it went. Times are simulated and count from when all asked.
+/// The results of a simulation. Times are simulated and measured from the join requests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outcome {
-    /// When the ring of the node that they join listed all.
+    /// When the first node's ring listed all nodes.
     pub(crate) listed_ms: u64,
     /// When each node routed by a ring in which all are full members.
     pub(crate) members_ms: u64,
-    /// When each node had the same ring, and nothing was to be moved.
+    /// When all nodes had the same ring and no transfer remained.
     pub(crate) settled_ms: u64,
-    /// Rings that were chosen.
+    /// Number of rings chosen.
     pub(crate) epochs: u64,
-    /// Messages about rings.
+    /// Number of membership messages.
     pub(crate) messages: u64,
-    /// Their bytes.
+    /// Their total size.
     pub(crate) bytes: u64,
-    /// What the node that sent the most sent of them.
+    /// Maximum bytes sent by any node.
     pub(crate) most_sent: u64,
-    /// What the node that received the most received.
+    /// Maximum bytes received by any node.
     pub(crate) most_received: u64,
-    /// Copies that were moved.
+    /// Number of replicas transferred.
     pub(crate) moves: u64,
-    /// The longest that a ring document was, encoded.
+    /// The peak size of the encoded ring.
     pub(crate) document: usize,
-    /// How long it is in the end.
+    /// Its final size.
     pub(crate) settled_document: usize,
-    /// The ring that listed all, before the commit.
+    /// The ring with all joins staged, before the commit.
     pub(crate) staged: Option<Arc<Ring>>,
 }
 
-/// What can happen next.
-enum Happening {
+/// A scheduled simulation event.
+enum SimEvent {
     Deliver {
         from: usize,
         to: usize,
@@ -82,14 +82,14 @@ enum Happening {
     },
     Tick(usize),
     Gossip(usize),
-    /// A copy with little in it was sent.
+    /// The transfer of a small replica completed.
     Moved(usize, transfers::Session),
-    /// A node looks again whether it may send a copy.
+    /// A node retries starting its transfers.
     Move(usize),
 }
 
-/// What a node wished for in a step.
-enum Wish {
+/// An output of the driver, recorded during a step.
+enum Output {
     Send(Target, ClusterMessage),
     Adopt(Arc<Ring>),
     Answer(Result<AdminReply, Refusal>),
@@ -97,23 +97,23 @@ enum Wish {
 }
 
 #[derive(Default)]
-struct Wishes(RefCell<Vec<Wish>>);
+struct Outputs(RefCell<Vec<Output>>);
 
-impl Outward for Wishes {
+impl Outward for Outputs {
     fn send(&self, to: Target, message: ClusterMessage) {
-        self.0.borrow_mut().push(Wish::Send(to, message));
+        self.0.borrow_mut().push(Output::Send(to, message));
     }
 
     fn adopt(&self, ring: Arc<Ring>) {
-        self.0.borrow_mut().push(Wish::Adopt(ring));
+        self.0.borrow_mut().push(Output::Adopt(ring));
     }
 
     fn answer(&self, _id: u64, result: Result<AdminReply, Refusal>) {
-        self.0.borrow_mut().push(Wish::Answer(result));
+        self.0.borrow_mut().push(Output::Answer(result));
     }
 
     fn publish(&self, facts: Facts) {
-        self.0.borrow_mut().push(Wish::Publish(facts));
+        self.0.borrow_mut().push(Output::Publish(facts));
     }
 
     fn left(&self) {}
@@ -125,7 +125,7 @@ impl Outward for Wishes {
     fn saved_again(&self) {}
 }
 
-/// A disk that takes everything. That it takes time is told by the effects that follow.
+/// A disk that never fails. Its latency is modelled by delaying the effects that follow a save.
 struct Disk(Arc<std::sync::atomic::AtomicBool>);
 
 impl RingStore for Disk {
@@ -142,25 +142,25 @@ struct Node {
     facts: Facts,
 }
 
-/// Many nodes.
+/// The simulated cluster.
 pub(crate) struct Large {
     options: Options,
     rng: ChaCha8Rng,
     now_us: u64,
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
     queued: u64,
     nodes: Vec<Node>,
     by_name: BTreeMap<NodeName, usize>,
     by_address: BTreeMap<String, usize>,
     network: Network,
     transfers: Transfers,
-    /// Answers to the operator of the first node that were not looked at yet.
+    /// Unprocessed replies to the first node's operator.
     answers: Vec<Result<AdminReply, Refusal>>,
     outcome: Outcome,
 }
 
 impl Large {
-    /// Nodes that each are a cluster of their own.
+    /// Creates the nodes, each as a single-node cluster.
     pub(crate) fn new(options: Options) -> Large {
         let mut large = Large {
             rng: ChaCha8Rng::seed_from_u64(options.seed),
@@ -215,15 +215,17 @@ impl Large {
             has_saved,
         });
         let jitter_us = self.rng.random_range(0..1_000 * TICK_MS);
-        self.push(jitter_us, Happening::Tick(number));
+        self.push(jitter_us, SimEvent::Tick(number));
         let jitter_us = self.rng.random_range(0..1_000 * GOSSIP_MS);
-        self.push(jitter_us, Happening::Gossip(number));
+        self.push(jitter_us, SimEvent::Gossip(number));
     }
 
-    /// All others ask the first at once to be let in, and one plan is committed.
+    /// Joins all other nodes to the first concurrently, commits once and waits for the ring to
+    /// settle.
     ///
     /// # Errors
-    /// What has not come true within `within_ms`.
+    ///
+    /// Fails with the condition that was not reached within `within_ms`.
     pub(crate) fn join_at_once(mut self, within_ms: u64) -> Result<Outcome, String> {
         self.pass(ALONE_MS);
         let began = self.now_ms();
@@ -245,7 +247,7 @@ impl Large {
         self.answers.clear();
         self.commit();
         self.until(until, "all are members", |it| {
-            // Refused: asked again.
+            // Retry a rejected commit.
             if it.answers.drain(..).any(|answer| answer.is_err()) && !it.ring(0).staged.is_empty() {
                 it.commit();
             }
@@ -289,10 +291,10 @@ impl Large {
         self.nodes[node].keeper.machine().ring()
     }
 
-    fn push(&mut self, after_us: u64, happening: Happening) {
+    fn push(&mut self, after_us: u64, sim_event: SimEvent) {
         self.queued += 1;
         self.queue
-            .insert((self.now_us + after_us, self.queued), happening);
+            .insert((self.now_us + after_us, self.queued), sim_event);
     }
 
     fn pass(&mut self, ms: u64) {
@@ -300,9 +302,9 @@ impl Large {
         while let Some(next) = self.queue.first_entry()
             && next.key().0 <= end_us
         {
-            let ((at_us, _), happening) = next.remove_entry();
+            let ((at_us, _), sim_event) = next.remove_entry();
             self.now_us = at_us;
-            self.happen(happening);
+            self.deliver(sim_event);
         }
         self.now_us = end_us;
     }
@@ -317,7 +319,8 @@ impl Large {
             if self.now_ms() >= end_ms {
                 let ring = self.ring(0);
                 return Err(format!(
-                    "not within the time: {what}; epoch {}, {} members, {} partitions are on their way, {} moves were made, {} MB sent",
+                    "timed out waiting until {what}; epoch {}, {} members, {} partitions \
+                     pending, {} transfers completed, {} MB sent",
                     ring.epoch,
                     ring.members.len(),
                     ring.next.len(),
@@ -325,7 +328,7 @@ impl Large {
                     self.network.bytes / 1_000_000
                 ));
             }
-            self.pass(LOOK_MS);
+            self.pass(POLL_MS);
         }
         Ok(())
     }
@@ -335,30 +338,30 @@ impl Large {
         self.step(node, Event::Admin { id, request });
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::Deliver { from, to, message } => {
+    fn deliver(&mut self, sim_event: SimEvent) {
+        match sim_event {
+            SimEvent::Deliver { from, to, message } => {
                 let from = self.nodes[from].name.clone();
                 let message = *message;
                 self.step(to, Event::Message { from, message });
             }
-            Happening::Tick(node) => {
+            SimEvent::Tick(node) => {
                 self.step(node, Event::Tick);
-                self.push(1_000 * TICK_MS, Happening::Tick(node));
+                self.push(1_000 * TICK_MS, SimEvent::Tick(node));
             }
-            Happening::Gossip(node) => {
-                self.hear_some(node);
-                self.push(1_000 * GOSSIP_MS, Happening::Gossip(node));
+            SimEvent::Gossip(node) => {
+                self.gossip(node);
+                self.push(1_000 * GOSSIP_MS, SimEvent::Gossip(node));
             }
-            Happening::Moved(node, session) => self.moved(node, session),
-            Happening::Move(node) => {
-                self.transfers.looks_again(node);
+            SimEvent::Moved(node, session) => self.moved(node, session),
+            SimEvent::Move(node) => {
+                self.transfers.on_retry(node);
                 self.move_copies(node);
             }
         }
     }
 
-    fn hear_some(&mut self, node: usize) {
+    fn gossip(&mut self, node: usize) {
         for _ in 0..GOSSIP_OF {
             let other = self.rng.random_range(0..self.nodes.len());
             if other != node {
@@ -369,20 +372,20 @@ impl Large {
         }
     }
 
-    /// One event at a node, and what becomes of what it wishes for.
+    /// Delivers an event to a node and performs the resulting effects.
     fn step(&mut self, node: usize, event: Event) {
-        let (now_ms, wishes) = (self.now_ms(), Wishes::default());
-        self.nodes[node].keeper.step(now_ms, event, &wishes);
+        let (now_ms, outputs) = (self.now_ms(), Outputs::default());
+        self.nodes[node].keeper.step(now_ms, event, &outputs);
         let has_saved = &self.nodes[node].has_saved;
         let has_saved = has_saved.swap(false, std::sync::atomic::Ordering::Relaxed);
         let after_us = if has_saved { 1_000 * SAVE_MS } else { 0 };
-        for wish in wishes.0.into_inner() {
-            match wish {
-                Wish::Send(to, message) => self.send(node, &to, message, after_us),
-                Wish::Adopt(ring) => self.adopted(node, &ring),
-                Wish::Answer(result) if node == 0 => self.answers.push(result),
-                Wish::Answer(_) => {}
-                Wish::Publish(facts) => self.nodes[node].facts = facts,
+        for output in outputs.0.into_inner() {
+            match output {
+                Output::Send(to, message) => self.send(node, &to, message, after_us),
+                Output::Adopt(ring) => self.adopted(node, &ring),
+                Output::Answer(result) if node == 0 => self.answers.push(result),
+                Output::Answer(_) => {}
+                Output::Publish(facts) => self.nodes[node].facts = facts,
             }
         }
     }
@@ -399,10 +402,7 @@ impl Large {
             .network
             .carry(self.now_us + after_us, (from, to), &message);
         let message = Box::new(message);
-        self.push(
-            at_us - self.now_us,
-            Happening::Deliver { from, to, message },
-        );
+        self.push(at_us - self.now_us, SimEvent::Deliver { from, to, message });
     }
 
     fn adopted(&mut self, node: usize, ring: &Arc<Ring>) {
@@ -414,7 +414,7 @@ impl Large {
         self.move_copies(node);
     }
 
-    /// Begins as many sessions as the node may.
+    /// Starts as many transfers as the node's limits allow.
     fn move_copies(&mut self, node: usize) {
         let ring = self.ring(node).clone();
         let by_name = &self.by_name;
@@ -422,11 +422,11 @@ impl Large {
         for session in begun {
             self.push(
                 1_000 * transfers::SESSION_MS,
-                Happening::Moved(node, session),
+                SimEvent::Moved(node, session),
             );
         }
         if again {
-            self.push(1_000 * transfers::FULL_MS, Happening::Move(node));
+            self.push(1_000 * transfers::FULL_MS, SimEvent::Move(node));
         }
     }
 

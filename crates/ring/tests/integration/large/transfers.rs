@@ -1,6 +1,6 @@
-//! The moves of copies with little in them: how many run at once, and how long one takes.
+//! A model of handoffs of small replicas: their concurrency and duration.
 //!
-//! The limits are the program's. How long a session takes is assumed.
+//! The limits match the product's. The duration of a session is an assumption.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,28 +8,29 @@ use std::sync::Arc;
 use rkv_ring::cluster::Event;
 use rkv_ring::{NodeName, Partition, Ring};
 
-/// From when a source asks its target until it has written down that the target has everything.
+/// Time from the source's first request until it has recorded that the target is complete.
 pub(crate) const SESSION_MS: u64 = 50;
-/// How soon a target is asked again that takes others in.
+/// Retry delay when the target is at its inbound limit.
 pub(crate) const FULL_MS: u64 = 200;
-/// `transfers.limit` as it is by default.
+/// The default of `transfers.limit`.
 const LIMIT: usize = 2;
-/// How many copies with little in them a node sends at once: `SMALL_AT_ONCE` of `rkv-vnode` for each of these.
-const AT_ONCE: usize = LIMIT * 64;
+/// Maximum number of small replicas that a node sends concurrently. `rkv-vnode` allows 64 per unit
+/// of the limit.
+const MAX_CONCURRENT: usize = LIMIT * 64;
 
-/// A session under way.
+/// A transfer in progress.
 pub(crate) struct Session {
     partition: Partition,
     attempt: u32,
     to: usize,
 }
 
-/// What a node has to send.
+/// The outbound transfers of one node.
 #[derive(Default, Clone)]
 struct Source {
-    /// Moves that did not begin, and the attempt of each.
+    /// Handoffs that have not started, with their attempt numbers.
     waiting: BTreeMap<Partition, u32>,
-    /// The attempt that began last in each partition.
+    /// The most recently started attempt in each partition.
     begun: BTreeMap<Partition, u32>,
     running: usize,
     comes_again: bool,
@@ -38,9 +39,9 @@ struct Source {
 /// All sessions.
 pub(crate) struct Transfers {
     sources: Vec<Source>,
-    /// How many copies each node takes in.
+    /// Number of inbound transfers on each node.
     incoming: Vec<usize>,
-    /// The moves of the ring that was adopted last, by source.
+    /// The handoffs of the most recently adopted ring, by source.
     by_source: (Option<Arc<Ring>>, BTreeMap<NodeName, Vec<Partition>>),
     pub(crate) done: u64,
 }
@@ -55,7 +56,7 @@ impl Transfers {
         }
     }
 
-    /// A node has another ring.
+    /// Updates a node's waiting handoffs after it has adopted `ring`.
     pub(crate) fn adopted(&mut self, node: usize, name: &NodeName, ring: &Arc<Ring>) {
         let is_known = |known: &Arc<Ring>| Arc::ptr_eq(known, ring);
         if !self.by_source.0.as_ref().is_some_and(is_known) {
@@ -76,12 +77,12 @@ impl Transfers {
         }
     }
 
-    /// A node looks again, as it was to.
-    pub(crate) fn looks_again(&mut self, node: usize) {
+    /// Records that a node's scheduled retry is running.
+    pub(crate) fn on_retry(&mut self, node: usize) {
         self.sources[node].comes_again = false;
     }
 
-    /// Begins what may begin at `node`; whether it should look again soon.
+    /// Starts the transfers that `node` may start. Also returns whether to schedule a retry.
     pub(crate) fn begin(
         &mut self,
         node: usize,
@@ -92,7 +93,7 @@ impl Transfers {
         let mut begun = Vec::new();
         let mut full = 0;
         for (&partition, &attempt) in &source.waiting {
-            if source.running >= AT_ONCE || full >= AT_ONCE {
+            if source.running >= MAX_CONCURRENT || full >= MAX_CONCURRENT {
                 break;
             }
             let to = number(&ring.moves[&partition].to);
@@ -117,7 +118,7 @@ impl Transfers {
         (begun, again)
     }
 
-    /// A session has ended: what the keeper is told if the ring still lists it.
+    /// Completes a session. Returns the event for the driver if the ring still lists this attempt.
     pub(crate) fn ended(&mut self, node: usize, ring: &Ring, session: Session) -> Option<Event> {
         self.incoming[session.to] -= 1;
         self.sources[node].running -= 1;
@@ -126,13 +127,13 @@ impl Transfers {
             return None;
         }
         self.done += 1;
-        let life = |node: &NodeName| ring.members[node].incarnation;
+        let incarnation_of = |node: &NodeName| ring.members[node].incarnation;
         Some(Event::MoveReady {
             partition: session.partition,
             attempt: session.attempt,
             from: listed.from.clone(),
             to: listed.to.clone(),
-            incarnations: (life(&listed.from), life(&listed.to)),
+            incarnations: (incarnation_of(&listed.from), incarnation_of(&listed.to)),
         })
     }
 }

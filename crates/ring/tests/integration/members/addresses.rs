@@ -1,4 +1,4 @@
-//! The ring tells where members are reached, also after they came back elsewhere.
+//! Tests that the ring tracks members that restart with different addresses.
 
 use crate::members::network::{Network, STORM, name};
 use rkv_ring::cluster::{Event, Fault};
@@ -25,9 +25,8 @@ fn lists(network: &Network, node: &str, addresses: &Addresses) -> bool {
     rings.all(|ring| ring.members[&name(node)].addresses == *addresses)
 }
 
-/// Lost without it: Redis clients are sent to a port where nobody listens any more, for as long as the cluster lives.
 #[test]
-fn a_member_that_came_back_elsewhere_is_listed_there() {
+fn restarted_member_is_listed_with_its_new_addresses() {
     let mut network = Network::of_cluster(&["a", "b", "c"], 1, Fault::None);
     network.run(1_000);
     for node in ["b", "a", "c"] {
@@ -42,46 +41,45 @@ fn a_member_that_came_back_elsewhere_is_listed_there() {
     assert!(network.violations.is_empty(), "{:?}", network.violations);
 }
 
-/// Lost without it: a cluster of one tells its clients the address of its first start for ever.
 #[test]
-fn a_node_alone_lists_itself_where_it_is() {
+fn single_node_updates_its_own_addresses() {
     let mut network = Network::of_singles(&["a"]);
     restart_elsewhere(&mut network, "a", 1);
     let there = elsewhere("a", 1);
     assert!(network.run_until(2_000, |network| lists(network, "a", &there)));
 }
 
-/// Lost without it: a late word of an earlier start, or of another folder under the same name, moves a member away from
-/// where it is.
 #[test]
-fn only_the_latest_start_of_the_listed_life_is_believed() {
+fn addresses_from_old_boots_and_other_incarnations_are_ignored() {
     let mut network = Network::of_cluster(&["a", "b", "c"], 1, Fault::None);
     network.run(1_000);
     restart_elsewhere(&mut network, "b", 1);
     let there = elsewhere("b", 1);
     assert!(network.run_until(5_000, |network| lists(network, "b", &there)));
     let identity = network.nodes[&name("b")].identity.clone();
-    let mut other_life = identity.incarnation;
-    other_life.0 += 1;
+    let mut other_incarnation = identity.incarnation;
+    other_incarnation.0 += 1;
     let earlier = boot::next(0, 0);
     assert!(boot::is_outdated(earlier, identity.boot));
-    for start in [(identity.incarnation, earlier), (other_life, identity.boot)] {
+    for start in [
+        (identity.incarnation, earlier),
+        (other_incarnation, identity.boot),
+    ] {
         for node in ["a", "c"] {
             let told = Event::Addresses {
                 node: name("b"),
                 start,
                 addresses: elsewhere("b", 9),
             };
-            network.happen(&name(node), told);
+            network.deliver(&name(node), told);
         }
         network.run(3_000);
         assert!(lists(&network, "b", &there), "{start:?} was believed");
     }
 }
 
-/// Lost without it: with losses, crashes and claimants that change, some member stays listed where it no longer is.
 #[test]
-fn under_faults_all_are_listed_where_they_are_in_the_end() {
+fn addresses_converge_under_faults() {
     for seed in 0..20 {
         let mut network = Network::of_cluster(&["a", "b", "c", "d", "e"], seed, Fault::None);
         network.faults = STORM;
@@ -90,7 +88,7 @@ fn under_faults_all_are_listed_where_they_are_in_the_end() {
             restart_elsewhere(&mut network, node, round);
             network.run(1_000);
         }
-        network.calm();
+        network.heal();
         let done = network.run_until(60_000, |network| {
             let all = network.nodes.values();
             let mut identities = all.map(|node| &node.identity);

@@ -1,11 +1,12 @@
-//! Tests that claim keeps its five rules: all small clusters of equal nodes, and random larger ones.
+//! Tests the five rules of claim, exhaustively for small clusters of equal nodes and randomly for
+//! larger ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use rkv_ring::{Claimable, NodeName, PartitionCount, Row, claim};
 
-/// A node's name; in name order as in number order.
+/// Returns a node name that sorts in numeric order.
 fn name(i: usize) -> NodeName {
     format!("node{i:03}").into()
 }
@@ -27,7 +28,7 @@ fn distinct(row: &Row) -> BTreeSet<&NodeName> {
     row.iter().collect()
 }
 
-/// Copies that each node holds.
+/// Returns the number of replicas on each node.
 fn copies(rows: &[Row]) -> BTreeMap<&NodeName, usize> {
     let mut copies = BTreeMap::new();
     for node in rows.iter().flat_map(distinct) {
@@ -36,13 +37,13 @@ fn copies(rows: &[Row]) -> BTreeMap<&NodeName, usize> {
     copies
 }
 
-/// Copies that `after` has and `before` lacks.
+/// Returns the number of replicas in `after` that are not in `before`.
 fn moved(before: &[Row], after: &[Row]) -> usize {
     let new = |(b, a): (&Row, &Row)| distinct(a).difference(&distinct(b)).count();
     before.iter().zip(after).map(new).sum()
 }
 
-/// Each node's exact share of copies: by weight, none above one of each partition.
+/// Returns each node's exact weighted share of the replicas, capped at one per partition.
 fn shares(nodes: &[Claimable], q: usize, replicas: usize) -> Vec<f64> {
     let mut full = BTreeSet::new();
     loop {
@@ -79,7 +80,7 @@ fn ceil(share: f64) -> usize {
     (share - 1e-6).ceil() as usize
 }
 
-/// The fewest moves that any rows need in which each node holds its share, rounded down or up.
+/// Returns a lower bound on the transfers needed to give each node its share, rounded down or up.
 fn lower_bound(nodes: &[Claimable], before: &[Row], q: usize, replicas: usize) -> usize {
     let held = copies(before);
     let shares = shares(nodes, q, replicas);
@@ -99,11 +100,12 @@ fn lower_bound(nodes: &[Claimable], before: &[Row], q: usize, replicas: usize) -
     total - kept - kept_by_rounding_up.min(up)
 }
 
-/// (places whose zone stands in the row already, moves): the fewest that rows need that keep rules 1 to 3: a cheapest flow, the long way.
+/// A reference minimum-cost flow solver for small cases. It computes the minimum numbers of
+/// repeated zones and of transfers under rules 1 to 3.
 ///
-/// Nodes of the network: source, rows, (row, zone) pairs, nodes, sink. Only for small cases.
+/// The vertices are the source, the rows, the (row, zone) pairs, the nodes and the sink.
 struct Cheapest {
-    /// To, room, cost; the arc at `i ^ 1` is the way back.
+    /// Head, capacity and cost of each arc. The arc at `i ^ 1` is the reverse of arc `i`.
     arcs: Vec<(usize, usize, i64)>,
     from: Vec<Vec<usize>>,
 }
@@ -160,7 +162,7 @@ impl Cheapest {
         ((all / ZONE) as usize, (all % ZONE) as usize)
     }
 
-    /// Sends one unit along the cheapest way; its cost.
+    /// Sends one unit along the cheapest path and returns its cost.
     fn augment(&mut self, source: usize, sink: usize) -> i64 {
         let mut cost = vec![i64::MAX; self.from.len()];
         let mut by = vec![usize::MAX; self.from.len()];
@@ -186,7 +188,7 @@ impl Cheapest {
     }
 }
 
-/// Rules 1, 2, 4 and 5.
+/// Checks rules 1, 2, 4 and 5.
 fn check(nodes: &[Claimable], before: &[Row], after: &[Row], replicas: usize, zones: bool) {
     let q = after.len();
     for row in after {
@@ -230,9 +232,8 @@ fn partitions(q: usize) -> PartitionCount {
     PartitionCount::new(q as u16).unwrap()
 }
 
-/// Lost without it: a join or a leave in a small cluster could break a rule for some number of nodes and partitions.
 #[test]
-fn equal_nodes_exhaustively() {
+fn rules_hold_for_every_join_and_leave_of_equal_nodes() {
     for replicas in [1, 2, 3, 5] {
         for q in [8, 16, 32, 64, 128, 256] {
             let mut rows = vec![vec![name(1); replicas]; q];
@@ -261,9 +262,8 @@ fn equal_nodes_exhaustively() {
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
-    /// Lost without it: histories and weights that nobody thought of could break a rule.
     #[test]
-    fn histories(replicas in 1usize..=5, log_q in 3u32..=7, steps in prop::collection::vec((1usize..=15, 0.2f64..5.0, any::<bool>()), 1..12)) {
+    fn rules_hold_for_random_weights_and_histories(replicas in 1usize..=5, log_q in 3u32..=7, steps in prop::collection::vec((1usize..=15, 0.2f64..5.0, any::<bool>()), 1..12)) {
         let q = 1 << log_q;
         let mut nodes = vec![node(1, None, 1.0)];
         let mut rows = vec![vec![name(1); replicas]; q];
@@ -281,7 +281,7 @@ proptest! {
     }
 }
 
-/// Places of `rows` whose zone stands in the row already.
+/// Returns the number of replicas that share a zone with an earlier replica of their partition.
 fn zone_repeats(nodes: &[Claimable], rows: &[Row]) -> usize {
     let zone = |name: &NodeName| &nodes.iter().find(|n| n.name == *name).unwrap().zone;
     let repeats = |row: &Row| {
@@ -293,9 +293,8 @@ fn zone_repeats(nodes: &[Claimable], rows: &[Row]) -> usize {
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
-    /// Lost without it: a zone that fails could take copies with it that might have stood elsewhere.
     #[test]
-    fn zones(replicas in 1usize..=4, log_q in 3u32..=5, zones in 1usize..=5, steps in prop::collection::vec((1usize..=15, 0.2f64..5.0, any::<bool>()), 1..12)) {
+    fn replicas_span_as_many_zones_as_possible(replicas in 1usize..=4, log_q in 3u32..=5, zones in 1usize..=5, steps in prop::collection::vec((1usize..=15, 0.2f64..5.0, any::<bool>()), 1..12)) {
         let q = 1 << log_q;
         let mut nodes = vec![node(1, Some(0), 1.0)];
         let mut rows = vec![vec![name(1); replicas]; q];
@@ -310,8 +309,9 @@ proptest! {
             check(&nodes, &rows, &after, replicas, true);
             let (repeats, moves) = Cheapest::moves(&nodes, &rows, q, replicas);
             prop_assert_eq!(zone_repeats(&nodes, &after), repeats, "rule 3");
-            // In which zones nodes are rounded up is decided first, and may cost a copy for each such node and zone: 28 moves
-            // where 21 would do, of six nodes in three zones, is the most that was found.
+            // Rounding is fixed per zone before the search, which can cost one transfer per node
+            // and zone. The worst case found is 28 transfers instead of 21, with six nodes in three
+            // zones.
             let moved = moved(&rows, &after);
             let spare = nodes.len() + zones;
             prop_assert!(moved * 10 <= moves * 11 || moved <= moves + spare, "rule 5: {moved} moves, at least {moves}");
@@ -322,9 +322,8 @@ proptest! {
 
 proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::with_cases(300) })]
-    /// Lost without it: copies would be ordered from and to nodes that are down.
     #[test]
-    fn fixed_nodes_keep_what_they_have(replicas in 1usize..=4, log_q in 3u32..=6, count in 2usize..=9, joins in 0usize..4, leaves in 0usize..3, fixed in prop::collection::btree_set(1usize..9, 1..3)) {
+    fn fixed_nodes_keep_exactly_their_replicas(replicas in 1usize..=4, log_q in 3u32..=6, count in 2usize..=9, joins in 0usize..4, leaves in 0usize..3, fixed in prop::collection::btree_set(1usize..9, 1..3)) {
         let q = 1 << log_q;
         let before = claim(partitions(q), replicas as u8, &equal(count), &vec![vec![name(1); replicas]; q]);
         let mut nodes = equal(count + joins);
@@ -343,9 +342,8 @@ proptest! {
     }
 }
 
-/// Lost without it: claim could become too slow, or break rules, for the largest clusters.
 #[test]
-fn a_thousand_nodes() {
+fn rules_hold_for_a_thousand_nodes() {
     let q = 16384;
     for (zones, weighted) in [(1, false), (1, true), (7, false), (7, true), (1000, true)] {
         let weight = |i: usize| {
@@ -367,10 +365,9 @@ fn a_thousand_nodes() {
     }
 }
 
-/// Lost without it: many partitions on few nodes, where copies reach their place only by way of others, could take
-/// minutes instead of a fraction of a second.
+/// Verifies that claim finishes quickly when replicas can only move through chains of exchanges.
 #[test]
-fn many_partitions_on_few_nodes() {
+fn rules_hold_for_many_partitions_on_few_nodes() {
     let q = 16384;
     let weight = |i: usize| 0.5 + (i * 37 % 100) as f64 / 50.0;
     let mut before = vec![vec![name(0); 3]; q];

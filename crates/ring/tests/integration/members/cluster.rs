@@ -1,4 +1,4 @@
-//! Nodes that join, change and leave a cluster, as conversations.
+//! Scenario tests of nodes that join, change and leave a cluster.
 
 use crate::members::network::{DETECTION_MS, Faults, Network, STORM, identity, name, settled_ring};
 use rkv_ring::cluster::{
@@ -33,7 +33,7 @@ fn plan(network: &mut Network, node: &str) -> Option<Plan> {
     }
 }
 
-/// The members that `node` knows, with their states.
+/// Returns the members in the ring of `node`, with their states.
 fn members(network: &Network, node: &str) -> Vec<(String, Status)> {
     let ring = network.ring(node);
     ring.members
@@ -47,7 +47,7 @@ fn is_settled(network: &Network, node: &str) -> bool {
     ring.moves.is_empty() && ring.next.is_empty() && ring.staged.is_empty()
 }
 
-/// Three nodes, one cluster: `b` and `c` have joined `a`, and all moves are done.
+/// Returns a settled cluster in which `b` and `c` have joined `a`.
 fn three() -> Network {
     let mut network = Network::of_singles(&["a", "b", "c"]);
     for node in ["b", "c"] {
@@ -63,14 +63,13 @@ fn three() -> Network {
     network
 }
 
-/// Lost without it: the main job. Join, look, commit, wait.
 #[test]
 fn three_nodes_become_one_cluster() {
     let mut network = Network::of_singles(&["a", "b", "c"]);
     assert_eq!(network.answer("a", COMMIT), Err(Refusal::NothingPlanned));
     assert!(network.answer("b", join("a")).is_ok());
     assert!(network.answer("c", join("a")).is_ok());
-    // Staged, and nothing else: each is still a cluster of its own.
+    // The joins are only staged, so each node is still a single-node cluster.
     network.run(5_000);
     assert_eq!(network.ring("b").members.len(), 1);
     let joining = Status::Joining;
@@ -105,10 +104,8 @@ fn three_nodes_become_one_cluster() {
     );
 }
 
-/// Lost without it: a handoff that takes no time waits a second for each of its steps; or each move that gets ready
-/// makes an epoch of its own, and all disks sync for it.
 #[test]
-fn an_epoch_waits_for_what_may_get_ready_and_for_nothing_else() {
+fn epochs_are_delayed_only_to_batch_pending_handoffs() {
     for held in [None, Some(Partition(3))] {
         let mut network = Network::of_singles(&["a", "b", "c"]);
         network.held = held;
@@ -118,7 +115,7 @@ fn an_epoch_waits_for_what_may_get_ready_and_for_nothing_else() {
         let staged = network.ring("a").epoch.0;
         let asked = network.now;
         assert!(network.answer("a", COMMIT).is_ok());
-        assert!(network.now - asked < 1_000, "a plan waits for nothing");
+        assert!(network.now - asked < 1_000, "a commit is not delayed");
         network.run(900);
         let settled = ["a", "b", "c"]
             .iter()
@@ -138,21 +135,19 @@ fn an_epoch_waits_for_what_may_get_ready_and_for_nothing_else() {
     }
 }
 
-/// Lost without it: changes could be made at the claimant only, which no operator knows.
 #[test]
-fn any_node_takes_any_request() {
+fn any_node_accepts_admin_requests() {
     let mut network = three();
     assert!(network.answer("c", leave("b")).is_ok());
-    // Whoever asked sees it at once.
+    // The node that received the request already has the resulting ring.
     assert!(!network.ring("c").staged.is_empty());
     assert!(plan(&mut network, "b").is_some());
     assert!(network.answer("b", AdminRequest::Clear).is_ok());
     assert_eq!(plan(&mut network, "a"), None);
 }
 
-/// Lost without it: a flush that a node does not hear of, one that takes a later one back, or one that waits for a plan.
 #[test]
-fn a_flush_raises_the_floor_in_one_epoch_and_no_other_lowers_it() {
+fn flush_raises_watermark_in_one_epoch_and_never_lowers_it() {
     let mut network = three();
     let flush = |floor| AdminRequest::Flush { keyspace: 0, floor };
     let before = network.ring("c").epoch;
@@ -185,9 +180,8 @@ fn create(name: &str) -> AdminRequest {
     })
 }
 
-/// Lost without it: a keyspace is there on some nodes only, or its number names another one after it was dropped.
 #[test]
-fn keyspaces_are_the_same_everywhere() {
+fn keyspace_changes_reach_all_nodes() {
     let mut network = three();
     assert!(network.answer("c", create("orders")).is_ok());
     let taken = network.answer("b", create("orders"));
@@ -205,9 +199,8 @@ fn keyspaces_are_the_same_everywhere() {
     assert_eq!(network.violations, Vec::<String>::new());
 }
 
-/// Lost without it: a member that runs the version before reads a ring of which it forgets a part, and has no voice any more.
 #[test]
-fn no_keyspace_is_written_that_a_member_cannot_read() {
+fn keyspace_change_is_rejected_while_a_member_is_too_old() {
     let mut network = three();
     network.old.insert(name("b"));
     network.run(2_000);
@@ -233,9 +226,8 @@ fn no_keyspace_is_written_that_a_member_cannot_read() {
     assert_eq!(network.ring("c").version(), WITH_COLLECTIONS);
 }
 
-/// Lost without it: one node goes on with transfers that another holds, or a later claimant forgets that they are held.
 #[test]
-fn what_holds_for_transfers_is_the_same_everywhere_and_outlives_its_claimant() {
+fn handoff_settings_reach_all_nodes_and_survive_claimant_failure() {
     let mut network = three();
     let change = AdminRequest::Handoff;
     assert!(network.ring("b").handoff.is_default());
@@ -264,9 +256,9 @@ fn what_holds_for_transfers_is_the_same_everywhere_and_outlives_its_claimant() {
     assert_eq!((resumed.paused, resumed.limit), (false, Some(3)));
 }
 
-/// Lost without it: a node that starts with the ring of a version before floors finds that nobody's digest is its own.
+/// Verifies that rings written by older releases keep their digests.
 #[test]
-fn a_ring_without_floors_is_written_as_it_was() {
+fn default_keyspaces_and_handoff_settings_are_not_encoded() {
     let network = three();
     let mut ring = rkv_ring::Ring::clone(network.ring("a"));
     let has = |bytes: &[u8], field: &[u8]| bytes.windows(field.len()).any(|part| part == field);
@@ -278,9 +270,8 @@ fn a_ring_without_floors_is_written_as_it_was() {
     assert_eq!(rkv_ring::Ring::decode(&bytes).unwrap(), ring);
 }
 
-/// Lost without it: a node could never be taken out of service.
 #[test]
-fn a_member_leaves_the_claimant_too() {
+fn any_member_including_the_claimant_can_leave() {
     for gone in ["a", "b"] {
         let mut network = three();
         assert!(network.answer("c", leave(gone)).is_ok());
@@ -290,7 +281,7 @@ fn a_member_leaves_the_claimant_too() {
         assert!(left, "{gone}: {:?}", members(&network, "c"));
         network.run(2_000);
         assert_eq!(members(&network, "c").len(), 2);
-        // It stays out, also after a restart.
+        // It remains removed after a restart.
         network.start(&name(gone));
         network.nodes.get_mut(&name(gone)).unwrap().left = false;
         network.run(1_000);
@@ -299,12 +290,10 @@ fn a_member_leaves_the_claimant_too() {
     }
 }
 
-/// Lost without it: each member that dies on its way out keeps its vote for ever, until those who stay are no majority and
-/// nothing can be changed any more.
 #[test]
-fn lost_members_on_their_way_out_do_not_keep_their_votes() {
+fn failed_exiting_members_are_removed_after_timeout() {
     let mut network = Network::of_cluster(&["a", "b", "c", "d", "e"], 1, Fault::None);
-    network.swallow.push("Report(Drained");
+    network.dropped_messages.push("Report(Drained");
     for node in ["e", "d", "c"] {
         assert!(network.answer("a", leave(node)).is_ok());
         assert!(network.answer("a", COMMIT).is_ok());
@@ -312,7 +301,10 @@ fn lost_members_on_their_way_out_do_not_keep_their_votes() {
         assert!(network.run_until(60_000, exits), "{:?}", network.ring("a"));
         network.crash(&name(node));
         let is_out = |n: &Network| !n.ring("a").members.contains_key(&name(node));
-        assert!(!network.run_until(20_000, is_out), "it may be back at once");
+        assert!(
+            !network.run_until(20_000, is_out),
+            "removed before the timeout"
+        );
         assert!(
             network.run_until(20_000, is_out),
             "{node} is still waited for"
@@ -322,18 +314,17 @@ fn lost_members_on_their_way_out_do_not_keep_their_votes() {
     let lives = network.ring("a").removed.iter().map(|r| &r.node);
     assert!(
         lives.eq(&["e", "d", "c"].map(name)),
-        "what they hold is not taken back"
+        "they must be recorded as removed"
     );
-    // It did not hand off all that it held: it does so now, and ends.
-    network.swallow.clear();
+    // It had not finished its handoff, so it does so now and exits.
+    network.dropped_messages.clear();
     network.start(&name("e"));
     assert!(network.run_until(5_000, |n| n.nodes[&name("e")].left));
     assert_eq!(network.violations, Vec::<String>::new());
 }
 
-/// Lost without it: an operator could carry out something else than what was shown.
 #[test]
-fn a_stale_plan_is_refused() {
+fn commit_of_stale_plan_is_rejected() {
     let mut network = three();
     assert!(network.answer("a", leave("b")).is_ok());
     let seen = plan(&mut network, "a").unwrap().id;
@@ -354,9 +345,8 @@ fn a_stale_plan_is_refused() {
     assert_eq!(network.ring("a").epoch, epoch);
 }
 
-/// Lost without it: clusters that cannot be one would be made one.
 #[test]
-fn what_does_not_fit_does_not_join() {
+fn incompatible_joins_are_rejected() {
     let mut network = three();
     network.add_single("d", 32);
     network.add_single("e", 16);
@@ -382,17 +372,17 @@ fn what_does_not_fit_does_not_join() {
         }
     );
 
-    // A second b, of another life, asks the claimant.
-    let mut twin = identity("f");
-    twin.name = name("b");
+    // Another incarnation named b sends a join request to the claimant.
+    let mut duplicate = identity("f");
+    duplicate.name = name("b");
     let q = network.ring("a").partitions;
-    let stored = Stored::found(&twin, ClusterId(9), "test", q, 3);
-    let mut twin = Cluster::new(twin, stored, Config::default(), 0);
+    let stored = Stored::found(&duplicate, ClusterId(9), "test", q, 3);
+    let mut duplicate = Cluster::new(duplicate, stored, Config::default(), 0);
     let request = join("a");
     let [Effect::Send { message, .. }] =
-        &effects_of(&mut twin, 0, Event::Admin { id: 1, request })[..]
+        &effects_of(&mut duplicate, 0, Event::Admin { id: 1, request })[..]
     else {
-        panic!("it asks");
+        panic!("expected a join request");
     };
     let mut claimant = machine("a");
     let (from, message) = (name("b"), message.clone());
@@ -406,9 +396,8 @@ fn what_does_not_fit_does_not_join() {
     }
 }
 
-/// Lost without it: who got the secret wrong would be told that nobody answers, and look at the network.
 #[test]
-fn who_is_turned_away_hears_why() {
+fn join_fails_with_reason_of_rejected_connection() {
     let identity = identity("d");
     let q = settled_ring(&["a"], 16).partitions;
     let stored = Stored::found(&identity, ClusterId(9), "test", q, 3);
@@ -432,13 +421,12 @@ fn who_is_turned_away_hears_why() {
     assert!(!answers(&once_more), "{once_more:?}");
 }
 
-/// Lost without it: a node that nobody wants would wait for ever, or be lost to its own cluster.
 #[test]
-fn a_cleared_joiner_goes_on_by_itself() {
+fn cleared_joiner_remains_a_single_node_cluster() {
     let mut network = Network::of_singles(&["a", "b"]);
     assert!(network.answer("b", join("a")).is_ok());
     assert!(network.nodes[&name("b")].disk.joining.is_some());
-    // It may be down meanwhile.
+    // The joiner may be down when the join is cleared.
     network.crash(&name("b"));
     assert!(network.answer("a", AdminRequest::Clear).is_ok());
     network.start(&name("b"));
@@ -448,16 +436,15 @@ fn a_cleared_joiner_goes_on_by_itself() {
     assert!(network.answer("b", join("a")).is_ok(), "and may ask again");
 }
 
-/// Lost without it: a ring could need the vote of a node that never saw it.
 #[test]
-fn a_joiner_that_dies_before_storing_is_not_listed() {
+fn joiner_is_not_listed_until_it_has_stored_the_proposal() {
     let mut network = Network::of_singles(&["a", "b"]);
-    network.swallow.push("JoinerStored");
+    network.dropped_messages.push("JoinerStored");
     let answer = network.answer("b", join("a"));
     assert_eq!(answer, Err(Refusal::NotReachable { node: name("b") }));
     assert_eq!(network.ring("a").members.len(), 1);
 
-    network.swallow.clear();
+    network.dropped_messages.clear();
     assert!(network.answer("b", join("a")).is_ok());
     network.crash(&name("b"));
     let answer = network.answer("a", COMMIT);
@@ -472,17 +459,16 @@ fn a_joiner_that_dies_before_storing_is_not_listed() {
     assert_eq!(network.ring("b").members.len(), 2);
 }
 
-/// Lost without it: a joiner could turn away from a ring that is about to be decided.
 #[test]
-fn an_undecided_join_is_not_forgotten() {
+fn undecided_join_survives_restart() {
     let mut network = Network::of_singles(&["a", "b"]);
-    network.swallow.push("JoinerStored");
+    network.dropped_messages.push("JoinerStored");
     network.ask("b", join("a"));
     let joining = |n: &Network| n.nodes[&name("b")].disk.joining.clone();
     assert!(network.run_until(2_000, |n| joining(n).is_some()));
     network.crash(&name("b"));
     network.start(&name("b"));
-    // It sees the ring before the one that it has stored, which does not list it.
+    // It pulls the parent of its stored proposal, which does not list it.
     network.run(1_000);
     assert_eq!(
         joining(&network).map(|joining| joining.listed),
@@ -490,31 +476,29 @@ fn an_undecided_join_is_not_forgotten() {
     );
 }
 
-/// Lost without it: a joiner that misses the news of its own membership would stay outside for ever.
 #[test]
-fn a_joiner_learns_late_that_it_is_in() {
+fn joiner_that_misses_the_announcement_pulls_the_ring() {
     let mut network = Network::of_singles(&["a", "b"]);
     assert!(network.answer("b", join("a")).is_ok());
-    network.swallow.push("Chosen");
+    network.dropped_messages.push("Chosen");
     assert!(network.answer("a", COMMIT).is_ok());
     network.crash(&name("b"));
     network.run(3_000);
-    network.swallow.clear();
+    network.dropped_messages.clear();
     network.start(&name("b"));
     let is_in = network.run_until(5_000, |n| n.ring("b").members.len() == 2);
     assert!(is_in);
     assert_eq!(network.violations, Vec::<String>::new());
 }
 
-/// Lost without it: a commit would be lost with the claimant.
 #[test]
-fn a_staged_plan_outlives_its_claimant() {
+fn staged_plan_survives_claimant_failure() {
     let mut network = three();
     assert!(network.answer("a", leave("b")).is_ok());
     let seen = plan(&mut network, "a").unwrap().id;
     network.run(1_000);
     network.crash(&name("a"));
-    // Asked before anybody has noticed, and again when somebody took over.
+    // Send one request before the failure is detected, and another after the takeover.
     let early = network.ask("c", AdminRequest::Clear);
     network.run(4 * DETECTION_MS);
     assert_eq!(network.answers[&early], Err(Refusal::NoMajority));
@@ -528,9 +512,8 @@ fn a_staged_plan_outlives_its_claimant() {
     assert_eq!(network.violations, Vec::<String>::new());
 }
 
-/// Lost without it: joins, leaves and commits that cross each other would leave a node between two clusters.
 #[test]
-fn crossing_joins_under_faults_end_in_whole_clusters() {
+fn concurrent_joins_under_faults_yield_consistent_clusters() {
     const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
     let mut joined = 0;
     for seed in 0..40 {
@@ -538,7 +521,7 @@ fn crossing_joins_under_faults_end_in_whole_clusters() {
         for node in NODES {
             network.add_single(node, 16);
         }
-        network.hasten();
+        network.shorten_timeouts();
         network.faults = Faults {
             crash: 0.01,
             ..STORM
@@ -555,7 +538,7 @@ fn crossing_joins_under_faults_end_in_whole_clusters() {
             };
             network.ask(node, request);
         }
-        network.calm();
+        network.heal();
         network.run(60_000);
         assert_eq!(network.violations, Vec::<String>::new(), "seed {seed}");
         for (node, state) in network.nodes.iter().filter(|(_, state)| !state.left) {
@@ -567,7 +550,7 @@ fn crossing_joins_under_faults_end_in_whole_clusters() {
                 "seed {seed}: {node} has the last ring"
             );
             joined += usize::from(ring.members.len() > 1);
-            // Whoever has a voice in a cluster is there, and nowhere else.
+            // Every voting member has adopted this cluster's ring.
             for (other, member) in ring.members.iter().filter(|(_, m)| m.status.votes()) {
                 let there = &network.nodes[other];
                 assert_eq!(there.identity.incarnation, member.incarnation);
@@ -579,12 +562,11 @@ fn crossing_joins_under_faults_end_in_whole_clusters() {
             );
         }
     }
-    assert!(joined > 40, "the joins were real: {joined}");
+    assert!(joined > 40, "too few joins succeeded: {joined}");
 }
 
-/// Lost without it: a node that died could not be taken out by those who are left, or would vote on when it is back.
 #[test]
-fn a_dead_member_is_removed_and_ends_when_it_is_back() {
+fn removed_member_exits_after_restart() {
     let mut network = three();
     network.crash(&name("b"));
     network.run(2 * DETECTION_MS);
@@ -595,13 +577,12 @@ fn a_dead_member_is_removed_and_ends_when_it_is_back() {
     network.run_until(20_000, |n| is_settled(n, "a") && is_settled(n, "c"));
     network.start(&name("b"));
     let ended = network.run_until(60_000, |n| n.nodes[&name("b")].left);
-    assert!(ended, "it learns that it is no member");
+    assert!(ended, "it learns of its removal");
     assert_eq!(network.violations, [""; 0]);
 }
 
-/// Lost without it: a node marked down would stay so, or one that is up could be.
 #[test]
-fn a_member_is_marked_down_and_is_back_by_itself() {
+fn member_marked_down_becomes_valid_after_restart() {
     let mut network = three();
     let node = name("b");
     let down = AdminRequest::Down { node: node.clone() };
@@ -617,9 +598,8 @@ fn a_member_is_marked_down_and_is_back_by_itself() {
     assert!(back && network.violations.is_empty());
 }
 
-/// Lost without it: the only way out of a lost majority would lose what was held, or be open to two sides at once.
 #[test]
-fn survivors_go_on_without_a_lost_majority() {
+fn survivors_recover_from_lost_majority() {
     let nodes = ["a", "b", "c", "d", "e"];
     let mut network = Network::of_cluster(&nodes, 1, Fault::None);
     let without = vec![name("c"), name("d"), name("e")];
@@ -651,9 +631,8 @@ fn survivors_go_on_without_a_lost_majority() {
     assert_eq!(network.violations, [""; 0]);
 }
 
-/// Lost without it: who lost a disk would have to take another name, or be two.
 #[test]
-fn a_member_rejoins_with_an_empty_folder() {
+fn member_rejoins_with_empty_data_directory() {
     let mut network = three();
     let rows = network.ring("a").rows.clone();
     network.crash(&name("b"));
@@ -669,8 +648,11 @@ fn a_member_rejoins_with_an_empty_folder() {
     assert!(network.answer("a", COMMIT).is_ok());
     let same = |n: &Network| n.ring("b").id() == n.ring("a").id();
     assert!(network.run_until(20_000, same));
-    let life = network.nodes[&name("b")].identity.incarnation;
-    assert_eq!(network.ring("a").members[&name("b")].incarnation, life);
+    let incarnation = network.nodes[&name("b")].identity.incarnation;
+    assert_eq!(
+        network.ring("a").members[&name("b")].incarnation,
+        incarnation
+    );
     assert_eq!(network.ring("a").rows, rows);
     assert_eq!(network.violations, [""; 0]);
 }
@@ -684,7 +666,7 @@ fn lone() -> Cluster {
     machine("b")
 }
 
-fn said_by(node: &str, boot: u64, body: Body) -> Event {
+fn message_from(node: &str, boot: u64, body: Body) -> Event {
     let identity = identity(node);
     Event::Message {
         from: identity.name,
@@ -736,14 +718,13 @@ fn warnings(effects: &[Effect]) -> usize {
         .count()
 }
 
-/// Lost without it: gossip, which anybody may garble, would decide something.
 #[test]
-fn facts_only_make_a_member_pull() {
+fn gossip_triggers_pulls_but_never_changes_the_ring() {
     let mut machine = lone();
     assert_eq!(pulls(&effects_of(&mut machine, 0, facts_of("a", 3, 9))), 1);
     assert_eq!(machine.highest_heard_epoch(), Epoch(9));
     assert_eq!(machine.ring().epoch, Epoch(1));
-    // Not at once again, but again.
+    // The pull is retried, but not immediately.
     assert_eq!(pulls(&effects_of(&mut machine, 10, Event::Tick)), 0);
     assert_eq!(pulls(&effects_of(&mut machine, 1_000, Event::Tick)), 1);
 
@@ -751,7 +732,7 @@ fn facts_only_make_a_member_pull() {
     for event in [facts_of("x", 1, 9), facts_of("b", 1, 9)] {
         assert_eq!(effects_of(&mut machine, 0, event), []);
     }
-    // Another ring of the present epoch: said, and not believed.
+    // A different digest for the current epoch causes only a warning.
     let effects = effects_of(&mut machine, 0, facts_of("a", 1, 1));
     assert_eq!((warnings(&effects), effects.len()), (1, 1));
 }
@@ -765,7 +746,7 @@ fn after(ring: &Ring) -> Ring {
     }
 }
 
-/// The ring that `ring` becomes when `b` is removed by force at `at_ms`, and `a` gets its places.
+/// Returns the next ring, with `b` force-removed at `at_ms` and its positions given to `a`.
 fn without_b(ring: &Ring, at_ms: u64) -> Ring {
     let mut next = after(ring);
     next.members.remove(&name("b"));
@@ -781,9 +762,8 @@ fn without_b(ring: &Ring, at_ms: u64) -> Ring {
     next
 }
 
-/// Lost without it: who was removed offers what it holds to owners that are none any more, for hours.
 #[test]
-fn who_was_removed_hands_off_by_the_latest_ring() {
+fn removed_node_keeps_adopting_rings_for_its_handoff() {
     let mut machine = lone();
     let removed = without_b(machine.ring(), 1);
     let later = after(&removed);
@@ -795,7 +775,7 @@ fn who_was_removed_hands_off_by_the_latest_ring() {
     replaced.members.insert(name("b"), another);
     let mut hear = |ring: &Ring| {
         let body = Body::RingIs(EncodedRing::of(ring));
-        effects_of(&mut machine, 10, said_by("a", 1, body))
+        effects_of(&mut machine, 10, message_from("a", 1, body))
     };
     for ring in [removed, later] {
         let effects = hear(&ring);
@@ -803,12 +783,11 @@ fn who_was_removed_hands_off_by_the_latest_ring() {
         assert!(effects.iter().any(adopted), "{effects:?}");
         assert!(!effects.contains(&Effect::Left));
     }
-    assert!(hear(&replaced).contains(&Effect::Left), "another is b now");
+    assert!(hear(&replaced).contains(&Effect::Left), "b was replaced");
 }
 
-/// Lost without it: a disk restored from a backup would vote again on what it has forgotten.
 #[test]
-fn an_older_boot_is_not_heard() {
+fn messages_with_outdated_boot_id_are_rejected() {
     let mut machine = lone();
     effects_of(&mut machine, 0, facts_of("a", 5, 1));
     let effects = effects_of(&mut machine, 1, facts_of("a", 4, 9));
@@ -827,15 +806,16 @@ fn an_older_boot_is_not_heard() {
         lineage: 0,
         have: Epoch(0),
     };
-    let effects = effects_of(&mut machine, 2, said_by("a", 4, pull.clone()));
+    let effects = effects_of(&mut machine, 2, message_from("a", 4, pull.clone()));
     assert!(effects.len() == 1 && told(&effects), "{effects:?}");
-    assert_eq!(effects_of(&mut machine, 3, said_by("a", 5, pull)).len(), 1);
+    assert_eq!(
+        effects_of(&mut machine, 3, message_from("a", 5, pull)).len(),
+        1
+    );
 }
 
-/// Lost without it: a node whose disk was put back to an older state would answer from it, and vote on what it has forgotten; or an
-/// operator has to throw away what it holds.
 #[test]
-fn a_node_on_an_older_state_of_its_disk_returns_with_a_new_incarnation() {
+fn rolled_back_node_rejoins_with_new_incarnation() {
     let mut network = three();
     let node = &network.nodes[&name("b")];
     let (old, old_boot) = (node.disk.clone(), node.identity.boot);
@@ -849,11 +829,11 @@ fn a_node_on_an_older_state_of_its_disk_returns_with_a_new_incarnation() {
     node.disk = old;
     node.identity.boot = old_boot;
     network.start(&name("b"));
-    let (rows, life) = (network.ring("a").rows.clone(), identity("b").incarnation);
+    let (rows, incarnation) = (network.ring("a").rows.clone(), identity("b").incarnation);
     let is_back = |n: &Network| {
         let now = n.nodes[&name("b")].identity.incarnation;
         let listed = |at: &str| n.ring(at).members[&name("b")].incarnation;
-        now != life && ["a", "b", "c"].into_iter().all(|at| listed(at) == now)
+        now != incarnation && ["a", "b", "c"].into_iter().all(|at| listed(at) == now)
     };
     assert!(network.run_until(20_000, is_back));
     let node = &network.nodes[&name("b")];
@@ -862,14 +842,13 @@ fn a_node_on_an_older_state_of_its_disk_returns_with_a_new_incarnation() {
     assert!(network.ring("a").staged.is_empty());
     let id = network.ring("a").id();
     let leaves = network.answer("b", leave("c"));
-    assert!(leaves.is_ok(), "it is asked like any member: {leaves:?}");
+    assert!(leaves.is_ok(), "it accepts requests again: {leaves:?}");
     assert!(network.run_until(5_000, |n| n.ring("b").id().supersedes(&id)));
     assert_eq!(network.violations, [""; 0]);
 }
 
-/// Lost without it: a folder that was put back to before its join waits for ever for members that do not listen to it.
 #[test]
-fn a_folder_from_before_its_join_is_told_so() {
+fn node_rolled_back_to_before_its_join_stops() {
     let mut network = Network::of_singles(&["a", "b"]);
     let before = network.nodes[&name("b")].disk.clone();
     let boot = network.nodes[&name("b")].identity.boot;
@@ -889,9 +868,8 @@ fn a_folder_from_before_its_join_is_told_so() {
     assert!(network.run_until(20_000, |n| n.nodes[&name("b")].left));
 }
 
-/// Lost without it: what a crash forgets could have been said already.
 #[test]
-fn nothing_is_said_before_it_is_on_disk() {
+fn acceptor_persists_before_replying() {
     let mut machine = lone();
     let ring = settled_ring(&["a", "b", "c"], 16);
     let decree = rkv_ring::Decree::after(&ring);
@@ -903,12 +881,12 @@ fn nothing_is_said_before_it_is_on_disk() {
         decree,
         ballot: ballot.clone(),
     };
-    let effects = effects_of(&mut machine, 0, said_by("c", 1, prepare.clone()));
+    let effects = effects_of(&mut machine, 0, message_from("c", 1, prepare.clone()));
     match effects.as_slice() {
         [Effect::Persist(stored), Effect::Send { message, .. }] => {
             assert_eq!(stored.acceptor.promised, Some(ballot.clone()));
             assert!(matches!(message.body, Body::Promise { .. }));
-            // And a restart keeps it.
+            // The promise survives a restart.
             let mut again = Cluster::new(identity("b"), stored.clone(), Config::default(), 0);
             let lower = Body::Prepare {
                 decree,
@@ -917,7 +895,7 @@ fn nothing_is_said_before_it_is_on_disk() {
                     proposer: name("a"),
                 },
             };
-            let effects = effects_of(&mut again, 0, said_by("a", 1, lower));
+            let effects = effects_of(&mut again, 0, message_from("a", 1, lower));
             let [Effect::Send { message, .. }] = effects.as_slice() else {
                 panic!("{effects:?}");
             };
@@ -933,7 +911,7 @@ fn nothing_is_said_before_it_is_on_disk() {
         ballot,
         ring: EncodedRing::of(&next),
     };
-    let effects = effects_of(&mut lone(), 0, said_by("c", 1, accept));
+    let effects = effects_of(&mut lone(), 0, message_from("c", 1, accept));
     match effects.as_slice() {
         [Effect::Persist(stored), Effect::Send { message, .. }] => {
             let accepted = stored.acceptor.accepted.as_ref().unwrap();
@@ -942,17 +920,19 @@ fn nothing_is_said_before_it_is_on_disk() {
         }
         other => panic!("{other:?}"),
     }
-    // Nobody proposes in another's name, and a stranger not at all.
+    // Ballots in another member's name, and ballots from non-members, are ignored.
     assert_eq!(
-        effects_of(&mut lone(), 0, said_by("a", 1, prepare.clone())),
+        effects_of(&mut lone(), 0, message_from("a", 1, prepare.clone())),
         []
     );
-    assert_eq!(effects_of(&mut lone(), 0, said_by("x", 1, prepare)), []);
+    assert_eq!(
+        effects_of(&mut lone(), 0, message_from("x", 1, prepare)),
+        []
+    );
 }
 
-/// Lost without it: two proposers would chase each other, and neither would get anything decided.
 #[test]
-fn who_meets_a_higher_ballot_stands_down() {
+fn proposer_backs_off_after_higher_ballot() {
     let mut claimant = machine("a");
     let ring = claimant.ring().clone();
     let prepare = Body::Prepare {
@@ -962,10 +942,10 @@ fn who_meets_a_higher_ballot_stands_down() {
             proposer: name("b"),
         },
     };
-    effects_of(&mut claimant, 0, said_by("b", 1, prepare));
+    effects_of(&mut claimant, 0, message_from("b", 1, prepare));
     let request = leave("c");
     let effects = effects_of(&mut claimant, 10, Event::Admin { id: 1, request });
-    assert_eq!(effects, [], "it keeps still");
+    assert_eq!(effects, [], "it backs off");
     assert_eq!(effects_of(&mut claimant, DETECTION_MS - 1, Event::Tick), []);
     let effects = effects_of(&mut claimant, DETECTION_MS, Event::Tick);
     let rounds: Vec<u64> = effects

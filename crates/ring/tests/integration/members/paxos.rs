@@ -1,4 +1,4 @@
-//! Tests that at most one ring is chosen for each epoch, and that one is chosen in the end.
+//! Tests that at most one ring is chosen per epoch, and that one is eventually chosen.
 
 use crate::members::network::{DETECTION_MS, Network, STORM, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
@@ -6,7 +6,7 @@ use rkv_ring::{Epoch, NodeName, Refusal};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
-/// Members that are up and were not let go.
+/// Returns the nodes that are up and have not left.
 fn members(network: &Network) -> Vec<NodeName> {
     let here = network
         .nodes
@@ -15,11 +15,11 @@ fn members(network: &Network) -> Vec<NodeName> {
     here.map(|(node, _)| node.clone()).collect()
 }
 
-/// Half a minute in which everything goes wrong while operators ask for changes.
+/// Runs half a minute of heavy faults while operators request changes.
 fn storm(seed: u64, fault: Fault) -> Network {
     let size = 1 + seed as usize % NAMES.len();
     let mut network = Network::of_cluster(&NAMES[..size], seed, fault);
-    network.hasten();
+    network.shorten_timeouts();
     network.faults = STORM;
     for _ in 0..100 {
         network.run(300);
@@ -39,19 +39,18 @@ fn storm(seed: u64, fault: Fault) -> Network {
     network
 }
 
-/// Lost without it: two rings for one epoch mean two owners for one copy, each sure of itself.
 #[test]
-fn a_storm_never_yields_two_rings_and_ends_in_progress() {
+fn faults_never_yield_two_rings_and_progress_resumes() {
     let mut epochs = 0;
     for seed in 0..150 {
         let mut network = storm(seed, Fault::None);
-        network.calm();
+        network.heal();
         network.run(12 * DETECTION_MS);
         assert_eq!(network.violations, Vec::<String>::new(), "seed {seed}");
         epochs += network.chosen.len() - 1;
 
         let members = members(&network);
-        assert!(!members.is_empty(), "seed {seed}: somebody is left");
+        assert!(!members.is_empty(), "seed {seed}: no member is left");
         for node in &members {
             let answer = network.answer(node.as_str(), AdminRequest::Clear);
             let no_majority = matches!(answer, Err(Refusal::NoMajority));
@@ -71,12 +70,11 @@ fn a_storm_never_yields_two_rings_and_ends_in_progress() {
         );
         assert_eq!(network.violations, Vec::<String>::new(), "seed {seed}");
     }
-    assert!(epochs > 150, "the storms were real: {epochs} epochs");
+    assert!(epochs > 150, "too few rings were chosen: {epochs} epochs");
 }
 
-/// Lost without it: the test above could be blind.
 #[test]
-fn a_promise_that_is_not_persisted_is_noticed() {
+fn checker_detects_unpersisted_promises() {
     let caught = (0..2_000).find(|&seed| {
         let network = storm(seed, Fault::PromiseNotPersisted);
         !network.violations.is_empty()
@@ -84,9 +82,8 @@ fn a_promise_that_is_not_persisted_is_noticed() {
     assert!(caught.is_some(), "no seed noticed it");
 }
 
-/// Lost without it: one dead claimant would end all changes of membership.
 #[test]
-fn a_dead_claimant_is_replaced() {
+fn failed_claimant_is_replaced() {
     for seed in 0..20 {
         let mut network = Network::of_cluster(&["a", "b", "c"], seed, Fault::None);
         network.run(1_000);
@@ -105,16 +102,15 @@ fn a_dead_claimant_is_replaced() {
         assert_eq!(
             network.ring("a").epoch,
             Epoch(2),
-            "seed {seed}: and keeps the peace"
+            "seed {seed}: it does not take the role back"
         );
     }
 }
 
-/// Lost without it: what an operator was told is done would be unknown to all others until the next change.
 #[test]
-fn an_accepted_ring_is_not_left_hanging() {
+fn accepted_ring_is_completed_by_another_member() {
     let mut network = Network::of_cluster(&["a", "b", "c"], 1, Fault::None);
-    network.swallow.push("Chosen");
+    network.dropped_messages.push("Chosen");
     network.crash(&name("a"));
     assert!(network.run_until(8 * DETECTION_MS, |n| n.ring("b").epoch == Epoch(2)));
     network.crash(&name("b"));
@@ -123,7 +119,7 @@ fn an_accepted_ring_is_not_left_hanging() {
         Epoch(1),
         "it has accepted, and knows no more"
     );
-    network.swallow.clear();
+    network.dropped_messages.clear();
     network.start(&name("a"));
     let finished = network.run_until(8 * DETECTION_MS, |n| {
         n.chosen.len() > 1 && n.ring("a").epoch >= Epoch(2) && n.ring("c").epoch >= Epoch(2)
@@ -132,9 +128,8 @@ fn an_accepted_ring_is_not_left_hanging() {
     assert_eq!(network.violations, Vec::<String>::new());
 }
 
-/// Lost without it: half of a split cluster would go on by itself.
 #[test]
-fn a_minority_decides_nothing() {
+fn minority_cannot_choose_a_ring() {
     let mut network = Network::of_cluster(&["a", "b", "c"], 1, Fault::None);
     for other in ["b", "c"] {
         network.cut.insert((name("a"), name(other)));
@@ -145,15 +140,14 @@ fn a_minority_decides_nothing() {
     assert_eq!(network.ring("a").epoch, Epoch(1));
     network.run(4 * DETECTION_MS);
     assert_eq!(network.ring("b").claimant, name("b"));
-    network.calm();
+    network.heal();
     network.run(2 * DETECTION_MS);
     assert_eq!(network.ring("a").claimant, name("b"));
     assert_eq!(network.violations, Vec::<String>::new());
 }
 
-/// Lost without it: two nodes would be safer than one only until the first of them stops.
 #[test]
-fn of_two_nodes_the_claimant_goes_on_alone() {
+fn only_the_claimant_of_two_nodes_can_proceed_alone() {
     let mut network = Network::of_cluster(&["a", "b"], 1, Fault::None);
     network.crash(&name("b"));
     network.run(2 * DETECTION_MS);

@@ -1,4 +1,4 @@
-//! Another number of partitions, as a conversation.
+//! Scenario tests of changing the number of partitions.
 
 use crate::members::network::{Faults, Network, STORM, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
@@ -20,28 +20,27 @@ fn is_settled(ring: &Ring) -> bool {
     ring.moves.is_empty() && ring.next.is_empty() && ring.shrinks_to.is_none()
 }
 
-/// Lost without it: the main job. More partitions and fewer again, also while messages are lost and nodes crash.
 #[test]
-fn a_ring_is_resized_up_and_down() {
+fn ring_grows_and_shrinks_under_faults() {
     for (seed, faults) in [(1, Faults::default()), (2, STORM), (3, STORM), (4, STORM)] {
         let mut network = Network::of_cluster(&NODES, seed, Fault::None);
         let born = network.ring("a").partitions.get();
         for partitions in [4 * born, born, 2 * born] {
             network.faults = faults;
             network.run(2_000);
-            network.calm();
+            network.heal();
             let at = NODES[network.random(3)];
             assert_eq!(network.answer(at, resize(partitions)).err(), None);
             network.faults = faults;
             network.ask(at, COMMIT);
             network.run(3_000);
-            network.calm();
+            network.heal();
             let is_done = |network: &Network| {
                 let mut rings = NODES.iter().map(|node| network.ring(node));
                 rings.all(|ring| is_settled(ring) && ring.partitions.get() == partitions)
             };
             if !network.run_until(20_000, is_done) {
-                // The commit was lost in the storm.
+                // The commit was lost to a fault.
                 network.ask("b", COMMIT);
                 assert!(
                     network.run_until(60_000, is_done),
@@ -54,9 +53,8 @@ fn a_ring_is_resized_up_and_down() {
     }
 }
 
-/// Lost without it: a member that runs the version before gets a ring by which it looks for its copies under wrong numbers.
 #[test]
-fn no_ring_is_resized_that_a_member_cannot_follow() {
+fn resize_is_rejected_while_a_member_is_too_old() {
     let mut network = Network::of_cluster(&NODES, 1, Fault::None);
     network.old.insert(name("b"));
     network.run(2_000);
@@ -76,7 +74,7 @@ fn no_ring_is_resized_that_a_member_cannot_follow() {
     assert!(network.answer("c", AdminRequest::Clear).is_ok());
     assert!(
         network.ring("c").version() < WITH_RESIZE,
-        "nothing came of it"
+        "clearing restores the version"
     );
 }
 

@@ -1,13 +1,13 @@
-//! A small simulated network of the ring's state machines.
+//! A small deterministic network simulator for the membership state machine.
 //!
-//! A tiny network with one clock and one seed: it carries effects one at a time, crashes a node between any two of
-//! them, restarts it from what it persisted, and loses, repeats, delays and reorders messages. An observer looks at
-//! each adopted ring.
+//! It has one clock and one seed. It performs effects one at a time, can crash a node between any
+//! two of them, and restarts the node from its persisted state. Messages can be lost, duplicated,
+//! delayed and reordered. A checker inspects every adopted ring.
 
 #![allow(
     dead_code,
     unreachable_pub,
-    reason = "each test binary has this file as its own module and uses its own part of it"
+    reason = "each test module uses only a part of this simulator"
 )]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,28 +29,28 @@ use rkv_ring::{
 pub const DETECTION_MS: u64 = 2_000;
 const TICK_MS: u64 = 100;
 
-/// What goes wrong, as probabilities.
+/// The probabilities of the injected faults.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Faults {
     pub loss: f64,
     pub duplicate: f64,
-    /// A message that takes up to [`Faults::late_ms`].
+    /// Delay of a message by up to [`Faults::late_ms`].
     pub late: f64,
     pub late_ms: u64,
     /// A crash before an effect.
     pub crash: f64,
-    /// A suspicion, true or not, each tick and node.
-    pub rumour: f64,
+    /// A possibly false suspicion, per tick and node.
+    pub false_suspicion: f64,
 }
 
-/// Faults as a bad day has them.
+/// A high rate of all faults.
 pub const STORM: Faults = Faults {
     loss: 0.05,
     duplicate: 0.1,
     late: 0.5,
     late_ms: 1_500,
     crash: 0.05,
-    rumour: 0.1,
+    false_suspicion: 0.1,
 };
 
 pub struct Node {
@@ -59,7 +59,7 @@ pub struct Node {
     /// `None` while it is down.
     pub machine: Option<Cluster>,
     pub left: bool,
-    /// The incarnation that its folder had before.
+    /// The previous incarnation of its data directory.
     pub former: Option<Incarnation>,
     pub warnings: Vec<String>,
     told: Vec<Facts>,
@@ -67,7 +67,7 @@ pub struct Node {
     up_at: Option<u64>,
 }
 
-enum Happening {
+enum SimEvent {
     Tick(NodeName),
     Arrive {
         from: NodeName,
@@ -83,25 +83,26 @@ pub struct Network {
     pub faults: Faults,
     pub nodes: BTreeMap<NodeName, Node>,
     pub answers: BTreeMap<u64, Answer>,
-    /// Links that carry nothing, by (from, to).
+    /// Links that drop all messages, as (from, to).
     pub cut: BTreeSet<(NodeName, NodeName)>,
-    /// Nodes whose disk refuses each ring: their machines stand still, and the others hear from them as ever.
-    pub still: BTreeSet<NodeName>,
-    /// Kinds of message that do not arrive, by a word in their debug text.
-    pub swallow: Vec<&'static str>,
+    /// Nodes that cannot save a ring. Their state machines are stalled, but they appear to be
+    /// alive.
+    pub stalled: BTreeSet<NodeName>,
+    /// Messages are dropped if their debug text starts with one of these.
+    pub dropped_messages: Vec<&'static str>,
     /// The ring of each (cluster, lineage, epoch) that was chosen.
     pub chosen: BTreeMap<(ClusterId, u64, Epoch), (RingDigest, Arc<Ring>)>,
     pub violations: Vec<String>,
-    /// Who has accepted what on disk: by digest of the parent, and ballot.
+    /// The nodes that have durably accepted a value, by parent digest and ballot.
     votes: BTreeMap<(RingDigest, Ballot), BTreeSet<NodeName>>,
     rng: ChaCha8Rng,
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
     queued: u64,
     asked: u64,
-    /// Whose move does not get ready.
+    /// A partition whose handoff never becomes ready.
     pub held: Option<Partition>,
     config: Config,
-    /// Who runs a version that reads no ring but the first.
+    /// Nodes that support only ring version 1.
     pub old: BTreeSet<NodeName>,
 }
 
@@ -129,7 +130,7 @@ fn q(partitions: u16) -> PartitionCount {
     PartitionCount::new(partitions).unwrap()
 }
 
-/// A ring of full members that has been there for long; rows in turn.
+/// Returns a settled ring of valid members with round-robin replica sets.
 pub fn settled_ring(nodes: &[&str], partitions: u16) -> Ring {
     let first = Stored::found(&identity(nodes[0]), ClusterId(7), "test", q(partitions), 3);
     let mut ring = Ring::clone(&first.ring);
@@ -159,8 +160,8 @@ impl Network {
             nodes: BTreeMap::new(),
             answers: BTreeMap::new(),
             cut: BTreeSet::new(),
-            still: BTreeSet::new(),
-            swallow: Vec::new(),
+            stalled: BTreeSet::new(),
+            dropped_messages: Vec::new(),
             chosen: BTreeMap::new(),
             violations: Vec::new(),
             votes: BTreeMap::new(),
@@ -178,8 +179,8 @@ impl Network {
         }
     }
 
-    /// Everything is quicker, so that more of it happens at once.
-    pub fn hasten(&mut self) {
+    /// Shortens the timeouts, so that more events overlap.
+    pub fn shorten_timeouts(&mut self) {
         self.config.detection_ms = 300;
         self.config.epoch_interval_ms = 100;
         let nodes: Vec<NodeName> = self.nodes.keys().cloned().collect();
@@ -188,7 +189,7 @@ impl Network {
         }
     }
 
-    /// A network of clusters of one.
+    /// Creates a network of single-node clusters.
     pub fn of_singles(nodes: &[&str]) -> Network {
         let mut network = Network::new(1, Fault::None);
         for node in nodes {
@@ -197,7 +198,7 @@ impl Network {
         network
     }
 
-    /// A network of one cluster with these full members.
+    /// Creates a network with one cluster of these members.
     pub fn of_cluster(nodes: &[&str], seed: u64, fault: Fault) -> Network {
         let ring = settled_ring(nodes, 16);
         let mut network = Network::new(seed, fault);
@@ -233,7 +234,7 @@ impl Network {
         );
         self.observe(&ring);
         self.start(&node);
-        self.plan_happening(TICK_MS, Happening::Tick(node));
+        self.schedule(TICK_MS, SimEvent::Tick(node));
     }
 
     pub fn start(&mut self, node: &NodeName) {
@@ -262,7 +263,7 @@ impl Network {
         state.down_since = self.now;
     }
 
-    /// The node comes back with an empty folder, as a cluster of its own.
+    /// Restarts the node with an empty data directory, as a single-node cluster.
     pub fn wipe(&mut self, node: &str) {
         let node = name(node);
         self.crash(&node);
@@ -284,12 +285,12 @@ impl Network {
             .ring()
     }
 
-    /// The last ring that was chosen in `cluster`.
+    /// Returns the latest chosen ring of `cluster`.
     pub fn latest(&self, cluster: ClusterId) -> &Arc<Ring> {
         let rings = self
             .chosen
             .range((cluster, 0, Epoch(0))..=(cluster, u64::MAX, Epoch(u64::MAX)));
-        let (_, (_, ring)) = rings.last().expect("it was founded");
+        let (_, (_, ring)) = rings.last().expect("the cluster exists");
         ring
     }
 
@@ -297,24 +298,24 @@ impl Network {
         self.rng.random_range(0..below)
     }
 
-    /// An operator asks `node`; the answer turns up in [`Network::answers`] under the number returned.
+    /// Sends an operator request to `node`. Returns the key of its reply in [`Network::answers`].
     pub fn ask(&mut self, node: &str, request: AdminRequest) -> u64 {
         self.asked += 1;
         let id = self.asked;
-        self.happen(&name(node), Event::Admin { id, request });
+        self.deliver(&name(node), Event::Admin { id, request });
         id
     }
 
-    /// Asks and waits for the answer.
+    /// Sends an operator request and waits for the reply.
     pub fn answer(&mut self, node: &str, request: AdminRequest) -> Answer {
         let id = self.ask(node, request);
         self.run_until(10_000, |network| network.answers.contains_key(&id));
         self.answers[&id].clone()
     }
 
-    /// Lets `event` happen at `node`, if it is up, and carries out what it wishes for.
-    pub fn happen(&mut self, node: &NodeName, event: Event) {
-        if self.still.contains(node) {
+    /// Delivers `event` to `node`, if it is up, and performs the resulting effects.
+    pub fn deliver(&mut self, node: &NodeName, event: Event) {
+        if self.stalled.contains(node) {
             return;
         }
         let now = self.now;
@@ -374,7 +375,8 @@ impl Network {
         }
     }
 
-    /// A ring is chosen as soon as a majority has it on disk for one ballot, whoever knows that.
+    /// Counts a vote. A ring is chosen once a majority has durably accepted it at one ballot, even
+    /// if no node knows that yet.
     fn count(&mut self, node: &NodeName, stored: &Stored) {
         let Some(accepted) = &stored.acceptor.accepted else {
             return;
@@ -387,7 +389,7 @@ impl Network {
         }
     }
 
-    /// One ring an epoch, and its parent the one before.
+    /// Checks that each epoch has only one ring, and that its parent is the previous ring.
     fn observe(&mut self, ring: &Arc<Ring>) {
         let (id, digest) = (ring.id(), ring.digest());
         let key = |epoch| (id.cluster, id.lineage, epoch);
@@ -413,7 +415,11 @@ impl Network {
             Target::Address(address) => name(address.split(':').next().unwrap_or_default()),
         };
         let text = format!("{:?}", message.body);
-        if self.swallow.iter().any(|word| text.starts_with(word)) {
+        if self
+            .dropped_messages
+            .iter()
+            .any(|word| text.starts_with(word))
+        {
             return;
         }
         let copies = 1 + usize::from(self.rng.random_bool(self.faults.duplicate));
@@ -426,17 +432,17 @@ impl Network {
             let delay = self.rng.random_range(1..=most);
             let (from, to) = (from.clone(), to.clone());
             let message = Box::new(message.clone());
-            self.plan_happening(delay, Happening::Arrive { from, to, message });
+            self.schedule(delay, SimEvent::Arrive { from, to, message });
         }
     }
 
-    fn plan_happening(&mut self, delay: u64, happening: Happening) {
+    fn schedule(&mut self, delay: u64, sim_event: SimEvent) {
         self.queued += 1;
         self.queue
-            .insert((self.now + delay, self.queued), happening);
+            .insert((self.now + delay, self.queued), sim_event);
     }
 
-    /// Runs for `ms`, or until `done`. Says whether it was done.
+    /// Runs for `ms`, or until `done` holds. Returns whether it holds.
     pub fn run_until(&mut self, ms: u64, done: impl Fn(&Network) -> bool) -> bool {
         let end = self.now + ms;
         while !done(self) {
@@ -449,11 +455,11 @@ impl Network {
             }
             self.now = at;
             match self.queue.remove(&(at, number)).expect("it was the first") {
-                Happening::Tick(node) => self.tick(node),
-                Happening::Arrive { from, to, message } => {
+                SimEvent::Tick(node) => self.tick(node),
+                SimEvent::Arrive { from, to, message } => {
                     if !self.cut.contains(&(from.clone(), to.clone())) {
                         let message = *message;
-                        self.happen(&to, Event::Message { from, message });
+                        self.deliver(&to, Event::Message { from, message });
                     }
                 }
             }
@@ -465,9 +471,9 @@ impl Network {
         self.run_until(ms, |_| false);
     }
 
-    /// A node's tick: time, gossip of one other, and what its detector believes.
+    /// Delivers failure detector results, gossip from one peer, vnode reports and a tick to `node`.
     fn tick(&mut self, node: NodeName) {
-        self.plan_happening(TICK_MS, Happening::Tick(node.clone()));
+        self.schedule(TICK_MS, SimEvent::Tick(node.clone()));
         if self.nodes[&node].up_at.is_some_and(|at| self.now >= at) {
             self.start(&node);
         }
@@ -476,22 +482,26 @@ impl Network {
             let state = &self.nodes[other];
             let is_cut = self.cut.contains(&(other.clone(), node.clone()));
             let unheard = self.now - state.down_since;
-            let life = state.identity.incarnation;
+            let incarnation = state.identity.incarnation;
             let known = self.nodes[&node].machine.as_ref().map(|m| m.ring());
             let listed = known.and_then(|ring| ring.members.get(other));
-            let is_other = listed.is_some_and(|member| member.incarnation != life);
+            let is_other = listed.is_some_and(|member| member.incarnation != incarnation);
             let is_dead = is_cut
                 || is_other
                 || (state.machine.is_none() && unheard >= self.config.detection_ms);
-            let is_rumour = self.faults.rumour > 0.0 && self.rng.random_bool(self.faults.rumour);
-            let event = if is_dead || is_rumour {
+            let is_false_suspicion = self.faults.false_suspicion > 0.0
+                && self.rng.random_bool(self.faults.false_suspicion);
+            let event = if is_dead || is_false_suspicion {
                 Event::Down
             } else {
                 Event::Up
             };
-            // Under rumours a wrong belief lasts for a while.
-            if self.faults.rumour == 0.0 || is_rumour || self.rng.random_bool(0.05) {
-                self.happen(&node, event(other.clone()));
+            // With false suspicions enabled, correct them only occasionally.
+            if self.faults.false_suspicion == 0.0
+                || is_false_suspicion
+                || self.rng.random_bool(0.05)
+            {
+                self.deliver(&node, event(other.clone()));
             }
         }
         if !others.is_empty() {
@@ -512,22 +522,23 @@ impl Network {
             let speaks = speaker.machine.is_some();
             if !self.cut.contains(&(other.clone(), node.clone())) {
                 let at = other.clone();
-                self.happen(&node, Event::Facts { node: other, facts });
+                self.deliver(&node, Event::Facts { node: other, facts });
                 if speaks {
                     let told = Event::Addresses {
                         node: at,
                         start,
                         addresses,
                     };
-                    self.happen(&node, told);
+                    self.deliver(&node, told);
                 }
             }
         }
         self.work(&node);
-        self.happen(&node, Event::Tick);
+        self.deliver(&node, Event::Tick);
     }
 
-    /// What the vnodes of `node` report: its moves get ready (or break, under faults), and an exiting node is empty.
+    /// Simulates the vnodes of `node`: handoffs become ready or, under faults, break, and an
+    /// exiting node is drained.
     fn work(&mut self, node: &NodeName) {
         let Some(machine) = &self.nodes[node].machine else {
             return;
@@ -543,25 +554,29 @@ impl Network {
                     attempt: m.attempt,
                 }
             } else {
-                let life = |node: &NodeName| ring.members[node].incarnation;
+                let incarnation_of = |node: &NodeName| ring.members[node].incarnation;
                 Event::MoveReady {
                     partition,
                     attempt: m.attempt,
                     from: m.from.clone(),
                     to: m.to.clone(),
-                    incarnations: (life(&m.from), life(&m.to)),
+                    incarnations: (incarnation_of(&m.from), incarnation_of(&m.to)),
                 }
             };
-            self.happen(node, event);
+            self.deliver(node, event);
         }
-        let life = self.nodes[node].identity.incarnation;
-        let listed = ring.members.get(node).filter(|m| m.incarnation == life);
+        let incarnation = self.nodes[node].identity.incarnation;
+        let listed = ring
+            .members
+            .get(node)
+            .filter(|m| m.incarnation == incarnation);
         if listed.is_none_or(|m| m.status == Status::Exiting) {
-            self.happen(node, Event::Drained);
+            self.deliver(node, Event::Drained);
         }
     }
 
-    /// Every third time another node is cut off, one way or both; every third time all links are whole.
+    /// With equal probability, heals all links, isolates a node in one or both directions, or does
+    /// nothing.
     pub fn cut_at_random(&mut self) {
         match self.random(3) {
             0 => self.cut.clear(),
@@ -582,8 +597,8 @@ impl Network {
         }
     }
 
-    /// Nothing goes wrong any more.
-    pub fn calm(&mut self) {
+    /// Stops all faults, heals all links and restarts crashed nodes.
+    pub fn heal(&mut self) {
         self.faults = Faults::default();
         self.cut.clear();
         let down: Vec<NodeName> = self

@@ -1,15 +1,16 @@
-//! Composes the next epoch from requests and reports, and answers the requests.
+//! Builds the next ring from pending requests and reports, and replies to the requests.
 //!
-//! Requests and reports wait at the claimant until an epoch may begin; all that is ready goes into one. A request is
-//! answered when the ring that contains it is chosen, also if another member got it chosen. When another ring is chosen
-//! instead, it waits for the next one.
+//! Requests and reports wait on the claimant until a new epoch may start, and are then batched into
+//! one proposal. A request completes when the ring that contains it is chosen, even if another
+//! member finished the proposal. If a different ring is chosen, the request waits for the next
+//! epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::learn::Sender;
 use super::message::{AdminReply, AdminRequest, Body, JoinRequest, Report};
-use super::{AGAIN_MS, Cluster, Effect, Fault, Target};
+use super::{Cluster, Effect, Fault, RESEND_MS, Target};
 use crate::claimant;
 use crate::member::{Incarnation, Member, NodeName, Status};
 use crate::moves;
@@ -17,26 +18,28 @@ use crate::plan::{self, Refusal};
 use crate::resize;
 use crate::ring::{Epoch, Ring, RingDigest};
 
-/// How many requests may wait at once; more are not taken, and their operators ask again.
-const DESK: usize = 1_000;
-/// A draft is made as often even if nothing seems to have come since the last.
-const DRAFT_MS: u64 = 1_000;
+/// Maximum number of pending requests. Further ones are dropped and must be retried.
+const MAX_PENDING_REQUESTS: usize = 1_000;
+/// Interval at which a proposal is computed even if there seems to be no new input.
+const PROPOSAL_INTERVAL_MS: u64 = 1_000;
 
-/// What waits for the next epoch.
+/// The input waiting for the next epoch.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
     pending: Vec<Pending>,
-    /// Requests in a ring that was put to the vote and is not known to be chosen, with that ring's digest.
+    /// The digest and the requests of a ring that was put to the vote and is not known to be
+    /// chosen.
     awaiting: Option<(RingDigest, Vec<Pending>)>,
-    /// Requests of other nodes that were taken, by (node, boot, number), and until when a repetition is ignored.
+    /// Forwarded requests by (node, boot ID, request ID), with the time until which duplicates are
+    /// ignored.
     taken: BTreeMap<(NodeName, u64, u64), u64>,
-    /// What members reported; own reports only, unless this node is the claimant.
+    /// Pending reports. Only the claimant stores those of other members.
     reports: BTreeSet<Report>,
-    /// When own reports were last sent to the claimant.
+    /// When this node last sent its reports to the claimant.
     reported_at: Option<u64>,
-    /// The last draft held nothing new, and nothing has come since.
+    /// Whether there has been no new input since a proposal was last computed.
     idle: bool,
-    /// When it was made.
+    /// When a proposal was last computed.
     drafted_at: u64,
 }
 
@@ -44,52 +47,52 @@ pub(super) struct Backlog {
 #[derive(Debug, Clone)]
 pub(super) struct Pending {
     pub(super) origin: Origin,
-    pub(super) wish: Wish,
-    /// When whoever asked gives up.
+    pub(super) operation: Operation,
+    /// The time at which the request times out.
     pub(super) deadline: u64,
 }
 
-/// Who gets the answer.
+/// The sender of a request, to which the reply goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// An operator of this node.
+    /// An operator connected to this node.
     Here(u64),
-    /// An operator of another.
+    /// An operator connected to another node.
     Node { node: NodeName, boot: u64, id: u64 },
-    /// A node that wants to join, by its peer address.
+    /// A joining node, identified by its peer address.
     Joiner { peer: String, ask: u64 },
 }
 
-/// What is wanted.
+/// The content of a request.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) enum Wish {
-    /// A node wants to join.
+pub(super) enum Operation {
+    /// A join request.
     Join(Box<JoinRequest>),
-    /// An operator wants something that takes an epoch.
+    /// An operator request that needs a new epoch.
     Admin(AdminRequest),
 }
 
-impl Wish {
+impl Operation {
     fn is_commit(&self) -> bool {
-        matches!(self, Wish::Admin(AdminRequest::Commit { .. }))
+        matches!(self, Operation::Admin(AdminRequest::Commit { .. }))
     }
 
-    /// Whether an operator means now: transfers are held, or go on.
+    /// Returns whether this changes the transfer settings, which should take effect without delay.
     fn is_about_handoff(&self) -> bool {
-        matches!(self, Wish::Admin(AdminRequest::Handoff(_)))
+        matches!(self, Operation::Admin(AdminRequest::Handoff(_)))
     }
 }
 
 /// A ring to propose, with the requests that it grants.
 #[derive(Debug)]
-pub(super) struct Draft {
+pub(super) struct Proposal {
     pub(super) ring: Arc<Ring>,
     pub(super) granted: Vec<Pending>,
 }
 
 impl Backlog {
-    /// Puts requests back, ahead of those that came later.
-    pub(super) fn take_back(&mut self, mut requests: Vec<Pending>) {
+    /// Returns requests to the front of the backlog.
+    pub(super) fn requeue(&mut self, mut requests: Vec<Pending>) {
         self.idle = false;
         requests.append(&mut self.pending);
         self.pending = requests;
@@ -100,98 +103,101 @@ impl Backlog {
         self.awaiting = Some((digest, granted));
     }
 
-    /// Whether the joiner in this life waits already.
-    pub(super) fn awaits_join(&self, life: Incarnation) -> bool {
+    /// Returns whether a join request of this incarnation is already pending.
+    pub(super) fn awaits_join(&self, incarnation: Incarnation) -> bool {
         let awaiting = self.awaiting.iter().flat_map(|(_, granted)| granted);
         let mut all = self.pending.iter().chain(awaiting);
-        all.any(|p| matches!(&p.wish, Wish::Join(request) if request.incarnation == life))
+        all.any(|p| matches!(&p.operation, Operation::Join(request) if request.incarnation == incarnation))
     }
 }
 
 impl Cluster {
-    /// There is something to propose that no request or report asked for.
-    pub(super) fn wake_desk(&mut self) {
-        self.desk.idle = false;
-    }
-
-    /// Whether there may be something to propose.
+    /// Returns whether there may be something to propose.
     pub(super) fn has_work(&self) -> bool {
-        !self.desk.idle
+        !self.backlog.idle
     }
 
-    /// Whether it is worth a draft, which costs little where nobody has to be asked first.
+    /// Returns whether to compute a proposal in round 0, where that is cheap because it needs no
+    /// Prepare phase.
     pub(super) fn may_have_work(&self, now: u64) -> bool {
-        self.has_work() || now >= self.desk.drafted_at + DRAFT_MS
+        self.has_work() || now >= self.backlog.drafted_at + PROPOSAL_INTERVAL_MS
     }
 
-    /// The next draft may differ from the present ring.
-    pub(super) fn has_news(&mut self) {
-        self.desk.idle = false;
+    /// Signals that the next proposal may differ from the current ring.
+    pub(super) fn mark_dirty(&mut self) {
+        self.backlog.idle = false;
     }
 
-    /// Whether waiting collects nothing more for the next epoch: each move under way was reported, and there is one, or
-    /// else a plan to be carried out or a member to let go. An operator who holds transfers, or lets them go on, means now.
+    /// Returns whether there is no point in waiting to batch more into the next epoch. That is so
+    /// if:
+    ///
+    /// - a change of the transfer settings is pending;
+    /// - handoffs are in progress and all of them have been reported; or
+    /// - no handoff is in progress, and a commit or a drained member is pending.
     pub(super) fn is_all_ready(&self) -> bool {
         let moves = &self.stored.ring.moves;
-        let is_commit = |pending: &Pending| pending.wish.is_commit();
-        let means_now = |pending: &Pending| pending.wish.is_about_handoff();
-        if self.desk.pending.iter().any(means_now) {
+        let is_commit = |pending: &Pending| pending.operation.is_commit();
+        let is_urgent = |pending: &Pending| pending.operation.is_about_handoff();
+        if self.backlog.pending.iter().any(is_urgent) {
             return true;
         }
         if moves.is_empty() {
             let has_drained = |report: &Report| matches!(report, Report::Drained { .. });
-            return self.desk.pending.iter().any(is_commit)
-                || self.desk.reports.iter().any(has_drained);
+            return self.backlog.pending.iter().any(is_commit)
+                || self.backlog.reports.iter().any(has_drained);
         }
-        if self.desk.reports.len() < moves.len() {
+        if self.backlog.reports.len() < moves.len() {
             return false;
         }
-        let reported = self.desk.reports.iter().filter_map(Report::partition);
+        let reported = self.backlog.reports.iter().filter_map(Report::partition);
         reported.collect::<BTreeSet<_>>().len() == moves.len()
     }
 
     pub(super) fn enqueue(&mut self, pending: Pending) {
-        if self.desk.pending.len() < DESK {
-            self.desk.idle = false;
-            self.desk.pending.push(pending);
+        if self.backlog.pending.len() < MAX_PENDING_REQUESTS {
+            self.backlog.idle = false;
+            self.backlog.pending.push(pending);
         }
     }
 
-    /// Remembers that a request of another node was taken; says whether it is the first time.
+    /// Records a forwarded request for deduplication. Returns whether it is new.
     pub(super) fn is_first(&mut self, now: u64, node: &NodeName, boot: u64, id: u64) -> bool {
-        self.desk.taken.retain(|_, until| now < *until);
+        self.backlog.taken.retain(|_, until| now < *until);
         let until = now + 2 * self.config.answer_within_ms;
-        self.desk
+        self.backlog
             .taken
             .insert((node.clone(), boot, id), until)
             .is_none()
     }
 
-    /// The next ring, with all that is ready; `None` when nothing is. Refusals are answered at once.
-    pub(super) fn draft(&mut self, now: u64, effects: &mut Vec<Effect>) -> Option<Draft> {
-        (self.desk.idle, self.desk.drafted_at) = (true, now);
+    /// Builds the next ring from all pending input, or returns `None` if nothing would change.
+    /// Rejected requests are answered immediately.
+    pub(super) fn draft(&mut self, now: u64, effects: &mut Vec<Effect>) -> Option<Proposal> {
+        (self.backlog.idle, self.backlog.drafted_at) = (true, now);
         let parent = self.stored.ring.clone();
         let mut ring = Ring::clone(&parent);
-        // Before anything else: of the parent all know that nothing moves.
+        // Merge partitions first, while the draft still equals the parent, which all members know
+        // to have no handoffs.
         resize::join(&mut ring);
         self.apply_reports(&mut ring);
-        self.let_lost_exits_go(now, &mut ring);
-        self.keep_who_is_back(&mut ring, effects);
+        self.remove_failed_exits(now, &mut ring);
+        self.unstage_obsolete_rejoins(&mut ring, effects);
         let mut granted = Vec::new();
-        for pending in std::mem::take(&mut self.desk.pending) {
-            if let Wish::Join(request) = &pending.wish {
-                // Forgotten with the last epoch, which did not list it.
-                self.reads(&request.name, request.incarnation, request.reads);
+        for pending in std::mem::take(&mut self.backlog.pending) {
+            if let Operation::Join(request) = &pending.operation {
+                // Record the version again: it is dropped on adopting a ring that does not list the
+                // joiner.
+                self.record_version(&request.name, request.incarnation, request.reads);
             }
-            match self.grant(&mut ring, &pending.wish) {
+            match self.grant(&mut ring, &pending.operation) {
                 Ok(()) => granted.push(pending),
-                Err(refusal) => self.answer(pending.origin, Err(refusal), effects),
+                Err(refusal) => self.send_result(pending.origin, Err(refusal), effects),
             }
         }
         self.list_addresses(&mut ring);
         moves::start(&mut ring);
         plan::settle(&mut ring);
-        // Whoever drafts is the claimant, or takes over.
+        // The proposer is the claimant or is taking over.
         ring.claimant = self.me.name.clone();
         if let Some(successor) = claimant::successor(&ring, &self.learner.suspected) {
             ring.claimant = successor;
@@ -203,28 +209,33 @@ impl Cluster {
         ring.epoch = Epoch(parent.epoch.0 + 1);
         ring.parent = self.digest;
         if let Err(error) = Ring::decode(&ring.encode()) {
-            self.warn(now, format!("this draft is not proposed: {error}"), effects);
+            self.warn(
+                now,
+                format!("discarded an invalid ring proposal: {error}"),
+                effects,
+            );
             for pending in granted {
-                self.answer(pending.origin, Err(Refusal::NoMajority), effects);
+                self.send_result(pending.origin, Err(Refusal::NoMajority), effects);
             }
             return None;
         }
-        Some(Draft {
+        Some(Proposal {
             ring: Arc::new(ring),
             granted,
         })
     }
 
-    /// Broken sessions before ready ones: an attempt that was given up is not completed.
+    /// Applies failure reports before readiness reports, so that an abandoned attempt cannot
+    /// complete.
     fn apply_reports(&self, ring: &mut Ring) {
-        for report in &self.desk.reports {
+        for report in &self.backlog.reports {
             if let Report::MoveBroken { partition, .. } = report
                 && self.is_relevant(ring, report)
             {
                 moves::cancel(ring, *partition);
             }
         }
-        for report in &self.desk.reports {
+        for report in &self.backlog.reports {
             if !self.is_relevant(ring, report) {
                 continue;
             }
@@ -233,7 +244,7 @@ impl Cluster {
                     moves::complete(ring, *partition);
                 }
                 Report::Drained { node, .. } => {
-                    plan::let_go(ring, node);
+                    plan::remove_if_empty(ring, node);
                 }
                 Report::Back { node, .. } => {
                     plan::mark_back(ring, node);
@@ -243,23 +254,24 @@ impl Cluster {
         }
     }
 
-    /// This node has something to report.
+    /// Queues a report, unless it is a duplicate or no longer relevant.
     pub(super) fn report(&mut self, report: Report) {
-        let is_new = !self.desk.reports.contains(&report);
+        let is_new = !self.backlog.reports.contains(&report);
         if is_new && self.is_relevant(&self.stored.ring, &report) {
-            self.desk.idle = false;
-            self.desk.reports.insert(report);
-            self.desk.reported_at = None;
+            self.backlog.idle = false;
+            self.backlog.reports.insert(report);
+            self.backlog.reported_at = None;
         }
     }
 
-    /// Another member reports: the claimant heeds it, if it is that member's to say.
+    /// Handles another member's report. The claimant accepts it if that member is entitled to make
+    /// it.
     pub(super) fn on_report(&mut self, sender: &Sender, report: Report) {
         let is_theirs = match &report {
             Report::MoveReady { from, .. } => *from == sender.name,
             Report::MoveBroken { partition, .. } => {
-                let under_way = self.stored.ring.moves.get(partition);
-                under_way.is_some_and(|m| m.from == sender.name || m.to == sender.name)
+                let in_progress = self.stored.ring.moves.get(partition);
+                in_progress.is_some_and(|m| m.from == sender.name || m.to == sender.name)
             }
             Report::Drained { node, incarnation } | Report::Back { node, incarnation } => {
                 *node == sender.name && *incarnation == sender.incarnation
@@ -270,7 +282,7 @@ impl Cluster {
         }
     }
 
-    /// Whether `report` is about something that `ring` holds.
+    /// Returns whether `report` applies to the state recorded in `ring`.
     fn is_relevant(&self, ring: &Ring, report: &Report) -> bool {
         match report {
             Report::MoveReady { partition, to, .. }
@@ -282,39 +294,39 @@ impl Cluster {
         }
     }
 
-    /// Tells the claimant what this node has to report, again and again until a ring shows it.
+    /// Sends this node's reports to the claimant, repeatedly until a ring reflects them.
     pub(super) fn drive_reports(&mut self, now: u64, effects: &mut Vec<Effect>) {
         self.report(Report::Back {
             node: self.me.name.clone(),
             incarnation: self.me.incarnation,
         });
-        let pause = AGAIN_MS.max(self.config.epoch_interval_ms);
-        let is_due = self.desk.reported_at.is_none_or(|at| now >= at + pause);
-        if self.desk.reports.is_empty() || self.is_claimant() || !is_due {
+        let pause = RESEND_MS.max(self.config.epoch_interval_ms);
+        let is_due = self.backlog.reported_at.is_none_or(|at| now >= at + pause);
+        if self.backlog.reports.is_empty() || self.is_claimant() || !is_due {
             return;
         }
-        self.desk.reported_at = Some(now);
-        self.claimant_owes(now);
+        self.backlog.reported_at = Some(now);
+        self.await_claimant(now);
         let claimant = self.stored.ring.claimant.clone();
-        for report in &self.desk.reports {
+        for report in &self.backlog.reports {
             let to = Target::Node(claimant.clone());
             self.send(to, Body::Report(report.clone()), effects);
         }
     }
 
-    /// Drops requests that nobody waits for any more.
-    pub(super) fn drive_desk(&mut self, now: u64, effects: &mut Vec<Effect>) {
-        let (live, late) = std::mem::take(&mut self.desk.pending)
+    /// Fails the backlog's requests that have timed out.
+    pub(super) fn expire_backlog(&mut self, now: u64, effects: &mut Vec<Effect>) {
+        let (live, late) = std::mem::take(&mut self.backlog.pending)
             .into_iter()
             .partition(|pending| now < pending.deadline);
-        self.desk.pending = live;
+        self.backlog.pending = live;
         for Pending { origin, .. } in late {
-            self.answer(origin, Err(Refusal::NoMajority), effects);
+            self.send_result(origin, Err(Refusal::NoMajority), effects);
         }
     }
 
-    /// Answers `origin`; an operator here is answered once, whatever comes first.
-    pub(super) fn answer(
+    /// Sends `result` to `origin`. A local operator receives only the first result.
+    pub(super) fn send_result(
         &mut self,
         origin: Origin,
         result: Result<AdminReply, Refusal>,
@@ -335,16 +347,17 @@ impl Cluster {
         }
     }
 
-    /// The present ring holds what these asked for.
+    /// Acknowledges requests that the current ring reflects.
     fn answer_all(&mut self, granted: Vec<Pending>, effects: &mut Vec<Effect>) {
         let ring = self.stored.ring.id();
         for pending in granted {
-            self.answer(pending.origin, Ok(AdminReply::Done { ring }), effects);
+            self.send_result(pending.origin, Ok(AdminReply::Done { ring }), effects);
         }
     }
 
-    /// Refuses what fails because `missing` did not store the draft; the rest waits for the next one.
-    pub(super) fn refuse_unreachable(
+    /// Rejects the requests that depend on the nodes in `missing`, which did not store the
+    /// proposal. The other requests return to the backlog.
+    pub(super) fn reject_unreachable(
         &mut self,
         granted: Vec<Pending>,
         missing: &BTreeMap<NodeName, Incarnation>,
@@ -356,23 +369,26 @@ impl Cluster {
         let listed = listed.cloned();
         let mut rest = Vec::new();
         for pending in granted {
-            let node = match &pending.wish {
-                Wish::Join(request) if missing.contains_key(&request.name) => Some(&request.name),
-                wish if wish.is_commit() => listed.as_ref(),
+            let node = match &pending.operation {
+                Operation::Join(request) if missing.contains_key(&request.name) => {
+                    Some(&request.name)
+                }
+                operation if operation.is_commit() => listed.as_ref(),
                 _ => None,
             };
             match node.cloned() {
                 Some(node) => {
                     let refusal = Refusal::NotReachable { node };
-                    self.answer(pending.origin, Err(refusal), effects);
+                    self.send_result(pending.origin, Err(refusal), effects);
                 }
                 None => rest.push(pending),
             }
         }
-        self.desk.take_back(rest);
+        self.backlog.requeue(rest);
     }
 
-    /// The present ring has just followed `before`: answers what it settles. `drafted` was never put to the vote.
+    /// Resolves requests and reports after the current ring has replaced `before`. `drafted`
+    /// contains the requests of a proposal that was never put to the vote.
     pub(super) fn after_adoption(
         &mut self,
         now: u64,
@@ -380,55 +396,56 @@ impl Cluster {
         drafted: Vec<Pending>,
         effects: &mut Vec<Effect>,
     ) {
-        self.desk.take_back(drafted);
+        self.backlog.requeue(drafted);
         let ring = self.stored.ring.clone();
-        if let Some((digest, granted)) = self.desk.awaiting.take() {
+        if let Some((digest, granted)) = self.backlog.awaiting.take() {
             if digest == self.digest {
                 self.answer_all(granted, effects);
             } else if ring.cluster == before.cluster && ring.epoch.0 == before.epoch.0 + 1 {
-                self.desk.take_back(granted);
+                self.backlog.requeue(granted);
             } else {
-                // Their ring may be among those that this node has not seen.
+                // The outcome is unknown: their ring may be among the epochs that this node
+                // skipped.
                 for pending in granted {
-                    self.answer(pending.origin, Err(Refusal::NoMajority), effects);
+                    self.send_result(pending.origin, Err(Refusal::NoMajority), effects);
                 }
             }
         }
-        let mut reports = std::mem::take(&mut self.desk.reports);
+        let mut reports = std::mem::take(&mut self.backlog.reports);
         reports.retain(|report| self.is_relevant(&ring, report));
-        self.desk.reports = reports;
-        self.desk.reported_at = None;
+        self.backlog.reports = reports;
+        self.backlog.reported_at = None;
         if !self.is_claimant() {
             let me = self.me.name.clone();
-            self.desk.reports.retain(|report| match report {
+            self.backlog.reports.retain(|report| match report {
                 Report::MoveReady { from, .. } => *from == me,
                 Report::MoveBroken { .. } => true,
                 Report::Drained { node, .. } | Report::Back { node, .. } => *node == me,
             });
-            for pending in std::mem::take(&mut self.desk.pending) {
-                self.hand_back(now, pending, effects);
+            for pending in std::mem::take(&mut self.backlog.pending) {
+                self.return_request(now, pending, effects);
             }
         }
         self.finish_arrived(effects);
     }
 
-    /// Nothing was done for `pending`, and another is the claimant now: that one is to be asked.
-    fn hand_back(&mut self, now: u64, pending: Pending, effects: &mut Vec<Effect>) {
+    /// Returns an unprocessed request to its sender, to be retried with the new claimant.
+    fn return_request(&mut self, now: u64, pending: Pending, effects: &mut Vec<Effect>) {
         match pending.origin {
             Origin::Here(id) => self.on_admin_again(now, id),
             Origin::Node { node, boot, id } => {
-                self.desk.taken.remove(&(node.clone(), boot, id));
+                self.backlog.taken.remove(&(node.clone(), boot, id));
                 self.send(Target::Node(node), Body::AdminAgain { id }, effects);
             }
-            // A joiner asks again by itself.
+            // A joiner retries on its own.
             Origin::Joiner { .. } => {}
         }
     }
 
-    /// Grants `wish` in the draft; when it is refused, nothing changes.
-    fn grant(&self, ring: &mut Ring, wish: &Wish) -> Result<(), Refusal> {
-        *ring = match wish {
-            Wish::Join(request) => {
+    /// Applies a request to `ring`. On error, `ring` is unchanged.
+    fn grant(&self, ring: &mut Ring, operation: &Operation) -> Result<(), Refusal> {
+        *ring = match operation {
+            Operation::Join(request) => {
                 let is_lost = self.is_lost(ring, &request.name);
                 let (name, member) = (request.name.clone(), request.as_member());
                 if !request.returns {
@@ -436,12 +453,12 @@ impl Cluster {
                 }
                 plan::take_back(ring, name, member, is_lost)?
             }
-            Wish::Admin(request) => self.grant_operator(ring, request)?,
+            Operation::Admin(request) => self.grant_operator(ring, request)?,
         };
         Ok(())
     }
 
-    /// The ring with what an operator wants.
+    /// Returns `ring` with an operator request applied.
     fn grant_operator(&self, ring: &Ring, request: &AdminRequest) -> Result<Ring, Refusal> {
         match request {
             AdminRequest::Leave { node } => plan::stage_leave(ring, node),
@@ -471,23 +488,23 @@ impl Cluster {
                 draft.handoff = draft.handoff.after(*change);
                 Ok(draft)
             }
-            // None of these waits for an epoch of this cluster.
+            // These requests never enter the backlog.
             AdminRequest::Join { .. } | AdminRequest::Recover { .. } | AdminRequest::Plan => {
                 Ok(ring.clone())
             }
         }
     }
 
-    /// Whether the life that `ring` lists of `node` is not there.
+    /// Returns whether `node` is suspected or is marked down in `ring`.
     pub(super) fn is_lost(&self, ring: &Ring, node: &NodeName) -> bool {
         let is_down = |member: &Member| member.status == Status::Down;
         self.is_suspected(node) || ring.members.get(node).is_some_and(is_down)
     }
 }
 
-/// Whether `report` is about something that `ring` holds.
+/// Returns whether `report` applies to the state recorded in `ring`.
 fn is_relevant(ring: &Ring, report: &Report) -> bool {
-    let life = |node: &NodeName| ring.members.get(node).map(|member| member.incarnation);
+    let incarnation_of = |node: &NodeName| ring.members.get(node).map(|member| member.incarnation);
     let is = |node: &NodeName, incarnation: Incarnation, status: Status| {
         let member = ring.members.get(node);
         member.is_some_and(|m| m.incarnation == incarnation && m.status == status)
@@ -501,7 +518,8 @@ fn is_relevant(ring: &Ring, report: &Report) -> bool {
             incarnations,
         } => ring.moves.get(partition).is_some_and(|m| {
             (m.attempt, &m.from, &m.to) == (*attempt, from, to)
-                && (life(from), life(to)) == (Some(incarnations.0), Some(incarnations.1))
+                && (incarnation_of(from), incarnation_of(to))
+                    == (Some(incarnations.0), Some(incarnations.1))
         }),
         Report::MoveBroken { partition, attempt } => ring
             .moves

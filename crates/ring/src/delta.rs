@@ -1,10 +1,16 @@
-//! Writes a ring as its difference from one that the reader has.
+//! Delta encoding of a ring relative to one that the receiver has.
 //!
-//! An epoch changes the status of some members and the rows of some partitions, while the whole document of a thousand members
-//! takes megabytes. Whoever reads this form ([`WITH_DIFFERENCES`](crate::ring::WITH_DIFFERENCES)) gets only what changed, or, without a ring to begin from, all of it
-//! with each name written once. What comes out is the very ring: its digest is checked.
+//! An epoch typically changes a few member states and replica sets, while the full document for a
+//! thousand members takes megabytes. A node that supports this format
+//! ([`WITH_DIFFERENCES`](crate::ring::WITH_DIFFERENCES)) receives only the changes. Without a base
+//! ring, it receives a compact form that contains each name only once. The decoder verifies the
+//! digest of the result.
 //!
-//! The form is for the way only. On disk, and to older programs, a ring is written as [`Ring::encode`] does.
+//! ```text
+//! 0xc1 | base digest (16) | digest (16) | header length (4) | header | changed partitions
+//! ```
+//!
+//! This format is used only on the network. Disks and older releases get [`Ring::encode`].
 
 use std::collections::BTreeMap;
 
@@ -13,12 +19,13 @@ use serde::{Deserialize, Serialize};
 use crate::member::{Member, NodeName, Status};
 use crate::ring::{Move, Ring, RingDigest, RingError, Row};
 
-/// No value of MessagePack begins with this byte, so a program that knows no differences finds no ring here.
+/// The first byte. It is invalid in MessagePack, so older releases cannot mistake a delta for a
+/// ring.
 const MARK: u8 = 0xc1;
-/// The mark, the digests of the ring before and of this one, and the length of [`Head`].
+/// Length of the fixed prefix: the marker, both digests and the length of the [`Header`].
 const PREFIX: usize = 1 + 16 + 16 + 4;
 
-// What is said of a partition.
+// Flags that tell which fields of a partition have changed.
 const ROW: u8 = 1;
 const NEXT: u8 = 2;
 const HAS_NEXT: u8 = 4;
@@ -27,21 +34,22 @@ const HAS_MOVE: u8 = 16;
 const COMPLETED: u8 = 32;
 const HAS_COMPLETED: u8 = 64;
 
-/// All but the partitions.
+/// Everything except the per-partition data.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct Header {
     /// The ring without its members and partitions.
     rest: Ring,
-    /// Who is a member no more.
+    /// Removed members.
     gone: Vec<NodeName>,
-    /// Who is new, or was changed.
+    /// New or changed members.
     members: BTreeMap<NodeName, Member>,
-    /// Of whom only the status was changed, by place in the list of members.
+    /// Members with only a status change, by index in the member list.
     statuses: Vec<(u32, Status)>,
 }
 
-/// Whether these bytes are a difference, and from which ring; none: they say all by themselves.
-pub(crate) fn begins_from(bytes: &[u8]) -> Option<Option<RingDigest>> {
+/// Returns `None` if `bytes` is not in this format. Otherwise returns the digest of the base ring,
+/// which is `None` if no base is needed.
+pub(crate) fn base_digest(bytes: &[u8]) -> Option<Option<RingDigest>> {
     let is_one = bytes.len() >= PREFIX && bytes[0] == MARK;
     let before = is_one.then(|| digest_at(bytes, 1))?;
     Some((before != RingDigest::default()).then_some(before))
@@ -53,7 +61,7 @@ fn digest_at(bytes: &[u8], at: usize) -> RingDigest {
     digest
 }
 
-/// `ring`, of that digest, for those who have `before`. `None`: it cannot be said in this form.
+/// Encodes `ring` relative to `before`. Returns `None` if this format cannot represent it.
 pub(crate) fn write(
     (ring, digest): (&Ring, RingDigest),
     before: Option<(&Ring, RingDigest)>,
@@ -61,8 +69,8 @@ pub(crate) fn write(
     let is_alike =
         |before: &Ring| (before.partitions, before.replicas) == (ring.partitions, ring.replicas);
     let before = before.filter(|(before, _)| is_alike(before));
-    let head = head(ring, before.map(|(before, _)| before));
-    let head = rmp_serde::to_vec_named(&head).ok()?;
+    let header = header(ring, before.map(|(before, _)| before));
+    let header = rmp_serde::to_vec_named(&header).ok()?;
     let mut bytes = vec![MARK];
     bytes.extend(
         before
@@ -70,17 +78,17 @@ pub(crate) fn write(
             .0,
     );
     bytes.extend(digest.0);
-    bytes.extend(u32::try_from(head.len()).ok()?.to_le_bytes());
-    bytes.extend(head);
+    bytes.extend(u32::try_from(header.len()).ok()?.to_le_bytes());
+    bytes.extend(header);
     write_partitions(ring, before.map(|(before, _)| before), &mut bytes)?;
     Some(bytes)
 }
 
-fn head(ring: &Ring, before: Option<&Ring>) -> Head {
+fn header(ring: &Ring, before: Option<&Ring>) -> Header {
     let nobody = BTreeMap::new();
     let known = before.map_or(&nobody, |before| &before.members);
     let is_gone = |node: &&NodeName| !ring.members.contains_key(*node);
-    let mut head = Head {
+    let mut header = Header {
         rest: Ring {
             members: BTreeMap::new(),
             rows: Vec::new(),
@@ -117,19 +125,19 @@ fn head(ring: &Ring, before: Option<&Ring>) -> Head {
                         ..known.clone()
                     }) =>
             {
-                head.statuses.push((place, status));
+                header.statuses.push((place, status));
             }
-            _ => drop(head.members.insert(name.clone(), member.clone())),
+            _ => drop(header.members.insert(name.clone(), member.clone())),
         }
     }
-    head
+    header
 }
 
-/// For each partition that is not as before: how many were left out, what is said of it, and that. Without a ring before, a
-/// row is held against the one in front of it.
+/// Writes, for each changed partition, the number of partitions skipped, the flags and the changed
+/// fields. Without a base ring, each replica set is compared with that of the preceding partition.
 fn write_partitions(ring: &Ring, before: Option<&Ring>, bytes: &mut Vec<u8>) -> Option<()> {
     let names: Vec<&NodeName> = ring.members.keys().collect();
-    let mut left_out = 0;
+    let mut skipped = 0;
     for partition in ring.partitions.partitions() {
         let at = partition.index();
         let row = &ring.rows[at];
@@ -143,47 +151,47 @@ fn write_partitions(ring: &Ring, before: Option<&Ring>, bytes: &mut Vec<u8>) -> 
         let listed_before = before.and_then(|before| before.moves.get(&partition));
         let completed = ring.completed.get(&partition);
         let completed_before = before.and_then(|before| before.completed.get(&partition));
-        let mut says = 0;
-        let mut say = |is_said: bool, what: u8| says |= if is_said { what } else { 0 };
-        say(row_before != Some(row), ROW);
-        say(next != next_before, NEXT);
-        say(next != next_before && next.is_some(), HAS_NEXT);
-        say(listed != listed_before, MOVE);
-        say(listed != listed_before && listed.is_some(), HAS_MOVE);
-        say(completed != completed_before, COMPLETED);
-        say(
+        let mut flags = 0;
+        let mut set_flag = |is_set: bool, what: u8| flags |= if is_set { what } else { 0 };
+        set_flag(row_before != Some(row), ROW);
+        set_flag(next != next_before, NEXT);
+        set_flag(next != next_before && next.is_some(), HAS_NEXT);
+        set_flag(listed != listed_before, MOVE);
+        set_flag(listed != listed_before && listed.is_some(), HAS_MOVE);
+        set_flag(completed != completed_before, COMPLETED);
+        set_flag(
             completed != completed_before && completed.is_some(),
             HAS_COMPLETED,
         );
-        if says == 0 {
-            left_out += 1;
+        if flags == 0 {
+            skipped += 1;
             continue;
         }
-        put(bytes, std::mem::take(&mut left_out));
-        bytes.push(says);
-        if says & ROW != 0 {
+        put_varint(bytes, std::mem::take(&mut skipped));
+        bytes.push(flags);
+        if flags & ROW != 0 {
             put_row(bytes, &names, ring.replicas, row)?;
         }
-        if let Some(next) = next.filter(|_| says & HAS_NEXT != 0) {
+        if let Some(next) = next.filter(|_| flags & HAS_NEXT != 0) {
             put_row(bytes, &names, ring.replicas, next)?;
         }
-        if let Some(listed) = listed.filter(|_| says & HAS_MOVE != 0) {
+        if let Some(listed) = listed.filter(|_| flags & HAS_MOVE != 0) {
             if row.get(usize::from(listed.place)) != Some(&listed.from) {
                 return None;
             }
             bytes.push(listed.place);
-            put(bytes, number_of(&names, &listed.to)?);
-            put(bytes, epoch(ring).wrapping_sub(listed.attempt));
-            put(bytes, listed.attempt.wrapping_sub(listed.since));
+            put_varint(bytes, number_of(&names, &listed.to)?);
+            put_varint(bytes, epoch(ring).wrapping_sub(listed.attempt));
+            put_varint(bytes, listed.attempt.wrapping_sub(listed.since));
         }
-        if let Some(attempt) = completed.filter(|_| says & HAS_COMPLETED != 0) {
-            put(bytes, epoch(ring).wrapping_sub(*attempt));
+        if let Some(attempt) = completed.filter(|_| flags & HAS_COMPLETED != 0) {
+            put_varint(bytes, epoch(ring).wrapping_sub(*attempt));
         }
     }
     Some(())
 }
 
-/// Attempts are epochs, mostly of late: the difference is a short number.
+/// Returns the base for attempt numbers. They are mostly recent epochs, so the offsets are small.
 fn epoch(ring: &Ring) -> u32 {
     ring.epoch.0 as u32
 }
@@ -198,13 +206,13 @@ fn put_row(bytes: &mut Vec<u8>, names: &[&NodeName], replicas: u8, row: &Row) ->
         return None;
     }
     for node in row {
-        put(bytes, number_of(names, node)?);
+        put_varint(bytes, number_of(names, node)?);
     }
     Some(())
 }
 
-/// Seven bits a byte, the lowest first; all but the last byte have the eighth set.
-fn put(bytes: &mut Vec<u8>, mut number: u32) {
+/// Appends `number` as an unsigned LEB128 varint.
+fn put_varint(bytes: &mut Vec<u8>, mut number: u32) {
     while number >= 0x80 {
         bytes.push(number as u8 | 0x80);
         number >>= 7;
@@ -212,15 +220,16 @@ fn put(bytes: &mut Vec<u8>, mut number: u32) {
     bytes.push(number as u8);
 }
 
-/// What [`write`] wrote, and its digest. `before` is the ring that [`begins_from`] names.
+/// Decodes the output of [`write`] and returns the ring with its digest. `before` must be the base
+/// ring that [`base_digest`] identifies.
 pub(crate) fn read(bytes: &[u8], before: Option<&Ring>) -> Result<(Ring, RingDigest), RingError> {
-    let cut = || RingError::Unreadable("a difference is cut short".to_owned());
+    let cut = || RingError::Unreadable("the delta is truncated".to_owned());
     let length = bytes.get(PREFIX - 4..PREFIX).ok_or_else(cut)?;
     let length = u32::from_le_bytes(length.try_into().expect("four bytes")) as usize;
-    let (head, partitions) = bytes[PREFIX..].split_at_checked(length).ok_or_else(cut)?;
-    let head: Head =
-        rmp_serde::from_slice(head).map_err(|e| RingError::Unreadable(e.to_string()))?;
-    let mut ring = head.rest;
+    let (header, partitions) = bytes[PREFIX..].split_at_checked(length).ok_or_else(cut)?;
+    let header: Header =
+        rmp_serde::from_slice(header).map_err(|e| RingError::Unreadable(e.to_string()))?;
+    let mut ring = header.rest;
     if let Some(before) = before {
         ring.members = before.members.clone();
         ring.rows = before.rows.clone();
@@ -228,16 +237,18 @@ pub(crate) fn read(bytes: &[u8], before: Option<&Ring>) -> Result<(Ring, RingDig
         ring.moves = before.moves.clone();
         ring.completed = before.completed.clone();
         if ring.rows.len() != usize::from(ring.partitions.get()) {
-            return Err(RingError::Inconsistent("it differs in its partitions"));
+            return Err(RingError::Inconsistent(
+                "the delta's base has another partition count",
+            ));
         }
     }
-    for node in &head.gone {
+    for node in &header.gone {
         ring.members.remove(node);
     }
-    ring.members.extend(head.members);
-    if !head.statuses.is_empty() {
+    ring.members.extend(header.members);
+    if !header.statuses.is_empty() {
         let mut members: Vec<&mut Member> = ring.members.values_mut().collect();
-        for (place, status) in head.statuses {
+        for (place, status) in header.statuses {
             members.get_mut(place as usize).ok_or_else(cut)?.status = status;
         }
     }
@@ -252,9 +263,7 @@ pub(crate) fn read(bytes: &[u8], before: Option<&Ring>) -> Result<(Ring, RingDig
     ring.check()?;
     let digest = ring.digest();
     if digest != digest_at(bytes, 17) {
-        return Err(RingError::Inconsistent(
-            "its difference leads to another ring",
-        ));
+        return Err(RingError::Inconsistent("the delta's digest does not match"));
     }
     Ok((ring, digest))
 }
@@ -269,24 +278,24 @@ impl Reader<'_> {
         let all = usize::from(ring.partitions.get());
         let mut partitions = ring.partitions.partitions();
         while !self.bytes.is_empty() {
-            let left_out = self.number()? as usize;
-            let partition = partitions.nth(left_out)?;
+            let skipped = self.number()? as usize;
+            let partition = partitions.nth(skipped)?;
             let at = partition.index();
-            let says = self.byte()?;
+            let flags = self.byte()?;
             if !has_before {
-                // Those between are like the one in front of them.
+                // Skipped partitions repeat the preceding replica set.
                 let like = ring.rows.last().cloned().unwrap_or_default();
                 ring.rows.resize(at + 1, like);
             }
-            if says & ROW != 0 {
+            if flags & ROW != 0 {
                 ring.rows[at] = self.row(ring.replicas)?;
             }
-            if says & HAS_NEXT != 0 {
+            if flags & HAS_NEXT != 0 {
                 ring.next.insert(partition, self.row(ring.replicas)?);
-            } else if says & NEXT != 0 {
+            } else if flags & NEXT != 0 {
                 ring.next.remove(&partition);
             }
-            if says & HAS_MOVE != 0 {
+            if flags & HAS_MOVE != 0 {
                 let place = self.byte()?;
                 let to = self.name()?;
                 let attempt = epoch(ring).wrapping_sub(self.number()?);
@@ -298,13 +307,13 @@ impl Reader<'_> {
                     since: attempt.wrapping_sub(self.number()?),
                 };
                 ring.moves.insert(partition, listed);
-            } else if says & MOVE != 0 {
+            } else if flags & MOVE != 0 {
                 ring.moves.remove(&partition);
             }
-            if says & HAS_COMPLETED != 0 {
+            if flags & HAS_COMPLETED != 0 {
                 let attempt = epoch(ring).wrapping_sub(self.number()?);
                 ring.completed.insert(partition, attempt);
-            } else if says & COMPLETED != 0 {
+            } else if flags & COMPLETED != 0 {
                 ring.completed.remove(&partition);
             }
         }
@@ -375,7 +384,8 @@ mod tests {
         next
     }
 
-    /// A history of 200 nodes: joins, a commit, moves that complete bit by bit, one that leaves, twice the partitions.
+    /// Returns the rings of a 200-node cluster through joins, a commit, gradual handoffs, a
+    /// departure and a doubling of the partitions.
     fn history() -> Vec<Ring> {
         let q = PartitionCount::new(256).unwrap();
         let founder = member(0, Status::Valid);
@@ -405,7 +415,7 @@ mod tests {
         });
         while !then(&complete) {}
         then(&|ring| assert!(plan::settle(ring)));
-        then(&|ring| assert!(plan::let_go(ring, &name(7))));
+        then(&|ring| assert!(plan::remove_if_empty(ring, &name(7))));
         then(&|ring| {
             let twice = PartitionCount::new(512).unwrap();
             *ring = resize::resized(&plan::stage_resize(ring, twice).unwrap());
@@ -414,36 +424,34 @@ mod tests {
         rings
     }
 
-    /// Lost without it: members that were sent a difference would route by another ring than those that chose it.
     #[test]
-    fn what_comes_out_is_the_very_ring() {
+    fn delta_round_trips_to_the_same_ring() {
         let rings = history();
         assert!(rings.len() > 10);
         for pair in rings.windows(2) {
             let (before, ring) = (&pair[0], &pair[1]);
             let digests = (before.digest(), ring.digest());
             let alone = write((ring, digests.1), None).unwrap();
-            assert_eq!(begins_from(&alone), Some(None));
+            assert_eq!(base_digest(&alone), Some(None));
             assert_eq!(read(&alone, None).unwrap(), (ring.clone(), digests.1));
             let after = write((ring, digests.1), Some((before, digests.0))).unwrap();
-            let from = begins_from(&after).expect("it is one");
+            let from = base_digest(&after).expect("a delta");
             let out = read(&after, from.map(|_| before)).unwrap();
             assert_eq!(out, (ring.clone(), digests.1));
             assert!(after.len() <= alone.len() + 20 && alone.len() < ring.encode().len());
             if before.members == ring.members && before.partitions == ring.partitions {
                 assert!(10 * after.len() < ring.encode().len(), "{}", after.len());
             }
-            assert_eq!(begins_from(&ring.encode()), None);
+            assert_eq!(base_digest(&ring.encode()), None);
             assert!(
                 Ring::decode(&after).is_err(),
-                "an older program finds no ring"
+                "older releases must reject a delta"
             );
         }
     }
 
-    /// Lost without it: a difference that is held against another ring, or damaged on its way, gives a ring that nobody chose.
     #[test]
-    fn another_ring_gives_none() {
+    fn wrong_base_or_corrupt_delta_is_rejected() {
         let rings = history();
         let (before, ring) = (&rings[3], &rings[4]);
         let bytes = write((ring, ring.digest()), Some((before, before.digest()))).unwrap();

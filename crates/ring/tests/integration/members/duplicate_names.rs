@@ -1,4 +1,4 @@
-//! Another node of a member's name asks to join.
+//! Tests join requests from a node that has the same name as a member.
 
 use crate::members::network::{DETECTION_MS, Network, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
@@ -9,10 +9,8 @@ const COMMIT: AdminRequest = AdminRequest::Commit {
     wall_ms: 0,
 };
 
-/// Lost without it: a machine that was given a name twice pushes the member of that name out of its cluster, since that one was
-/// being restarted when the other asked.
 #[test]
-fn a_member_that_is_back_keeps_its_place() {
+fn staged_rejoin_is_dropped_when_original_member_returns() {
     let mut network = Network::of_cluster(&["a", "b", "c"], 1, Fault::None);
     network.run(1_000);
     let b = name("b");
@@ -24,7 +22,7 @@ fn a_member_that_is_back_keeps_its_place() {
     network.run(2 * DETECTION_MS);
     let peer = "a:7379".to_owned();
     assert!(network.answer("b", AdminRequest::Join { peer }).is_ok());
-    assert_eq!(network.ring("a").staged.len(), 1, "a person decides");
+    assert_eq!(network.ring("a").staged.len(), 1, "a rejoin needs a commit");
 
     let second = network.nodes.get_mut(&b).unwrap();
     (second.identity, second.disk) = (identity.clone(), disk);

@@ -1,4 +1,4 @@
-//! A member comes back with its data and a new incarnation.
+//! Rejoins a member that has kept its data but has a new incarnation.
 
 use crate::change::Change;
 use crate::member::{Member, NodeName};
@@ -7,8 +7,11 @@ use crate::plan::stage::mark_back;
 use crate::refusal::Refusal;
 use crate::ring::Ring;
 
-/// Lists `node` as `anew` in place of an incarnation that does not answer (`is_lost`). Its places, weight and zone stay, and moves from
-/// or to it begin anew. Listed so already: nothing changes.
+/// Replaces the incarnation and addresses of `node` with those of `anew`. Its positions, weight and
+/// zone are kept, and its handoffs restart. Idempotent.
+///
+/// Fails if `node` is not a member, or if the listed incarnation is still reachable (`is_lost` is
+/// false).
 pub fn take_back(
     ring: &Ring,
     node: NodeName,

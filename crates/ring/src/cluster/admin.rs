@@ -1,32 +1,33 @@
-//! Carries an operator's request to the claimant, and the answer back.
+//! Forwards operator requests to the claimant and returns the replies.
 //!
-//! A request can be made at any node. It is sent to the claimant once, and sent again only if the claimant says that it did
-//! nothing, so no request is carried out twice. It is answered when this node's own ring shows the result.
+//! Any node accepts a request. It is sent to the claimant once, and resent only if the claimant
+//! reports that it did not act on it, so no request is executed twice. The operator gets the reply
+//! once this node's own ring reflects the result.
 
-use super::draft::{Origin, Pending, Wish};
 use super::learn::Sender;
 use super::message::{AdminReply, AdminRequest, Body};
-use super::{AGAIN_MS, Cluster, Effect, Target};
+use super::proposal::{Operation, Origin, Pending};
+use super::{Cluster, Effect, RESEND_MS, Target};
 use crate::claimant;
 use crate::plan::{self, Refusal};
 use crate::ring::Epoch;
 
-/// A request that an operator made at this node.
+/// An operator request received by this node.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct AdminCall {
     request: AdminRequest,
-    /// When the operator is told `no_majority`.
+    /// The time at which the request fails with `no_majority`.
     deadline: u64,
     state: State,
 }
 
 #[derive(Debug)]
 enum State {
-    /// Not handed to a claimant before then, or before one is there.
-    Held { until: u64 },
-    /// A claimant has it.
-    Handed,
-    /// Answered, as this ring of the cluster will show.
+    /// Waiting until this time, and for a claimant to be available.
+    Queued { until: u64 },
+    /// Forwarded to the claimant.
+    Forwarded,
+    /// The claimant has replied; waiting for this node to adopt the ring of `epoch`.
     Answered {
         result: Result<AdminReply, Refusal>,
         epoch: Epoch,
@@ -34,7 +35,7 @@ enum State {
 }
 
 impl Cluster {
-    /// An operator asks something at this node.
+    /// Handles an operator request.
     pub(super) fn admin(
         &mut self,
         now: u64,
@@ -43,7 +44,7 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) {
         if let AdminRequest::Join { peer } = request {
-            return self.ask_to_join(now, id, peer, effects);
+            return self.request_join(now, id, peer, effects);
         }
         if let AdminRequest::Recover {
             without,
@@ -65,33 +66,33 @@ impl Cluster {
             let result = Err(refusal);
             return effects.push(Effect::Answer { id, result });
         }
-        let asked = Asked {
+        let call = AdminCall {
             request,
             deadline: now + self.config.answer_within_ms,
-            state: State::Held { until: now },
+            state: State::Queued { until: now },
         };
-        self.asked.insert(id, asked);
+        self.admin_calls.insert(id, call);
     }
 
-    /// Hands requests to the claimant, and tells operators that nobody answers.
-    pub(super) fn drive_asked(&mut self, now: u64, effects: &mut Vec<Effect>) {
-        let ids: Vec<u64> = self.asked.keys().copied().collect();
+    /// Forwards queued requests to the claimant and completes those that have timed out.
+    pub(super) fn drive_admin_calls(&mut self, now: u64, effects: &mut Vec<Effect>) {
+        let ids: Vec<u64> = self.admin_calls.keys().copied().collect();
         for id in ids {
-            let Some(asked) = self.asked.get_mut(&id) else {
+            let Some(call) = self.admin_calls.get_mut(&id) else {
                 continue;
             };
-            match &asked.state {
-                State::Held { until } if now >= *until && now < asked.deadline => {
-                    self.hand_over(now, id, effects);
+            match &call.state {
+                State::Queued { until } if now >= *until && now < call.deadline => {
+                    self.forward(now, id, effects);
                 }
-                _ if now < asked.deadline => {}
+                _ if now < call.deadline => {}
                 State::Answered { result, .. } => {
                     let result = result.clone();
                     self.finish(id, result, effects);
                 }
                 _ => {
-                    let result = match asked.request {
-                        // Worth seeing also without a claimant.
+                    let result = match call.request {
+                        // The local plan is useful even without a claimant.
                         AdminRequest::Plan => Ok(self.present_plan()),
                         _ => Err(Refusal::NoMajority),
                     };
@@ -99,32 +100,33 @@ impl Cluster {
                 }
             }
         }
-        self.drive_desk(now, effects);
+        self.expire_backlog(now, effects);
     }
 
-    fn hand_over(&mut self, now: u64, id: u64, effects: &mut Vec<Effect>) {
+    fn forward(&mut self, now: u64, id: u64, effects: &mut Vec<Effect>) {
         let ring = &self.stored.ring;
         let to = Target::Node(ring.claimant.clone());
         let is_there = claimant::has_claimant(ring)
             && !self.is_suspected(&ring.claimant)
-            && !self.is_claimant_deaf(now);
+            && !self.is_claimant_unresponsive(now);
         let is_mine = self.is_claimant();
-        let is_understood = |asked: &Asked| self.is_understood(&asked.request);
-        let is_there = is_there && self.asked.get(&id).is_some_and(is_understood);
-        let Some(asked) = self.asked.get_mut(&id).filter(|_| is_there) else {
+        let is_understood = |call: &AdminCall| self.is_understood(&call.request);
+        let is_there = is_there && self.admin_calls.get(&id).is_some_and(is_understood);
+        let Some(call) = self.admin_calls.get_mut(&id).filter(|_| is_there) else {
             return;
         };
-        asked.state = State::Handed;
-        let (request, deadline) = (asked.request.clone(), asked.deadline);
+        call.state = State::Forwarded;
+        let (request, deadline) = (call.request.clone(), call.deadline);
         if !is_mine {
-            self.claimant_owes(now);
+            self.await_claimant(now);
             return self.send(to, Body::Admin { id, request }, effects);
         }
-        self.take(Origin::Here(id), deadline, request, effects);
+        self.accept_request(Origin::Here(id), deadline, request, effects);
     }
 
-    /// As claimant: answers what needs no epoch, and puts the rest on the desk.
-    fn take(
+    /// On the claimant: replies to requests that need no new epoch and adds the others to the
+    /// backlog.
+    fn accept_request(
         &mut self,
         origin: Origin,
         deadline: u64,
@@ -134,13 +136,13 @@ impl Cluster {
         match request {
             AdminRequest::Plan => {
                 let plan = self.present_plan();
-                self.answer(origin, Ok(plan), effects);
+                self.send_result(origin, Ok(plan), effects);
             }
-            // A join is asked for by the joiner itself, in a message of its own; a survivor decides alone.
+            // A joiner sends its own `JoinRequest`, and a recovery is decided locally.
             AdminRequest::Join { .. } | AdminRequest::Recover { .. } => {}
             request => self.enqueue(Pending {
                 origin,
-                wish: Wish::Admin(request),
+                operation: Operation::Admin(request),
                 deadline,
             }),
         }
@@ -150,7 +152,7 @@ impl Cluster {
         AdminReply::Plan(plan::plan(&self.stored.ring).map(Box::new))
     }
 
-    /// Another node passes on what its operator asks.
+    /// Handles an operator request forwarded by another node.
     pub(super) fn on_admin(
         &mut self,
         now: u64,
@@ -165,7 +167,7 @@ impl Cluster {
         if self.is_first(now, &sender.name, boot, id) {
             let deadline = now + self.config.answer_within_ms;
             let node = sender.name.clone();
-            self.take(Origin::Node { node, boot, id }, deadline, request, effects);
+            self.accept_request(Origin::Node { node, boot, id }, deadline, request, effects);
         }
     }
 
@@ -177,36 +179,37 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) {
         if sender.name == self.stored.ring.claimant {
-            self.claimant_heeds();
+            self.claimant_responded();
         }
-        let Some(asked) = self.asked.get_mut(&id) else {
+        let Some(call) = self.admin_calls.get_mut(&id) else {
             return;
         };
         if epoch <= self.stored.ring.epoch {
             return self.finish(id, result, effects);
         }
-        asked.state = State::Answered { result, epoch };
+        call.state = State::Answered { result, epoch };
         self.pull(sender.reply.clone(), effects);
     }
 
-    /// A claimant did nothing with this request, and another should get it.
+    /// Requeues a request that its receiver did not act on, so that it goes to the current
+    /// claimant.
     pub(super) fn on_admin_again(&mut self, now: u64, id: u64) {
-        if let Some(asked) = self.asked.get_mut(&id)
-            && matches!(asked.state, State::Handed)
+        if let Some(call) = self.admin_calls.get_mut(&id)
+            && matches!(call.state, State::Forwarded)
         {
-            asked.state = State::Held {
-                until: now + AGAIN_MS,
+            call.state = State::Queued {
+                until: now + RESEND_MS,
             };
         }
     }
 
-    /// Gives the answers whose ring is here now.
+    /// Completes the requests whose resulting ring has now been adopted.
     pub(super) fn finish_arrived(&mut self, effects: &mut Vec<Effect>) {
         let mine = self.stored.ring.epoch;
         let arrived = self
-            .asked
+            .admin_calls
             .iter()
-            .filter_map(|(id, asked)| match &asked.state {
+            .filter_map(|(id, call)| match &call.state {
                 State::Answered { result, epoch } if *epoch <= mine => Some((*id, result.clone())),
                 _ => None,
             });
@@ -222,7 +225,7 @@ impl Cluster {
         result: Result<AdminReply, Refusal>,
         effects: &mut Vec<Effect>,
     ) {
-        if self.asked.remove(&id).is_some() {
+        if self.admin_calls.remove(&id).is_some() {
             effects.push(Effect::Answer { id, result });
         }
     }

@@ -1,50 +1,52 @@
-//! How a node takes back its place after another process had it.
+//! Lets a node regain its membership after another process has used its identity.
 //!
-//! While the node was off, a copy of its data folder was started, or its disk was put back to an older state: the members have
-//! seen a start of its incarnation that this folder knows nothing of. What was promised and acknowledged in that start
-//! is not here. So the folder gets a new incarnation, which has promised nothing, and asks to be listed in place of
-//! the former one. The rows stay as they are, and its copies catch up like those of an owner that may have lost something.
+//! This happens if a clone of the data directory was started while the node was down, or if the
+//! disk was rolled back. The members have then seen a boot of this incarnation that the directory
+//! does not know, and the promises and acknowledged writes of that boot are missing. The directory
+//! therefore gets a new incarnation, which has made no promises, and asks to replace the former
+//! one. The replica sets stay the same, and its replicas catch up like those of any owner that may
+//! have lost data.
 //!
-//! The claimant grants it only when the former incarnation does not answer any more. It is an epoch of its own and no staged
-//! change, for nothing moves. A claimant that does not know of this stages the return, and an operator commits it.
+//! The claimant grants the request only if the former incarnation is unreachable. Since no data
+//! moves, it takes one epoch and is not staged. An older claimant without this feature stages a
+//! rejoin, which an operator must commit.
 
 use super::message::{Body, JoinRequest};
-use super::{AGAIN_MS, Cluster, Effect, Target};
+use super::{Cluster, Effect, RESEND_MS, Target};
 use crate::member::NodeName;
 use crate::plan::Refusal;
 use crate::ring::{ClusterId, RingId};
 
-/// What this node has said and heard on its way back.
+/// The progress of a rejoin.
 #[derive(Debug, Default)]
-pub(super) struct Asking {
-    /// When it asked last, and how often.
+pub(super) struct RejoinState {
+    /// The time of the latest request, and the number of requests sent.
     asked: Option<(u64, usize)>,
-    /// The refusal that was logged last.
+    /// The most recently logged error.
     refused: Option<Refusal>,
 }
 
 impl Cluster {
-    /// Whether the ring still lists the former incarnation of this folder, whose place it is to take.
-    pub(super) fn is_coming_back(&self) -> bool {
+    /// Returns whether the ring still lists the former incarnation that this node is to replace.
+    pub(super) fn is_rejoining(&self) -> bool {
         let former = self.config.comeback.map(|comeback| comeback.from);
         former.is_some_and(|former| self.is_member(&self.me.name, former))
     }
 
-    /// Asks one member after the other to be listed; whoever is not the claimant passes it on.
-    pub(super) fn ask_back(&mut self, now: u64, effects: &mut Vec<Effect>) {
+    /// Sends the rejoin request to each member in turn. Members forward it to the claimant.
+    pub(super) fn request_rejoin(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let wall_ms = self.config.wall_at_zero_ms.saturating_add(now);
         if self
             .config
             .comeback
             .is_some_and(|it| wall_ms >= it.until_ms)
         {
-            let text =
-                "what this node holds is too old to be merged by now: it starts again without";
+            let text = "this node's data is too old to be merged; restarting without it";
             effects.push(Effect::Warn(text.to_owned()));
             return self.end(Effect::Superseded { may_return: true }, effects);
         }
         let (at, count) = self.joiner.back.asked.unwrap_or((0, 0));
-        if self.joiner.back.asked.is_some() && now < at + 2 * AGAIN_MS {
+        if self.joiner.back.asked.is_some() && now < at + 2 * RESEND_MS {
             return;
         }
         let ring = &self.stored.ring;
@@ -62,7 +64,8 @@ impl Cluster {
             zone: self.me.zone.clone(),
             weight: self.me.weight,
             cluster_name: ring.cluster_name.clone(),
-            // As of a node that founded a cluster of its own: versions before this one refuse members' requests.
+            // Pose as a separate single-node cluster, because older releases reject join requests
+            // from their own cluster.
             cluster: ClusterId(self.me.incarnation.0),
             partitions: ring.partitions,
             replicas: ring.replicas,
@@ -74,8 +77,8 @@ impl Cluster {
         self.send(to, Body::JoinRequest(Box::new(request)), effects);
     }
 
-    /// Logs why this node has to wait, once for each reason.
-    pub(super) fn on_answer_to_comeback(
+    /// Logs why the rejoin was rejected, once per reason.
+    pub(super) fn on_rejoin_reply(
         &mut self,
         now: u64,
         result: Result<RingId, Refusal>,
@@ -84,19 +87,17 @@ impl Cluster {
         let Err(refusal) = result else {
             return;
         };
-        // The former process may have ended just now.
+        // Ignore early rejections, since the former process may have only just exited.
         let is_soon = self.joiner.back.asked.is_none_or(|(_, count)| count < 8);
         if is_soon || self.joiner.back.refused.as_ref() == Some(&refusal) {
             return;
         }
         let text = match &refusal {
             Refusal::DuplicateName { node } => format!(
-                "a process on a copy of this folder is {node} for the cluster: stop that one, and this node takes its place"
+                "a process on a clone of this data directory is running as {node}; stop that one, \
+                 and this node takes its place"
             ),
-            refusal => format!(
-                "this node cannot take its place back: {}",
-                refusal.message()
-            ),
+            refusal => format!("this node cannot rejoin: {}", refusal.message()),
         };
         self.joiner.back.refused = Some(refusal);
         self.warn(now, text, effects);

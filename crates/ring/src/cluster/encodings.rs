@@ -1,4 +1,4 @@
-//! The forms in which one ring is sent to many, each made when somebody needs it, and once.
+//! Lazily computed wire encodings of a ring that is sent to many nodes.
 
 use std::sync::{Arc, OnceLock};
 
@@ -10,22 +10,22 @@ use crate::ring::{Epoch, Ring, RingDigest, WITH_DIFFERENCES};
 /// A ring and its digest.
 type Known = (Arc<Ring>, RingDigest);
 
-/// One ring, for all who are to get it.
+/// The cached encodings of one ring.
 #[derive(Debug)]
-pub(super) struct Forms {
+pub(super) struct Encodings {
     ring: Known,
     before: Option<Known>,
-    /// As every version reads it.
+    /// The full encoding, which every release can read.
     plain: OnceLock<EncodedRing>,
-    /// For those who have the ring before.
+    /// The delta from the previous ring.
     after: OnceLock<EncodedRing>,
-    /// For those who do not.
+    /// The compact encoding without a base ring.
     alone: OnceLock<EncodedRing>,
 }
 
-impl Forms {
-    pub(super) fn of(ring: Known, before: Option<Known>) -> Forms {
-        Forms {
+impl Encodings {
+    pub(super) fn of(ring: Known, before: Option<Known>) -> Encodings {
+        Encodings {
             ring,
             before,
             plain: OnceLock::new(),
@@ -34,13 +34,14 @@ impl Forms {
         }
     }
 
-    /// The epoch, and the lineage, that a reader of the shortest form has.
+    /// Returns the lineage and epoch of the base ring that a receiver of the delta must have.
     pub(super) fn before(&self) -> Option<(u64, Epoch)> {
         let before = self.before.as_ref();
         before.map(|(before, _)| (before.lineage, before.epoch))
     }
 
-    /// For somebody who `reads` differences or does not, and who `has_before` or has not.
+    /// Returns the encoding for one receiver. `reads` is whether it supports deltas, and
+    /// `has_before` whether it has the base ring.
     pub(super) fn for_one(&self, reads: bool, has_before: bool) -> EncodedRing {
         let (ring, digest) = (&*self.ring.0, self.ring.1);
         let before = self.before.as_ref().filter(|_| has_before);
@@ -48,9 +49,9 @@ impl Forms {
             (false, _) => self.plain.get_or_init(|| EncodedRing::of(ring)),
             (true, Some((before, of_it))) => self
                 .after
-                .get_or_init(|| EncodedRing::difference((ring, digest), Some((before, *of_it)))),
+                .get_or_init(|| EncodedRing::delta((ring, digest), Some((before, *of_it)))),
             (true, None) => {
-                let make = || EncodedRing::difference((ring, digest), None);
+                let make = || EncodedRing::delta((ring, digest), None);
                 self.alone.get_or_init(make)
             }
         };
@@ -59,9 +60,9 @@ impl Forms {
 }
 
 impl Cluster {
-    /// Whether `node` is known to read differences in that life, be it a member or on its way.
-    pub(super) fn reads_differences(&self, node: &NodeName, life: Incarnation) -> bool {
+    /// Returns whether this incarnation of `node`, a member or joiner, is known to support deltas.
+    pub(super) fn supports_deltas(&self, node: &NodeName, incarnation: Incarnation) -> bool {
         let known = self.learner.reads.get(node);
-        known.is_some_and(|(known, reads)| *known == life && *reads >= WITH_DIFFERENCES)
+        known.is_some_and(|(known, reads)| *known == incarnation && *reads >= WITH_DIFFERENCES)
     }
 }

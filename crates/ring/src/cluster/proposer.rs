@@ -1,67 +1,69 @@
 //! Decides when a member proposes the next ring.
 //!
-//! The claimant proposes when there is something to do. If the claimant is lost, or an accepted ring was left undecided,
-//! another member waits its turn and takes over with a higher round. A member that meets a higher ballot stands down for
-//! one detection time, so in the end one of them is alone for long enough.
+//! The claimant proposes whenever there is work. If the claimant has failed, or an accepted ring
+//! remains undecided, another member waits for its turn and takes over with a higher round. A
+//! member that sees a higher ballot backs off for one detection time, so that eventually a single
+//! proposer runs undisturbed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::draft::{Draft, Pending};
-use super::{AGAIN_MS, Cluster, Effect};
+use super::proposal::{Pending, Proposal};
+use super::{Cluster, Effect, RESEND_MS};
 use crate::claimant::{self, Accepted, Ballot};
 use crate::member::{Incarnation, NodeName};
 use crate::ring::{Ring, RingDigest};
 
-/// The shortest pause between two epochs is one part in so many of the usual one.
-const SHORT_PART: u64 = 10;
+/// The minimum pause between epochs is the normal interval divided by this.
+const SHORT_INTERVAL_DIVISOR: u64 = 10;
 
-/// A member as proposer.
+/// The proposer state of a member.
 #[derive(Debug)]
 pub(super) struct Proposer {
-    /// What it is trying to get decided.
+    /// The ballot in progress.
     pub(super) attempt: Option<Attempt>,
-    /// The highest round met in this decree.
+    /// The highest round seen in this decree.
     pub(super) highest_round: u64,
-    /// It has met a higher ballot and keeps still until then.
-    quiet_until: u64,
-    /// Since when a take-over has been due, and this member's jitter in thousandths of a detection time.
+    /// The end of the backoff after seeing a higher ballot.
+    backoff_until: u64,
+    /// The time since which a takeover has been needed, and the jitter in thousandths of a
+    /// detection time.
     overdue: Option<(u64, u64)>,
-    /// When the present epoch was adopted here.
+    /// When this node adopted the current ring.
     adopted_at: Option<u64>,
-    /// How many jitters were drawn.
+    /// Number of jitter values generated so far.
     draws: u64,
 }
 
-/// One ballot of this member's own.
+/// A ballot started by this member.
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) ballot: Ballot,
     pub(super) phase: Phase,
-    /// When it was last said to those who have not answered, or one of them did.
-    pub(super) said_at: u64,
-    /// Whether it was said more than once.
+    /// The time of the latest send or reply, from which the retry interval is measured.
+    pub(super) sent_at: u64,
+    /// Whether the message has been resent.
     pub(super) is_repeated: bool,
 }
 
-/// How far it has come.
+/// The phase of a ballot.
 #[derive(Debug)]
 pub(super) enum Phase {
-    /// Asking for promises.
+    /// Collecting promises.
     Prepare {
         promises: BTreeSet<NodeName>,
         best: Option<Accepted>,
     },
-    /// The value is drafted, but joiners must have stored it before anybody votes.
+    /// Waiting for the joiners to store the proposal before the vote.
     Store {
-        draft: Draft,
+        draft: Proposal,
         digest: RingDigest,
         missing: BTreeMap<NodeName, Incarnation>,
         until: u64,
     },
-    /// Asking for votes.
+    /// Collecting votes.
     Accept {
         ring: Arc<Ring>,
         digest: RingDigest,
@@ -74,7 +76,7 @@ impl Proposer {
         Proposer {
             attempt: None,
             highest_round: 0,
-            quiet_until: now,
+            backoff_until: now,
             overdue: None,
             adopted_at: None,
             draws: 0,
@@ -83,15 +85,15 @@ impl Proposer {
 }
 
 impl Cluster {
-    /// Somebody else's ballot is the higher one: keep still for one detection time. What was not yet put to the vote
-    /// goes back to the desk.
-    pub(super) fn stand_down(&mut self, now: u64, round: u64) {
+    /// Backs off for one detection time after seeing a higher ballot. Requests that were not yet
+    /// put to the vote return to the backlog.
+    pub(super) fn back_off(&mut self, now: u64, round: u64) {
         let proposer = &mut self.proposer;
         proposer.highest_round = proposer.highest_round.max(round);
-        proposer.quiet_until = now + self.config.detection_ms;
+        proposer.backoff_until = now + self.config.detection_ms;
         proposer.overdue = None;
         let drafted = Self::abandon(&mut proposer.attempt);
-        self.desk.take_back(drafted);
+        self.backlog.requeue(drafted);
     }
 
     fn abandon(attempt: &mut Option<Attempt>) -> Vec<Pending> {
@@ -104,9 +106,10 @@ impl Cluster {
         }
     }
 
-    /// The decree is decided: start afresh for the next one. Gives back what was drafted but not put to the vote.
+    /// Resets the proposer after the decree was decided. Returns the requests of a proposal that
+    /// was not put to the vote.
     pub(super) fn stop_proposing(&mut self, now: u64) -> Vec<Pending> {
-        self.claimant_heeds();
+        self.claimant_responded();
         let proposer = &mut self.proposer;
         let drafted = Self::abandon(&mut proposer.attempt);
         *proposer = Proposer {
@@ -115,18 +118,18 @@ impl Cluster {
             draws: proposer.draws,
             ..Proposer::new(now)
         };
-        proposer.quiet_until = 0;
+        proposer.backoff_until = 0;
         drafted
     }
 
-    /// Proposes, repeats or gives up, as far as it is due.
+    /// Starts, retries or abandons a ballot when that is due.
     pub(super) fn drive_proposer(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let is_due = self.is_takeover_due(now);
         if self.proposer.attempt.is_some() {
             return self.drive_attempt(now, effects);
         }
         let proposer = &self.proposer;
-        if !self.can_vote() || now < proposer.quiet_until || !self.may_begin_epoch(now) {
+        if !self.can_vote() || now < proposer.backoff_until || !self.may_begin_epoch(now) {
             return;
         }
         if !self.is_claimant() || !claimant::has_claimant(&self.stored.ring) {
@@ -150,7 +153,7 @@ impl Cluster {
             .as_ref()
             .map(|accepted| accepted.ring.clone())
         {
-            // Proposed before a restart: round 0 is for this ring and no other.
+            // This ring was proposed before a restart, and round 0 must not have a second value.
             Some(ring) if is_free => self.put_to_vote(now, zero, ring, Vec::new(), effects),
             None if is_free && self.may_have_work(now) => self.propose_draft(now, zero, effects),
             Some(_) => self.prepare(now, effects),
@@ -159,33 +162,33 @@ impl Cluster {
         }
     }
 
-    /// Whether it is time for another epoch. Between two there is a pause, so that what gets ready meanwhile goes together;
-    /// it is short when there is nothing left to wait for.
+    /// Returns whether the pause since the previous epoch has elapsed. The pause lets changes be
+    /// batched, and is shortened if there is nothing left to wait for.
     fn may_begin_epoch(&self, now: u64) -> bool {
         let Some(adopted_at) = self.proposer.adopted_at else {
             return true;
         };
         let interval = self.config.epoch_interval_ms;
         let is_over = |pause: u64| now >= adopted_at + pause;
-        is_over(interval) || (is_over(interval / SHORT_PART) && self.is_all_ready())
+        is_over(interval) || (is_over(interval / SHORT_INTERVAL_DIVISOR) && self.is_all_ready())
     }
 
-    /// Whether this member has waited its turn to take over: the claimant is lost, or something accepted stays
-    /// undecided, for longer the further back the member stands in the queue.
+    /// Returns whether it is this member's turn to take over because the claimant has failed or an
+    /// accepted ring remains undecided. The delay grows with the member's takeover rank.
     fn is_takeover_due(&mut self, now: u64) -> bool {
         let ring = &self.stored.ring;
         let is_lost = !claimant::has_claimant(ring)
             || self.is_suspected(&ring.claimant)
-            || self.is_claimant_deaf(now);
+            || self.is_claimant_unresponsive(now);
         let is_hanging = self.stored.acceptor.accepted.is_some();
-        // Looked for only where it matters: this runs at each event, and reads the whole list of members.
+        // Compute the rank only if needed: it scans all members, and this runs on every event.
         let rank = (is_lost || is_hanging)
             .then(|| claimant::takeover_rank(ring, &self.me.name, &self.learner.suspected));
         let Some(rank) = rank.flatten() else {
             self.proposer.overdue = None;
             return false;
         };
-        // The claimant, if it is there, finishes what hangs before anybody else tries.
+        // Give a live claimant time to finish the undecided ring first.
         let rank = if is_lost { rank } else { rank + 2 };
         let (since, jitter) = match self.proposer.overdue {
             Some(overdue) => overdue,
@@ -203,7 +206,8 @@ impl Cluster {
         now >= since + wait
     }
 
-    /// Repeats what was not answered; gives up on joiners that do not store, and on a take-over whose cause is gone.
+    /// Resends unanswered messages. Gives up on joiners that do not store the proposal, and on a
+    /// takeover that is no longer needed.
     fn drive_attempt(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let is_needless = self.proposer.overdue.is_none() && !self.is_claimant();
         let Some(attempt) = &mut self.proposer.attempt else {
@@ -218,12 +222,12 @@ impl Cluster {
             _ => {}
         }
         let pause = match attempt.phase {
-            Phase::Store { .. } => AGAIN_MS,
-            _ => AGAIN_MS.max(self.config.detection_ms / 2),
+            Phase::Store { .. } => RESEND_MS,
+            _ => RESEND_MS.max(self.config.detection_ms / 2),
         };
-        if now >= attempt.said_at + pause {
-            (attempt.said_at, attempt.is_repeated) = (now, true);
-            self.say(effects);
+        if now >= attempt.sent_at + pause {
+            (attempt.sent_at, attempt.is_repeated) = (now, true);
+            self.send_phase(effects);
         }
     }
 }
