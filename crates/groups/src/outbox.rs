@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use rkv_messages::groups::{GroupMessage, Letter};
-use rkv_raft::{GroupId, Message, ReplicaId};
+use rkv_raft::{GroupId, Message, ReplicaId, TrafficClass};
 use rkv_ring::NodeName;
 use rkv_storage::Batch;
 use rkv_types::KeyEvent;
@@ -16,8 +16,8 @@ use crate::layout;
 use crate::machine::Later;
 use crate::routes::are_kin;
 
-/// Entries of several letters travel together up to this size.
-const BODY_BYTES: usize = 8 << 20;
+/// Maximum size of the entries that share a message. None is acknowledged before all have arrived.
+const BODY_BYTES: usize = 1 << 20;
 
 /// What replicas wish for, gathered.
 #[derive(Default)]
@@ -136,12 +136,16 @@ impl Outbox {
     }
 }
 
-/// Letters to one node as few messages.
-fn bundle(letters: Vec<Letter>) -> Vec<(GroupMessage, Bytes)> {
+/// Packs the letters to one node into few messages, each of a single traffic class.
+fn bundle(mut letters: Vec<Letter>) -> Vec<(GroupMessage, Bytes)> {
+    letters.sort_by_key(|letter| letter.message.class());
     let mut messages = Vec::new();
     let (mut together, mut body) = (Vec::new(), BytesMut::new());
+    let mut class = TrafficClass::Log;
     for mut letter in letters {
-        if body.len() + letter.message.body_bytes() > BODY_BYTES && !together.is_empty() {
+        let previous = std::mem::replace(&mut class, letter.message.class());
+        let is_full = body.len() + letter.message.body_bytes() > BODY_BYTES;
+        if (is_full || class != previous) && !together.is_empty() {
             let letters = GroupMessage::Letters(std::mem::take(&mut together));
             messages.push((letters, body.split().freeze()));
         }
@@ -152,4 +156,61 @@ fn bundle(letters: Vec<Letter>) -> Vec<(GroupMessage, Bytes)> {
     }
     messages.push((GroupMessage::Letters(together), body.freeze()));
     messages
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::Lane;
+    use rkv_raft::{Append, Site, StoreId};
+
+    use super::*;
+
+    fn append(bytes: u32, is_bulk: bool) -> Letter {
+        let lengths: Vec<u32> = (bytes > 0).then_some(bytes).into_iter().collect();
+        let entry = |length: &u32| Bytes::from(vec![0; *length as usize]);
+        let site = Site {
+            node: "a".into(),
+            store: StoreId(1),
+        };
+        Letter {
+            group: GroupId {
+                cluster: rkv_ring::ClusterId(1),
+                number: 1,
+                generation: 0,
+            },
+            from: ReplicaId { site, number: 1 },
+            to: None,
+            message: Message::Append(Append {
+                entries: lengths.iter().map(entry).collect(),
+                lengths,
+                is_bulk,
+                ..Append::default()
+            }),
+        }
+    }
+
+    #[test]
+    fn heartbeats_do_not_share_a_message_with_entries() {
+        let letters = [
+            (0, false),
+            (500_000, true),
+            (10, false),
+            (20, true),
+            (0, false),
+        ];
+        let messages = bundle(
+            letters
+                .map(|(bytes, is_bulk)| append(bytes, is_bulk))
+                .into(),
+        );
+        let sent = messages
+            .iter()
+            .map(|(it, body)| (it.lane(), it.is_control(), body.len()));
+        let expected = [
+            (Lane::Requests, false, 10),
+            (Lane::Bulk, false, 500_020),
+            (Lane::Requests, true, 0),
+        ];
+        assert_eq!(sent.collect::<Vec<_>>(), expected);
+    }
 }

@@ -5,15 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_raft::{Base, CommandId, GroupId, Position, ReplicaId, StoreId};
+use rkv_raft::{Base, CommandId, GroupId, Position, ReplicaId, StoreId, TrafficClass};
 use rkv_ring::keyspace::Usage;
 use rkv_ring::{Epoch, NodeName};
 use serde::{Deserialize, Serialize};
 
 use crate::message::Lane;
-
-/// Longer bodies take the lane for bulk: Raft bears that a later message overtakes them.
-const BULK_BYTES: usize = 256 << 10;
 
 /// One message about groups.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -61,7 +58,7 @@ pub enum GroupMessage {
         to: ReplicaId,
         /// What the state is applied up to.
         base: Box<Base>,
-        /// 0, 1, 2, ...
+        /// 0, 1, 2, ... With the highest bit set, the message is a loss probe and has no body.
         number: u64,
         /// Whether the state is complete with it.
         is_last: bool,
@@ -76,7 +73,7 @@ pub enum GroupMessage {
         to: ReplicaId,
         /// The index of its base.
         index: u64,
-        /// Its number.
+        /// Its number, or that of a loss probe whose page has not arrived.
         number: u64,
     },
     /// Splits and merges.
@@ -276,26 +273,20 @@ pub enum GroupAnswer {
 }
 
 impl GroupMessage {
-    /// Which connection it takes with a body of so many bytes.
-    pub fn lane(&self, body: usize) -> Lane {
+    /// Returns the connection that the message uses.
+    pub fn lane(&self) -> Lane {
+        let is_bulk = |letter: &Letter| letter.message.class() == TrafficClass::Bulk;
         match self {
             GroupMessage::Page { .. } => Lane::Bulk,
             GroupMessage::Shard(ShardMessage::Content { .. }) => Lane::Bulk,
-            GroupMessage::Letters(_) if body > BULK_BYTES => Lane::Bulk,
+            GroupMessage::Letters(letters) if letters.iter().any(is_bulk) => Lane::Bulk,
             _ => Lane::Requests,
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Lost without it: a heartbeat waits behind an entry of megabytes, and its group elects another leader.
-    #[test]
-    fn long_entries_do_not_hold_up_short_ones() {
-        let letters = GroupMessage::Letters(Vec::new());
-        assert_eq!(letters.lane(100), Lane::Requests);
-        assert_eq!(letters.lane(BULK_BYTES + 1), Lane::Bulk);
+    /// Returns whether this is Raft control traffic, which may overtake other messages.
+    pub fn is_control(&self) -> bool {
+        let is_control = |letter: &Letter| letter.message.class() == TrafficClass::Control;
+        matches!(self, GroupMessage::Letters(letters) if letters.iter().all(is_control))
     }
 }

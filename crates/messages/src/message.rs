@@ -859,7 +859,7 @@ impl Message {
             | Message::Fill { .. }
             | Message::RepairIs { .. }
             | Message::ReportIs { .. } => Lane::Bulk,
-            Message::Raft { message, body } => message.lane(body.len()),
+            Message::Raft { message, .. } => message.lane(),
             _ => Lane::Requests,
         }
     }

@@ -183,7 +183,7 @@ pub struct Options {
     pub heartbeat_ms: u64,
     /// A follower waits this long for its leader, and up to as much again; a leader for a majority.
     pub election_ms: u64,
-    /// What a follower has not answered for is sent again after this long.
+    /// How long entries may be unacknowledged before the leader checks whether they were lost.
     pub resend_ms: u64,
     /// A group without work falls asleep after this long.
     pub sleep_after_ms: u64,

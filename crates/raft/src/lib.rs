@@ -31,7 +31,7 @@ pub use fault::Fault;
 pub use group::{Group, OpenError, Status};
 pub use id::{GroupId, Position, ReplicaId, RequestId, Site, StoreId};
 pub use members::Members;
-pub use message::{Append, Message};
+pub use message::{Append, Message, TrafficClass};
 pub use record::{Base, Record, Saved, Vote};
 pub use session::{Change, Sessions, Standing};
 pub use stone::{Delivery, Stone};

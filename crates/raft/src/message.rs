@@ -9,6 +9,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::Position;
 
+/// Returns how long `bytes` take at 2 Mbit/s. Extends a retransmission timeout where loss cannot be
+/// detected otherwise.
+pub fn transfer_allowance_ms(bytes: usize) -> u64 {
+    bytes as u64 / 250
+}
+
+/// How a message should be transported. Replication is efficient if the messages of `Log`, and
+/// those of `Bulk`, arrive in order; it is correct in any order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TrafficClass {
+    /// Small appends and their loss probes.
+    Log,
+    /// Large appends, the appends that follow them, and their loss probes.
+    Bulk,
+    /// Heartbeats, votes and acknowledgements, which must not wait behind large messages.
+    Control,
+}
+
 /// One message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
@@ -50,6 +68,10 @@ pub enum Message {
         round: u64,
         /// It sleeps until it is spoken to.
         is_asleep: bool,
+        /// The [`Append::loss_probe`] that arrived without the entries before it, or 0. `None`
+        /// from releases that do not reply to probes.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        failed_probe: Option<u64>,
     },
     /// The leader hands over: stand for election at once.
     Stand {
@@ -80,6 +102,13 @@ pub struct Append {
     pub round: u64,
     /// Whether the follower may sleep once it has everything.
     pub may_sleep: bool,
+    /// Asks the follower to report if it lacks `prev`. The value is the leader's time of sending.
+    /// Sent only to followers that set `failed_probe` in their replies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_probe: Option<u64>,
+    /// Whether the class is [`TrafficClass::Bulk`]. Not transmitted.
+    #[serde(skip)]
+    pub is_bulk: bool,
     /// How long each entry is.
     pub lengths: Vec<u32>,
     /// The entries, see [`crate::Entry::decode`].
@@ -113,7 +142,17 @@ impl Message {
         true
     }
 
-    /// Bytes behind the header: large messages take the lane for bulk.
+    /// Returns the traffic class of an outgoing message, also after [`Message::take_bodies`].
+    pub fn class(&self) -> TrafficClass {
+        match self {
+            Message::Append(append) if append.is_bulk => TrafficClass::Bulk,
+            Message::Append(append) if !append.lengths.is_empty() => TrafficClass::Log,
+            Message::Append(append) if append.loss_probe.is_some() => TrafficClass::Log,
+            _ => TrafficClass::Control,
+        }
+    }
+
+    /// Returns the number of bytes behind the header.
     pub fn body_bytes(&self) -> usize {
         match self {
             Message::Append(append) => append.entries.iter().map(Bytes::len).sum(),

@@ -37,7 +37,8 @@ use rkv_messages::message::Lane;
 /// The oldest conversation that this build holds.
 pub const PROTOCOL_MIN: u16 = 1;
 /// The newest. Version 2 has the same messages as 1, two more of them in the compact layout.
-pub const PROTOCOL_MAX: u16 = 2;
+/// Version 3 accepts connections for [`Purpose::Control`].
+pub const PROTOCOL_MAX: u16 = 3;
 /// Longest name, cluster name or address in a Hello.
 pub const MAX_TEXT: usize = 255;
 
@@ -69,6 +70,8 @@ pub enum Purpose {
     Bulk,
     /// To learn who is there; closed when that is known.
     Probe,
+    /// Raft control messages that bypass a backlog on [`Lane::Requests`].
+    Control,
 }
 
 impl From<Lane> for Purpose {

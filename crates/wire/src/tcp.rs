@@ -4,6 +4,9 @@
 //! that it dialled. So crossing dials need no agreement, and the order on a lane is the order of one socket. Clients cannot
 //! be dialled: their answers go back on the connection that they opened.
 //!
+//! Raft's heartbeats, votes and acknowledgements share the requests lane while it has no backlog.
+//! Otherwise they use a third connection, so that large values cannot cause an election.
+//!
 //! A message costs a push on a locked queue, its place in a batch and its share of a write: no task, no allocation, no
 //! other lock. Messages that are ready together leave in one write.
 
@@ -41,7 +44,10 @@ use self::link::Link;
 use crate::faults::FaultSwitch;
 use crate::handshake::{Identity, PeerInfo, Purpose, Secrets};
 use crate::transport::{Handler, Peer};
-use rkv_messages::message::{Envelope, Lane};
+use rkv_messages::message::{Envelope, Lane, Message};
+
+/// The first protocol version that accepts [`Purpose::Control`].
+const CONTROL_VERSION: u16 = 3;
 
 /// How long things may take.
 #[derive(Debug, Clone)]
@@ -101,6 +107,7 @@ type Links = BTreeMap<NodeName, Pair>;
 struct Pair {
     requests: Arc<Link>,
     bulk: Arc<Link>,
+    control: Arc<Link>,
 }
 
 impl Pair {
@@ -108,19 +115,26 @@ impl Pair {
         Pair {
             requests: Arc::new(Link::new(name.clone(), Purpose::Requests)),
             bulk: Arc::new(Link::new(name.clone(), Purpose::Bulk)),
+            control: Arc::new(Link::new(name.clone(), Purpose::Control)),
         }
     }
 
-    fn lane(&self, lane: Lane) -> &Arc<Link> {
-        match lane {
+    fn all(&self) -> [&Arc<Link>; 3] {
+        [&self.requests, &self.bulk, &self.control]
+    }
+
+    fn link_for(&self, message: &Message) -> &Arc<Link> {
+        let is_control = matches!(message, Message::Raft { message, .. } if message.is_control());
+        let can_bypass = is_control && self.requests.version() >= CONTROL_VERSION;
+        match message.lane() {
+            Lane::Requests if can_bypass && self.requests.queue.has_backlog() => &self.control,
             Lane::Requests => &self.requests,
             Lane::Bulk => &self.bulk,
         }
     }
 
     fn appeared(&self, peer: &PeerInfo) {
-        self.requests.appeared(peer);
-        self.bulk.appeared(peer);
+        self.all().into_iter().for_each(|link| link.appeared(peer));
     }
 }
 
@@ -220,8 +234,7 @@ impl TcpTransport {
         };
         self.closing.send_replace(true);
         for pair in self.links.load().values() {
-            pair.requests.queue.close();
-            pair.bulk.queue.close();
+            pair.all().into_iter().for_each(|link| link.queue.close());
         }
         let all = async { while running.tasks.join_next().await.is_some() {} };
         if timeout(within, all).await.is_err() {
@@ -239,22 +252,22 @@ impl TcpTransport {
     }
 
     /// The way to a node that was not sent to before.
-    fn new_link(&self, name: &NodeName, lane: Lane) -> Option<Arc<Link>> {
+    fn new_link(&self, name: &NodeName, message: &Message) -> Option<Arc<Link>> {
         let mut running = self.running.lock();
         let running = running.as_mut()?;
         let links = self.links.load();
         if let Some(pair) = links.get(name) {
-            return Some(pair.lane(lane).clone());
+            return Some(pair.link_for(message).clone());
         }
         let pair = Pair::new(name);
-        for link in [&pair.requests, &pair.bulk] {
+        for link in pair.all() {
             let task = Link::run(link.clone(), self.config.clone(), running.handler.clone());
             running.spawn(task);
         }
         let mut more = Links::clone(&links);
         more.insert(name.clone(), pair.clone());
         self.links.store(more.into());
-        Some(pair.lane(lane).clone())
+        Some(pair.link_for(message).clone())
     }
 }
 
@@ -262,7 +275,8 @@ impl TcpTransport {
     /// Sends a message. Never blocks, and never calls the [`Handler`] before it returns.
     ///
     /// The message goes behind those sent to the same node on the same lane before; when the node cannot be reached
-    /// or its queue is full it is dropped, and the handler hears of it.
+    /// or its queue is full it is dropped, and the handler hears of it. Only Raft control
+    /// messages may overtake others.
     pub fn send(&self, to: &Peer, envelope: Envelope) {
         if to.address.is_empty() {
             match self.inbound.client(&to.name) {
@@ -272,11 +286,13 @@ impl TcpTransport {
             return;
         }
         let delay = self.config.faults.delay(&to.name);
-        let lane = envelope.message.lane();
         if let Some(pair) = self.links.load().get(&to.name) {
-            return pair.lane(lane).queue.push(&to.address, envelope, delay);
+            return pair
+                .link_for(&envelope.message)
+                .queue
+                .push(&to.address, envelope, delay);
         }
-        match self.new_link(&to.name, lane) {
+        match self.new_link(&to.name, &envelope.message) {
             Some(link) => link.queue.push(&to.address, envelope, delay),
             None => tracing::debug!(to = %to.name, "a message before the start or after the end"),
         }

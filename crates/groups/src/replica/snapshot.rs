@@ -3,13 +3,17 @@
 //! The state is read as it is at one applied index, and travels page by page, each when the one before is stored. The receiver
 //! keeps it in a plot of its own until it is whole and synced; then one batch changes over. What is left of half a state is
 //! found by its plot's note.
+//!
+//! An unacknowledged page is followed by loss probes on the same connection, and is retransmitted
+//! only if the receiver reports it missing. Receivers that do not reply to probes get a timeout.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_messages::groups::GroupMessage;
 use rkv_messages::items::{ItemsWriter, read_items};
-use rkv_raft::{Base, Event, ReplicaId};
+use rkv_raft::message::transfer_allowance_ms;
+use rkv_raft::{Base, Event, GroupId, ReplicaId};
 use rkv_storage::{Error, Op, Scan};
 use rkv_types::place::replot;
 
@@ -20,9 +24,15 @@ use crate::plots::Plots;
 use crate::state::State;
 
 const PAGE_BYTES: usize = 1 << 20;
-/// A page that nobody answers for is sent again after this long, and so often.
+/// How long a page may be unacknowledged before it is probed for or retransmitted.
 const AGAIN_MS: u64 = 1_000;
+/// Maximum number of transmissions of one page.
 const MOST_TRIES: u32 = 15;
+/// How long probes may go unanswered, in addition to the page's transfer allowance.
+const PROBE_TIMEOUT_MS: u64 = 60_000;
+/// Marks a page number as a loss probe. Bits 48 to 62 identify the transmission that is probed for.
+const PROBE_FLAG: u64 = 1 << 63;
+const PAGE_NUMBER_BITS: u32 = 48;
 
 /// A state on its way to a member.
 #[derive(Default)]
@@ -51,6 +61,8 @@ pub(super) struct Incoming {
     plot: u32,
     /// The page that comes next.
     next: u64,
+    /// The number of pages that are written and were acknowledged.
+    stored: u64,
     is_whole: bool,
 }
 
@@ -61,6 +73,28 @@ impl Outgoing {
 }
 
 impl Sending {
+    /// Returns the number of a loss probe for the latest transmission of the current page.
+    fn probe_number(&self) -> u64 {
+        PROBE_FLAG | u64::from(self.tries) << PAGE_NUMBER_BITS | self.number
+    }
+
+    fn message(
+        &self,
+        group: GroupId,
+        from: &ReplicaId,
+        to: &ReplicaId,
+        number: u64,
+    ) -> GroupMessage {
+        GroupMessage::Page {
+            group,
+            from: from.clone(),
+            to: to.clone(),
+            base: self.base.clone(),
+            number,
+            is_last: self.is_last,
+        }
+    }
+
     /// Reads the next page. False: the store cannot be read.
     fn read(&mut self) -> bool {
         let Some(rest) = &mut self.rest else {
@@ -151,16 +185,12 @@ impl Replica {
         let Some(sending) = sending.and_then(|outgoing| outgoing.sending.as_mut()) else {
             return;
         };
+        if sending.tries >= MOST_TRIES {
+            return self.has_sent(to, around.now);
+        }
         sending.sent_at = around.now;
         sending.tries += 1;
-        let message = GroupMessage::Page {
-            group: self.of,
-            from: self.id.clone(),
-            to: to.clone(),
-            base: sending.base.clone(),
-            number: sending.number,
-            is_last: sending.is_last,
-        };
+        let message = sending.message(self.of, &self.id, to, sending.number);
         let page = sending.page.clone();
         around.out.send(to.site.node.clone(), message, page);
     }
@@ -171,25 +201,36 @@ impl Replica {
         self.take(now, Event::SnapshotEnded { to: to.clone() });
     }
 
+    /// Probes for overdue pages, and retransmits those whose timeout has passed.
     pub(super) fn send_again(&mut self, around: &mut Around<'_>) {
-        let late = |outgoing: &Outgoing| {
-            let sending = outgoing.sending.as_ref();
-            let is_late = |it: &Sending| it.rest.is_some() && around.now >= it.sent_at + AGAIN_MS;
-            sending.is_some_and(is_late)
-        };
-        let late = self.outgoing.iter().filter(|(_, outgoing)| late(outgoing));
-        let late: Vec<(ReplicaId, u32)> = late
-            .map(|(to, it)| (to.clone(), it.sending.as_ref().map_or(0, |it| it.tries)))
-            .collect();
-        for (to, tries) in late {
-            match tries < MOST_TRIES {
-                true => self.send_page(&to, around),
-                false => self.has_sent(&to, around.now),
+        let mut timed_out = Vec::new();
+        for (to, outgoing) in &self.outgoing {
+            let is_overdue =
+                |it: &&Sending| it.rest.is_some() && around.now >= it.sent_at + AGAIN_MS;
+            let Some(sending) = outgoing.sending.as_ref().filter(is_overdue) else {
+                continue;
+            };
+            let can_probe = self.group.answers_loss_probes(to, around.now);
+            let allowance = transfer_allowance_ms(sending.page.len());
+            let timeout = match can_probe {
+                true => PROBE_TIMEOUT_MS + allowance,
+                false if sending.tries == 1 => AGAIN_MS + allowance,
+                // The receiver is probably gone, and the log is retained until the sender gives up.
+                false => AGAIN_MS,
+            };
+            if around.now >= sending.sent_at + timeout {
+                timed_out.push(to.clone());
+            } else if can_probe {
+                let probe = sending.message(self.of, &self.id, to, sending.probe_number());
+                around.out.send(to.site.node.clone(), probe, Bytes::new());
             }
+        }
+        for to in timed_out {
+            self.send_page(&to, around);
         }
     }
 
-    /// A page is stored there.
+    /// Handles the acknowledgement of a page, or the reply to a probe for a lost one.
     pub(crate) fn paged(
         &mut self,
         from: &ReplicaId,
@@ -201,6 +242,9 @@ impl Replica {
         let Some(sending) = sending.and_then(|outgoing| outgoing.sending.as_mut()) else {
             return;
         };
+        if (sending.base.at.index, sending.probe_number()) == (index, number) {
+            return self.send_page(from, around);
+        }
         if (sending.base.at.index, sending.number) != (index, number) {
             return;
         }
@@ -224,11 +268,21 @@ impl Replica {
         if self.has_ended {
             return;
         }
-        if base.at.index <= self.state.applied.index {
-            // It has that, and its answer was lost.
-            return self.has_page(&from, base.at.index, number, around);
-        }
+        let is_probe = number & PROBE_FLAG != 0;
+        let page = number & ((1 << PAGE_NUMBER_BITS) - 1);
         let goes_on = |it: &Incoming| it.from == from && it.base.at == base.at;
+        let incoming = self.incoming.as_ref().filter(|it| goes_on(it));
+        let (stored, received) = incoming.map_or((0, 0), |it| (it.stored, it.next));
+        if base.at.index <= self.state.applied.index || page < stored {
+            // It has that, and its answer was lost.
+            return self.has_page(&from, base.at.index, page, around);
+        }
+        if is_probe {
+            if page >= received {
+                self.has_page(&from, base.at.index, number, around);
+            }
+            return;
+        }
         if number == 0 && !self.incoming.as_ref().is_some_and(goes_on) {
             self.discard_incoming();
             let plot = around.plots.allot();
@@ -239,6 +293,7 @@ impl Replica {
                 base: base.clone(),
                 plot,
                 next: 0,
+                stored: 0,
                 is_whole: false,
             });
         }
@@ -261,10 +316,11 @@ impl Replica {
     }
 
     pub(super) fn page_landed(&mut self, plot: u32, number: u64, around: &mut Around<'_>) {
-        let incoming = self.incoming.as_ref().filter(|it| it.plot == plot);
+        let incoming = self.incoming.as_mut().filter(|it| it.plot == plot);
         let Some(incoming) = incoming else {
             return;
         };
+        incoming.stored = number + 1;
         let (from, base) = (incoming.from.clone(), incoming.base.clone());
         let is_whole = incoming.is_whole && incoming.next == number + 1;
         self.has_page(&from, base.at.index, number, around);

@@ -42,6 +42,10 @@ impl Group {
         self.is_asleep = append.may_sleep && self.has_all(append.commit);
         let is_asked = append.round > self.heard_round;
         self.heard_round = self.heard_round.max(append.round);
+        // Received entries count even if they are not durable yet: a slow disk is not a loss.
+        if let Some(probe) = append.loss_probe.filter(|_| !self.core.contains(prev)) {
+            return self.answer_with(from, probe);
+        }
         // For entries it answers once they have landed.
         if !has_grown || is_asked {
             self.answer(from);
@@ -79,12 +83,17 @@ impl Group {
 
     /// Tells a leader what is on this disk.
     fn answer(&mut self, to: ReplicaId) {
+        self.answer_with(to, 0);
+    }
+
+    fn answer_with(&mut self, to: ReplicaId, failed_probe: u64) {
         let last = self.core.at(self.landed_index());
         let message = Message::Appended {
             term: self.core.term(),
             last: last.unwrap_or_default(),
             round: self.heard_round,
             is_asleep: self.is_asleep,
+            failed_probe: Some(failed_probe),
         };
         self.say(to, message);
     }

@@ -104,7 +104,7 @@ impl Group {
         leading.transfer.take_if(|transfer| now >= transfer.until);
         for (id, progress) in &mut leading.followers {
             progress.is_due = true;
-            progress.resend(now, self.options.resend_ms, self.core.matched(id.number));
+            progress.check_overdue(now, self.options.resend_ms, self.core.matched(id.number));
         }
         let followers = &leading.followers;
         let hears = |id: &ReplicaId| {
@@ -128,6 +128,7 @@ impl Group {
         last: Position,
         round: u64,
         is_asleep: bool,
+        failed_probe: Option<u64>,
     ) {
         let (now, given) = (self.now, self.given);
         self.core.hear_appended(from.number, term, last);
@@ -146,9 +147,21 @@ impl Group {
             progress.agrees(now, matched);
         } else if let Some(common) = self.core.common(last) {
             progress.probe(now, common.index + 1);
-        } else if progress.needs_snapshot(given) {
+        } else if progress.needs_snapshot(now, given) {
             self.out.push(Effect::SendSnapshot { to: from.clone() });
         }
+        progress.on_probe_reply(now, failed_probe, matched);
+    }
+
+    /// Returns whether this replica leads, and `follower` is responsive and runs a release that
+    /// replies to loss probes.
+    pub fn answers_loss_probes(&self, follower: &ReplicaId, now: u64) -> bool {
+        let progress = self
+            .leading
+            .as_ref()
+            .and_then(|it| it.followers.get(follower));
+        let timeout = 2 * self.options.election_ms;
+        progress.is_some_and(|it| it.answers_loss_probes && now < it.heard_at + timeout)
     }
 
     pub(super) fn snapshot_ended(&mut self, to: &ReplicaId) {
@@ -205,24 +218,37 @@ impl Group {
         let is_there = self.now < progress.heard_at + self.options.election_ms;
         let window = self.options.window_bytes;
         while is_there && progress.next <= last && progress.has_room(window) {
-            let append = self.entries_from(progress.next, call);
+            let mut append = self.entries_from(progress.next, call);
             let bytes = append.entries.iter().map(|entry| entry.len()).sum();
-            progress.sent(
-                self.now,
-                append.prev.index + append.entries.len() as u64,
-                bytes,
-            );
-            progress.is_due = false;
+            let end = append.prev.index + append.entries.len() as u64;
+            let was_idle = !progress.has_entries_in_flight();
+            if !progress.try_send(self.now, end, bytes) {
+                break;
+            }
+            append.is_bulk = progress.is_bulk;
+            // An append replaces the heartbeat only if it is likely to arrive as quickly.
+            progress.is_due &= append.is_bulk || !was_idle;
             self.send_append(to, append);
         }
         if std::mem::take(&mut progress.is_due) {
-            let prev = self.core.at(progress.next - 1);
-            let prev = prev.unwrap_or_else(|| self.core.last());
-            let append = Append {
-                prev,
-                ..call.clone()
+            self.send_append(to, self.heartbeat(progress, call));
+        }
+        if std::mem::take(&mut progress.is_loss_probe_due) && progress.has_entries_in_flight() {
+            let probe = Append {
+                loss_probe: Some(self.now),
+                is_bulk: progress.is_bulk,
+                ..self.heartbeat(progress, call)
             };
-            self.send_append(to, append);
+            self.send_append(to, probe);
+        }
+    }
+
+    /// Returns an empty append that follows the last entry sent.
+    fn heartbeat(&self, progress: &Progress, call: &Append) -> Append {
+        let prev = self.core.at(progress.next - 1);
+        Append {
+            prev: prev.unwrap_or_else(|| self.core.last()),
+            ..call.clone()
         }
     }
 

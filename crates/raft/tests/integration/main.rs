@@ -3,3 +3,4 @@
 mod conversations;
 mod sim;
 mod simulation;
+mod slow_link;

@@ -9,6 +9,7 @@
 //! next.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -33,6 +34,8 @@ pub(super) struct Link {
     /// The life in which the node last turned up here.
     latest: Mutex<Option<Life>>,
     appeared: Notify,
+    /// The protocol version of the current connection, or 0 without one.
+    version: AtomicU16,
 }
 
 type Life = (Incarnation, u64);
@@ -45,7 +48,13 @@ impl Link {
             queue: Queue::default(),
             latest: Mutex::default(),
             appeared: Notify::new(),
+            version: AtomicU16::new(0),
         }
+    }
+
+    /// Returns the protocol version of the current connection, or 0 without one.
+    pub(super) fn version(&self) -> u16 {
+        self.version.load(Ordering::Relaxed)
     }
 
     /// The node has just proved to be there: ends a back-off, and a connection to an earlier life of it.
@@ -123,7 +132,10 @@ impl Link {
             handler,
             queue: &self.queue,
         };
+        self.version
+            .store(established.peer.version, Ordering::Relaxed);
         let (ending, undelivered) = connection.run(established, self.next_life(life)).await;
+        self.version.store(0, Ordering::Relaxed);
         if !self.queue.is_closing() {
             tracing::info!(node = %self.name, lane = ?self.purpose, %ending, "connection lost");
         }

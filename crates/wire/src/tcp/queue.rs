@@ -20,6 +20,8 @@ pub const QUEUE_BYTES: usize = 128 * 1024 * 1024;
 pub const BATCH_MESSAGES: usize = 64;
 /// No message is added to a write that has this many bytes.
 pub const BATCH_BYTES: usize = 1024 * 1024;
+/// A connection with more unwritten bytes than this has a backlog.
+const BACKLOG_BYTES: usize = 128 * 1024;
 /// What a message is taken to weigh besides its body.
 const MESSAGE_WEIGHT: usize = 256;
 
@@ -37,6 +39,8 @@ pub(super) struct Queue {
 struct Inner {
     waiting: VecDeque<Waiting>,
     weight: usize,
+    /// Weight of the batch that is being written.
+    writing: usize,
     /// Turned away, until the connection's task reports them.
     refused: Vec<Envelope>,
     closing: bool,
@@ -102,6 +106,7 @@ impl Queue {
     /// Moves up to a write's worth of messages to `batch`.
     pub(super) fn take(&self, batch: &mut Vec<Envelope>) -> Taken {
         let mut inner = self.inner.lock();
+        inner.writing = 0;
         let (mut count, mut bytes) = (0, 0);
         for waiting in inner.waiting.iter().take(BATCH_MESSAGES) {
             let due = waiting.due.filter(|due| *due > Instant::now());
@@ -115,6 +120,7 @@ impl Queue {
             bytes += weight(&waiting.envelope);
         }
         inner.weight -= bytes;
+        inner.writing = bytes;
         batch.extend(inner.waiting.drain(..count).map(|waiting| waiting.envelope));
         match (batch.is_empty(), inner.closing) {
             (false, _) => Taken::Some,
@@ -127,6 +133,7 @@ impl Queue {
     pub(super) fn drain(&self) -> Vec<Envelope> {
         let mut inner = self.inner.lock();
         inner.weight = 0;
+        inner.writing = 0;
         let waiting = inner.waiting.drain(..).map(|waiting| waiting.envelope);
         let mut all: Vec<Envelope> = waiting.collect();
         all.append(&mut inner.refused);
@@ -141,6 +148,12 @@ impl Queue {
     /// Whether something waits.
     pub(super) fn has_work(&self) -> bool {
         !self.inner.lock().waiting.is_empty()
+    }
+
+    /// Returns whether a message pushed now would wait behind many unwritten bytes.
+    pub(super) fn has_backlog(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.weight + inner.writing > BACKLOG_BYTES
     }
 
     /// Whether [`Queue::close`] was called.
