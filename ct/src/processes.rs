@@ -3,11 +3,11 @@
 //! [`binary`] is the program under test. Every node has free ports and a temporary folder, and ends when its
 //! cluster is dropped. Tests wait for conditions, never for a time. With `RKV_CT_KEEP` set, folders and logs stay.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
-use std::sync::OnceLock;
+use std::process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio};
+use std::sync::{OnceLock, mpsc};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -21,6 +21,9 @@ pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// How long a node may take to answer what it answers at once.
 const ASKED_WITHIN: Duration = Duration::from_secs(5);
+
+/// How long a node may take to start, and a command line to exit.
+const PROCESS_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The name under which this package builds `rkv`. Cargo builds a package's own binaries for its
 /// tests, but not those of its dependencies.
@@ -57,6 +60,10 @@ pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) -> Result<()> {
 pub struct Node {
     /// Its name.
     pub name: String,
+    /// The address of its listeners, from its next start on.
+    pub host: Ipv4Addr,
+    /// The network namespace that it runs in, from its next start on.
+    pub namespace: Option<String>,
     /// Its Redis port.
     pub redis: u16,
     /// Its peer port.
@@ -143,9 +150,14 @@ impl Processes {
 
     /// Starts one more single node, which the caller keeps.
     pub fn another(&self, name: &str) -> Result<Node> {
-        let mut node = self.on_folder(name, self.folder.path().join(name))?;
+        let mut node = self.unstarted(name)?;
         node.start()?;
         Ok(node)
+    }
+
+    /// Returns a node with a new data directory and free ports, for the caller to start and keep.
+    pub fn unstarted(&self, name: &str) -> Result<Node> {
+        self.on_folder(name, self.folder.path().join(name))
     }
 
     /// A node on a folder that may be there already, and on ports of its own. Not started; the caller keeps it.
@@ -154,6 +166,8 @@ impl Processes {
         Ok(Node {
             data,
             name: name.to_owned(),
+            host: Ipv4Addr::LOCALHOST,
+            namespace: None,
             redis,
             peer,
             http,
@@ -184,7 +198,7 @@ impl Processes {
 
     /// Joins all to the first, plans, commits and waits until that is done.
     pub fn join(&self) -> Result<()> {
-        let first = format!("127.0.0.1:{}", self.nodes[0].peer);
+        let first = self.nodes[0].peer_address();
         for node in &self.nodes[1..] {
             node.cli(&["cluster", "join", &first])?;
         }
@@ -205,10 +219,15 @@ impl Node {
     /// Starts it, and waits until it is ready.
     pub fn start(&mut self) -> Result<()> {
         let mut stdout = BufReader::new(self.launch()?);
-        let mut line = String::new();
-        stdout.read_line(&mut line)?;
-        // A program of one's own may print more, and `println!` panics at a closed pipe.
-        std::thread::spawn(move || std::io::copy(&mut stdout, &mut std::io::sink()));
+        let (sender, first_line) = mpsc::channel();
+        std::thread::spawn(move || {
+            let mut line = String::new();
+            let _ = sender.send(stdout.read_line(&mut line).map(|_| line));
+            // A program of one's own may print more, and `println!` panics at a closed pipe.
+            std::io::copy(&mut stdout, &mut std::io::sink())
+        });
+        let line = first_line.recv_timeout(PROCESS_TIMEOUT);
+        let line = line.with_context(|| format!("{} did not become ready", self.name))??;
         if !line.starts_with("ready ") {
             let log = std::fs::read_to_string(self.log())?;
             let last = log.lines().last().unwrap_or_default();
@@ -220,7 +239,7 @@ impl Node {
     /// Starts it and waits for nothing: it may not come up.
     pub fn launch(&mut self) -> Result<ChildStdout> {
         let config = concat!(env!("CARGO_MANIFEST_DIR"), "/../config/ct.toml");
-        let address = |port: u16| format!("127.0.0.1:{port}");
+        let address = |port: u16| format!("{}:{port}", self.host);
         let sets = [
             format!("node.name={}", self.name),
             format!("node.data_dir={}", self.data.display()),
@@ -233,6 +252,10 @@ impl Node {
         let other = self.program.as_ref().or(self.shape.binary.as_ref());
         let program = other.map_or_else(|| binary(), PathBuf::as_path);
         let mut command = Command::new(program);
+        if let Some(namespace) = &self.namespace {
+            command = Command::new("ip");
+            command.args(["netns", "exec", namespace]).arg(program);
+        }
         command.args(["start", "--config", config]);
         if self.shape.faults {
             command.arg("--faults");
@@ -265,6 +288,11 @@ impl Node {
     pub fn processor_seconds(&self) -> Result<f64> {
         let child = self.child.as_ref().context("it runs")?;
         processor_seconds(child.id())
+    }
+
+    /// Returns `host:port` of its peer listener.
+    pub fn peer_address(&self) -> String {
+        format!("{}:{}", self.host, self.peer)
     }
 
     /// Its data folder.
@@ -370,7 +398,9 @@ impl Node {
 
     /// Where it is asked, whatever becomes of it meanwhile.
     pub fn asked(&self) -> Asked {
-        Asked { http: self.http }
+        Asked {
+            http: (self.host, self.http).into(),
+        }
     }
 
     /// A connection to its Redis listener.
@@ -382,22 +412,38 @@ impl Node {
 /// Where a node is asked.
 #[derive(Debug, Clone, Copy)]
 pub struct Asked {
-    http: u16,
+    http: SocketAddr,
 }
 
 impl Asked {
     /// As [`Node::cli_raw`].
     pub fn cli_raw(self, args: &[&str]) -> Result<(Option<i32>, Value)> {
-        let url = format!("http://127.0.0.1:{}", self.http);
-        let output = Command::new(binary())
-            .args(["--node", &url, "--json"])
-            .args(args)
-            .output()?;
+        let url = format!("http://{}", self.http);
+        let mut command = Command::new(binary());
+        command.args(["--node", &url, "--json"]).args(args);
+        let output = output_within(&mut command, PROCESS_TIMEOUT)?;
         let text = String::from_utf8_lossy(&output.stdout);
         let document = serde_json::from_str(&text)
             .with_context(|| format!("rkv {args:?} printed {text:?}"))?;
         Ok((output.status.code(), document))
     }
+}
+
+/// Runs `command` and collects its output. Kills it and fails if it runs longer than `timeout`.
+fn output_within(command: &mut Command, timeout: Duration) -> Result<Output> {
+    command.stdin(Stdio::null());
+    let child = command
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    let pid = Pid::from_raw(i32::try_from(child.id())?);
+    let (sender, output) = mpsc::channel();
+    std::thread::spawn(move || sender.send(child.wait_with_output()));
+    let Ok(output) = output.recv_timeout(timeout) else {
+        kill(pid, Signal::SIGKILL)?;
+        bail!("{command:?} did not exit within {timeout:?}");
+    };
+    Ok(output?)
 }
 
 impl Drop for Node {
@@ -494,7 +540,11 @@ impl Redis {
 
     /// Connects to a port of this machine, and waits for nothing longer than `patience`.
     pub fn connect_within(port: u16, patience: Duration) -> Result<Redis> {
-        let address = SocketAddr::from(([127, 0, 0, 1], port));
+        Redis::connect_to(([127, 0, 0, 1], port).into(), patience)
+    }
+
+    /// Connects to `address`, and limits every wait to `patience`.
+    pub fn connect_to(address: SocketAddr, patience: Duration) -> Result<Redis> {
         let stream = TcpStream::connect_timeout(&address, patience)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(patience))?;
@@ -519,7 +569,20 @@ impl Redis {
         commands.iter().map(|_| self.reply()).collect()
     }
 
-    fn send(&mut self, args: &[&str]) -> Result<()> {
+    /// Returns whether input arrives, or the connection closes, within `timeout`.
+    pub fn is_readable_within(&mut self, timeout: Duration) -> Result<bool> {
+        let usual = self.reader.get_ref().read_timeout()?;
+        self.reader.get_ref().set_read_timeout(Some(timeout))?;
+        let error = self.reader.fill_buf().err().map(|error| error.kind());
+        self.reader.get_ref().set_read_timeout(usual)?;
+        Ok(!matches!(
+            error,
+            Some(ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted)
+        ))
+    }
+
+    /// Sends one command without waiting for its reply.
+    pub fn send(&mut self, args: &[&str]) -> Result<()> {
         let mut request = format!("*{}\r\n", args.len()).into_bytes();
         for arg in args {
             request.extend_from_slice(format!("${}\r\n{arg}\r\n", arg.len()).as_bytes());
@@ -602,4 +665,15 @@ pub fn expect_equal_copies(redis: &mut Redis, key: &str) -> Result<()> {
     ensure!(seen.len() == 3, "{key} has {} replicas", seen.len());
     ensure!(seen.iter().all(|s| *s == seen[0]), "{key}: {seen:?}");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn command_that_hangs_fails_after_its_timeout() {
+        let error = output_within(Command::new("sleep").arg("60"), Duration::from_millis(50));
+        assert!(error.unwrap_err().to_string().contains("did not exit"));
+    }
 }

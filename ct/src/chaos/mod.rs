@@ -7,7 +7,7 @@
 //! [`strong`] clients of database 1, and [`shards`], into which it is split ·
 //! [`fleet`] the nodes · [`disturb`] failures · [`change`] and [`membership`] changes of members · [`refilled`] when the
 //! next node may lose its copies · [`verify`] the final check · [`told`] counts of what occurred · [`waiting`] for
-//! conditions.
+//! conditions · [`progress`] reports during long waits.
 
 pub mod change;
 pub mod disturb;
@@ -15,6 +15,7 @@ pub mod doors;
 pub mod fleet;
 pub mod ledger;
 pub mod membership;
+pub mod progress;
 pub mod refilled;
 pub mod shards;
 pub mod strong;
@@ -37,6 +38,7 @@ use doors::Door;
 use fleet::Fleet;
 use ledger::{Entry, Held, value};
 use membership::{Operator, forget_who_left};
+use progress::{Progress, REPORT_INTERVAL};
 use refilled::Losses;
 use rkv_sim::commands::Commands;
 use strong::Caller;
@@ -85,6 +87,7 @@ pub fn never(told: &Told) -> Vec<String> {
 impl Chaos {
     /// Runs; what occurred, and what is wrong at the end.
     pub fn run(&self) -> Result<(Told, Findings, usize)> {
+        let progress = Progress::start(REPORT_INTERVAL, |report| eprintln!("{report}"));
         let set = |name: &str, value: &str| (format!("RKV_{name}"), value.to_owned());
         let processes = Processes::start_shaped(
             self.nodes,
@@ -103,21 +106,27 @@ impl Chaos {
         processes.join()?;
         let told = Told::new(self.aloud);
         let fleet = Fleet::new(processes);
+        progress.phase("preloading keys");
         let mut ledger = self.preload(&fleet)?;
         let history = Mutex::default();
-        self.live(&fleet, &told, &mut ledger, &history)?;
+        progress.phase("injecting faults");
+        self.live(&fleet, &told, &progress, &mut ledger, &history)?;
+        progress.phase("healing the cluster");
         heal(&fleet, &told)?;
         nobody_panicked(&fleet)?;
-        told.say("healed: waiting until nothing moves");
-        verify::wait(&fleet, &told)?;
+        progress.phase("waiting for the cluster to settle");
+        verify::wait(&fleet, &told, &progress)?;
+        progress.phase("comparing replicas before repair");
         // Before anybody is asked to repair: what a quorum finds depends on none.
-        let behind = verify::unequal(&fleet, &ledger)?.len() as u64;
+        let behind = verify::unequal(&fleet, &ledger, &progress)?.len() as u64;
         told.count_many("keys whose copies differed when nothing moved", behind);
-        told.say("reading everything back");
-        let mut findings = verify::read_back(&fleet, &ledger)?;
-        told.say("waiting until all copies have been compared");
-        verify::compare(&fleet)?;
-        findings.differ(verify::unequal(&fleet, &ledger)?);
+        progress.phase("reading all keys");
+        let mut findings = verify::read_back(&fleet, &ledger, &progress)?;
+        progress.phase("waiting for anti-entropy");
+        verify::compare(&fleet, &progress)?;
+        progress.phase("comparing replicas");
+        findings.differ(verify::unequal(&fleet, &ledger, &progress)?);
+        progress.phase("checking database 1");
         findings.unordered = strong::verify(&fleet, &told, &history)?;
         nobody_panicked(&fleet)?;
         Ok((told, findings, ledger.len()))
@@ -144,6 +153,7 @@ impl Chaos {
         &self,
         fleet: &Fleet,
         told: &Told,
+        progress: &Progress,
         ledger: &mut Vec<Entry>,
         history: &Mutex<Commands>,
     ) -> Result<()> {
@@ -205,8 +215,12 @@ impl Chaos {
                 scope.spawn(|| operator.work(self.seed, harm_ends)),
                 scope.spawn(|| shards::work(fleet, told, harm_ends)),
             ];
-            let is_over = || harm.iter().any(|hand| hand.is_finished());
+            let is_over = || {
+                progress.detail(format!("{} writes acknowledged", told.sum("acknowledged")));
+                harm.iter().any(|hand| hand.is_finished())
+            };
             holds_within(self.lasts, AT_ONCE, is_over);
+            progress.phase("waiting for the last fault and membership change");
             harm_ends.store(true, Ordering::Relaxed);
             let harm = harm.map(|hand| hand.join().expect("a hand does not panic"));
             stop.store(true, Ordering::Relaxed);

@@ -9,9 +9,10 @@ use serde_json::Value;
 use super::fleet::Fleet;
 use super::ledger::{Entry, Wrong};
 use super::membership::forget_who_left;
+use super::progress::Progress;
 use super::refilled::{compared_since, is_refilled, is_still, now_ms};
 use super::told::Told;
-use super::waiting::{NOW_AND_THEN, within};
+use super::waiting::{NOW_AND_THEN, holds_within, within};
 use crate::processes::{Redis, Reply};
 
 /// How long a healed cluster may go on as it is without having come to rest.
@@ -60,7 +61,7 @@ impl Findings {
 }
 
 /// Waits until the cluster says that nothing moves, and nobody is on the way out.
-pub fn wait(fleet: &Fleet, told: &Told) -> Result<()> {
+pub fn wait(fleet: &Fleet, told: &Told, progress: &Progress) -> Result<()> {
     // Who is asked may be about to leave, and who waits waits for it to come back.
     let seconds = ASKED_FOR.as_secs().to_string();
     let rests = || {
@@ -68,6 +69,10 @@ pub fn wait(fleet: &Fleet, told: &Told) -> Result<()> {
             return Some(Err(error));
         }
         let rests = fleet.ask(&["cluster", "wait", "--timeout", &seconds]);
+        progress.detail(match &rests {
+            Ok(_) => "hints, unreachable nodes or leaving members remain".to_owned(),
+            Err(error) => format!("{error:#}"),
+        });
         // It waits for nobody whom a node does not see yet.
         (rests.is_ok() && is_still(fleet) && stays_as_it_is(fleet)).then_some(Ok(()))
     };
@@ -98,9 +103,15 @@ fn while_it_moves_on<T>(
 }
 
 /// Waits until all copies have been compared with all others.
-pub fn compare(fleet: &Fleet) -> Result<()> {
+pub fn compare(fleet: &Fleet, progress: &Progress) -> Result<()> {
     let since_ms = now_ms();
-    let is_compared = || is_refilled(fleet, since_ms).then_some(());
+    let is_compared = || {
+        progress.detail(format!(
+            "{} replicas compared",
+            compared_since(fleet, since_ms)
+        ));
+        is_refilled(fleet, since_ms).then_some(())
+    };
     let compared = while_it_moves_on(is_compared, || compared_since(fleet, since_ms).to_string());
     compared.with_context(|| format!("copies are not compared: {}", restless(fleet)))
 }
@@ -137,12 +148,18 @@ fn restless(fleet: &Fleet) -> String {
 }
 
 /// Reads all keys through each node.
-pub fn read_back(fleet: &Fleet, ledger: &[Entry]) -> Result<Findings> {
+pub fn read_back(fleet: &Fleet, ledger: &[Entry], progress: &Progress) -> Result<Findings> {
     let mut findings = Findings::default();
     for member in fleet.members() {
         let mut redis = Redis::connect_within(member.redis, READ_WITHIN)
             .with_context(|| format!("{} is there", member.name))?;
-        for entries in ledger.chunks(BATCH) {
+        for (batch, entries) in ledger.chunks(BATCH).enumerate() {
+            progress.detail(format!(
+                "{} of {} keys at {}",
+                batch * BATCH,
+                ledger.len(),
+                member.name
+            ));
             for (entry, read) in entries.iter().zip(read_all(&mut redis, entries)?) {
                 if let Err(wrong) = entry.judge(read.as_deref()) {
                     *findings.wrong.entry(wrong).or_default() += 1;
@@ -158,17 +175,31 @@ pub fn read_back(fleet: &Fleet, ledger: &[Entry]) -> Result<Findings> {
     Ok(findings)
 }
 
-/// Keys of which not all copies hold the same, and what these hold.
-pub fn unequal(fleet: &Fleet, ledger: &[Entry]) -> Result<Vec<String>> {
+/// Describes each key whose replicas differ. A replica that is reported as unreachable is queried
+/// again, because a short pause is enough for the failure detector to suspect its node.
+pub fn unequal(fleet: &Fleet, ledger: &[Entry], progress: &Progress) -> Result<Vec<String>> {
     let members = fleet.members();
     let any = members.first().context("there are nodes")?;
     let mut redis = Redis::connect_within(any.redis, READ_WITHIN)?;
     let mut unequal = Vec::new();
-    for entries in ledger.chunks(BATCH) {
-        let ask = |entry: &Entry| vec!["RKV.REPLICAS".to_owned(), entry.key.clone()];
-        let commands: Vec<Vec<String>> = entries.iter().map(ask).collect();
-        for (entry, reply) in entries.iter().zip(redis.pipeline(&commands)?) {
-            let copies = copies_of(&entry.key, &reply)?;
+    let mut timeout = READ_WITHIN;
+    for (batch, entries) in ledger.chunks(BATCH).enumerate() {
+        let position = format!("{} of {} keys", batch * BATCH, ledger.len());
+        progress.detail(position.clone());
+        let mut replicas = Ok(Vec::new());
+        let is_complete = holds_within(timeout, NOW_AND_THEN, || {
+            replicas = replicas_of_all(&mut redis, entries);
+            let mut all = replicas.iter().flatten().flatten();
+            let unreachable = all.find(|(_, state)| state == "unreachable");
+            unreachable
+                .inspect(|(node, _)| progress.detail(format!("{position}; retrying {node}")))
+                .is_none()
+        });
+        if !is_complete {
+            // The run has failed; do not wait for the same node in every batch.
+            timeout = Duration::ZERO;
+        }
+        for (entry, copies) in entries.iter().zip(replicas?) {
             let is_equal = copies.windows(2).all(|pair| pair[0].1 == pair[1].1);
             if copies.len() != 3 || !is_equal {
                 unequal.push(format!("copies of {} differ: {copies:?}", entry.key));
@@ -176,6 +207,17 @@ pub fn unequal(fleet: &Fleet, ledger: &[Entry]) -> Result<Vec<String>> {
         }
     }
     Ok(unequal)
+}
+
+/// Returns the replicas of each key in `entries`.
+fn replicas_of_all(redis: &mut Redis, entries: &[Entry]) -> Result<Vec<Vec<(String, String)>>> {
+    let command = |entry: &Entry| vec!["RKV.REPLICAS".to_owned(), entry.key.clone()];
+    let replies = redis.pipeline(&entries.iter().map(command).collect::<Vec<_>>())?;
+    entries
+        .iter()
+        .zip(replies)
+        .map(|(entry, reply)| copies_of(&entry.key, &reply))
+        .collect()
 }
 
 fn read_all(redis: &mut Redis, entries: &[Entry]) -> Result<Vec<Option<Vec<u8>>>> {

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use rkv_ct::chaos::Chaos;
+use rkv_ct::chaos::fleet::Fleet;
+use rkv_ct::chaos::ledger::Entry;
+use rkv_ct::chaos::progress::{Progress, REPORT_INTERVAL};
+use rkv_ct::chaos::{Chaos, verify};
+use rkv_ct::processes::{Processes, Reply, eventually, expect_equal_copies};
 
 /// Lost without it: what only shows when nodes fail, come and go at once, under clients that note what was acknowledged.
 #[test]
@@ -26,5 +30,40 @@ fn nothing_is_lost_while_nodes_fail_come_and_go() -> Result<()> {
     ensure!(told.how_often("strong: answered") > 50, "{told}");
     ensure!(told.sum("member: ") > 0, "no member came or went: {told}");
     ensure!(told.how_often("reads of what nobody wrote") == 0, "{told}");
+    Ok(())
+}
+
+#[test]
+fn final_comparison_retries_a_briefly_suspected_replica() -> Result<()> {
+    let processes = Processes::start(3, "memory", "batch")?;
+    processes.join()?;
+    let mut redis = processes.nodes[0].redis()?;
+    redis.call(&["SET", "key", "value"])?;
+    eventually("equal replicas", || {
+        expect_equal_copies(&mut redis, "key").is_ok()
+    })?;
+    let fleet = Fleet::new(processes);
+    let paused = &fleet.members()[2];
+    paused.node.lock().pause()?;
+    eventually("a suspected replica", || {
+        let Ok(Reply::Array(rows)) = redis.call(&["RKV.REPLICAS", "key"]) else {
+            return false;
+        };
+        let is_unreachable = |field: &Reply| field.text() == "unreachable";
+        rows.iter()
+            .any(|row| matches!(row, Reply::Array(row) if row.iter().any(is_unreachable)))
+    })?;
+    let unequal = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            std::thread::sleep(Duration::from_millis(1_200));
+            paused.node.lock().resume()
+        });
+        verify::unequal(
+            &fleet,
+            &[Entry::new("key".to_owned())],
+            &Progress::start(REPORT_INTERVAL, drop),
+        )
+    })?;
+    ensure!(unequal.is_empty(), "{unequal:?}");
     Ok(())
 }
