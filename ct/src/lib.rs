@@ -5,6 +5,7 @@
 //! - [`processes`]: starts and stops nodes
 //! - [`clock`], [`disk`]: nodes with a wrong clock or a faulty disk
 //! - [`chaos`]: failures and membership changes under load
+//! - [`netns`]: database 1 on a network that drops packets silently
 //! - [`crowd`]: memory use with many connections
 //! - [`replies`]: compares replies with those of redis-server
 //! - [`compare`]: compares performance with other systems
@@ -15,6 +16,7 @@ pub mod compare;
 mod compat;
 pub mod crowd;
 pub mod disk;
+pub mod netns;
 pub mod processes;
 pub mod replies;
 

@@ -22,6 +22,7 @@ mod membership;
 mod messages;
 mod namesakes;
 mod nemesis;
+mod netns;
 mod overload;
 mod own_services;
 mod refusals;

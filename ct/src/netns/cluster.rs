@@ -1,0 +1,129 @@
+//! Nodes in network namespaces.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use super::network::{self, Network};
+use super::sandbox::{SECRET, Sandbox};
+use crate::processes::{Node, PATIENCE, Processes, Redis, Reply, Shape, eventually};
+
+/// Replicas of each shard of database 1.
+const REPLICAS: usize = 3;
+
+/// A cluster whose database 1 has a leader and all its replicas.
+pub struct Cluster {
+    /// The members, followed by the nodes that have not joined.
+    pub nodes: Vec<Node>,
+    /// The network between them.
+    pub network: Network,
+    /// Owns the data directories.
+    _processes: Processes,
+}
+
+impl Cluster {
+    /// Starts `members` nodes that form a cluster, and `spares` that stay outside.
+    pub fn start(sandbox: &Sandbox, members: usize, spares: usize) -> Result<Cluster> {
+        let network = Network::create(sandbox, members + spares)?;
+        let shape = Shape {
+            backend: "fjall".to_owned(),
+            durability: "batch".to_owned(),
+            ..Shape::default()
+        };
+        let mut processes = Processes::start_shaped(0, shape)?;
+        let start = |index: usize| {
+            let mut node = processes.unstarted(&format!("n{index}"))?;
+            node.host = network::address(index);
+            node.namespace = Some(network::namespace(index));
+            node.start().map(|()| node)
+        };
+        let mut nodes = (0..members + spares)
+            .map(start)
+            .collect::<Result<Vec<_>>>()?;
+        let spares = nodes.split_off(members);
+        processes.nodes = nodes;
+        processes.join()?;
+        let cluster = Cluster {
+            nodes: processes.nodes.drain(..).chain(spares).collect(),
+            network,
+            _processes: processes,
+        };
+        cluster.retry(0, &["SET", "started", "1"])?;
+        eventually("all replicas of database 1", || {
+            let keyspace = cluster.nodes[0].cli(&["keyspace", "show", "strong"]);
+            let shard = &keyspace.unwrap_or_default()["shards"][0];
+            let replicas = shard["nodes"].as_array().map_or(0, Vec::len);
+            replicas == REPLICAS && shard["leader"].is_string() && shard["waits_for"].is_null()
+        })?;
+        Ok(cluster)
+    }
+
+    /// Opens an authenticated connection to database 1. Every wait on it is limited to `timeout`.
+    pub fn connect(&self, node: usize, timeout: Duration) -> Result<Redis> {
+        let node = &self.nodes[node];
+        let mut redis = Redis::connect_to((node.host, node.redis).into(), timeout)?;
+        for command in [["AUTH", SECRET], ["SELECT", "1"]] {
+            let reply = redis.call(&command)?;
+            ensure!(
+                matches!(reply, Reply::Simple(_)),
+                "{}: {reply:?}",
+                command[0]
+            );
+        }
+        Ok(redis)
+    }
+
+    /// Repeats a command until its reply is not an error. It may be executed more than once.
+    pub fn retry(&self, node: usize, command: &[&str]) -> Result<Reply> {
+        let mut last = Ok(Reply::Bulk(None));
+        let succeeded = eventually(&format!("{} on n{node}", command[0]), || {
+            last =
+                self.connect(node, PATIENCE)
+                    .and_then(|mut redis| match redis.call(command)? {
+                        Reply::Error(error) => bail!(error),
+                        reply => Ok(reply),
+                    });
+            last.is_ok()
+        });
+        succeeded.with_context(|| format!("last attempt: {last:?}"))?;
+        last
+    }
+
+    /// Returns the leader of database 1 as `node` reports it.
+    pub fn leader_according_to(&self, node: usize) -> Option<usize> {
+        let keyspace = self.nodes[node].cli(&["keyspace", "show", "strong"]).ok()?;
+        let leader = keyspace["shards"][0]["leader"].as_str()?;
+        self.nodes.iter().position(|node| node.name == leader)
+    }
+
+    /// Returns the leader and the two followers of a cluster of three.
+    pub fn roles(&self) -> Result<[usize; 3]> {
+        let mut leader = None;
+        eventually("a leader", || {
+            leader = self.leader_according_to(0);
+            leader.is_some()
+        })?;
+        let leader = leader.context("no leader")?;
+        Ok([leader, (leader + 1) % 3, (leader + 2) % 3])
+    }
+
+    /// Returns whether `node` passes its readiness check.
+    pub fn is_ready(&self, node: usize) -> Result<bool> {
+        let node = &self.nodes[node];
+        let url = format!("http://{}:{}/health/ready", node.host, node.http);
+        let config = ureq::Agent::config_builder().timeout_global(Some(PATIENCE));
+        let agent: ureq::Agent = config.http_status_as_error(false).build().into();
+        Ok(agent.get(url).call()?.status().is_success())
+    }
+
+    /// Returns the panic messages in the nodes' logs.
+    pub fn panics(&self) -> Result<Vec<String>> {
+        let mut panics = Vec::new();
+        for node in &self.nodes {
+            let log = std::fs::read_to_string(node.log())?;
+            let lines = log.lines().filter(|line| line.contains("panicked at"));
+            panics.extend(lines.map(|line| format!("{}: {line}", node.name)));
+        }
+        Ok(panics)
+    }
+}
