@@ -5,7 +5,8 @@
 //! be dialled: their answers go back on the connection that they opened.
 //!
 //! Raft's heartbeats, votes and acknowledgements share the requests lane while it has no backlog.
-//! Otherwise they use a third connection, so that large values cannot cause an election.
+//! Otherwise they use a third connection, so that large values cannot cause an election. It is
+//! dialled with the first such message, because a handshake on a congested link takes too long.
 //!
 //! A message costs a push on a locked queue, its place in a batch and its share of a write: no task, no allocation, no
 //! other lock. Messages that are ready together leave in one write.
@@ -123,9 +124,11 @@ impl Pair {
         [&self.requests, &self.bulk, &self.control]
     }
 
-    fn link_for(&self, message: &Message) -> &Arc<Link> {
+    fn link_for(&self, to: &Peer, message: &Message) -> &Arc<Link> {
         let is_control = matches!(message, Message::Raft { message, .. } if message.is_control());
-        let can_bypass = is_control && self.requests.version() >= CONTROL_VERSION;
+        let can_bypass = is_control
+            && self.requests.version() >= CONTROL_VERSION
+            && self.control.ensure_connected(&to.address);
         match message.lane() {
             Lane::Requests if can_bypass && self.requests.queue.has_backlog() => &self.control,
             Lane::Requests => &self.requests,
@@ -252,12 +255,13 @@ impl TcpTransport {
     }
 
     /// The way to a node that was not sent to before.
-    fn new_link(&self, name: &NodeName, message: &Message) -> Option<Arc<Link>> {
+    fn new_link(&self, to: &Peer, message: &Message) -> Option<Arc<Link>> {
+        let name = &to.name;
         let mut running = self.running.lock();
         let running = running.as_mut()?;
         let links = self.links.load();
         if let Some(pair) = links.get(name) {
-            return Some(pair.link_for(message).clone());
+            return Some(pair.link_for(to, message).clone());
         }
         let pair = Pair::new(name);
         for link in pair.all() {
@@ -267,7 +271,7 @@ impl TcpTransport {
         let mut more = Links::clone(&links);
         more.insert(name.clone(), pair.clone());
         self.links.store(more.into());
-        Some(pair.link_for(message).clone())
+        Some(pair.link_for(to, message).clone())
     }
 }
 
@@ -288,11 +292,11 @@ impl TcpTransport {
         let delay = self.config.faults.delay(&to.name);
         if let Some(pair) = self.links.load().get(&to.name) {
             return pair
-                .link_for(&envelope.message)
+                .link_for(to, &envelope.message)
                 .queue
                 .push(&to.address, envelope, delay);
         }
-        match self.new_link(&to.name, &envelope.message) {
+        match self.new_link(to, &envelope.message) {
             Some(link) => link.queue.push(&to.address, envelope, delay),
             None => tracing::debug!(to = %to.name, "a message before the start or after the end"),
         }

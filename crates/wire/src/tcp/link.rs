@@ -9,7 +9,7 @@
 //! next.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -36,6 +36,8 @@ pub(super) struct Link {
     appeared: Notify,
     /// The protocol version of the current connection, or 0 without one.
     version: AtomicU16,
+    /// Whether to dial although there is nothing to send.
+    is_wanted: AtomicBool,
 }
 
 type Life = (Incarnation, u64);
@@ -49,12 +51,24 @@ impl Link {
             latest: Mutex::default(),
             appeared: Notify::new(),
             version: AtomicU16::new(0),
+            is_wanted: AtomicBool::new(false),
         }
     }
 
     /// Returns the protocol version of the current connection, or 0 without one.
     pub(super) fn version(&self) -> u16 {
         self.version.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether the link is connected, and starts dialling `address` if it is not.
+    pub(super) fn ensure_connected(&self, address: &str) -> bool {
+        let is_connected = self.version() != 0;
+        if !is_connected {
+            self.queue.set_address(address);
+            self.is_wanted.store(true, Ordering::Relaxed);
+            self.queue.wake();
+        }
+        is_connected
     }
 
     /// The node has just proved to be there: ends a back-off, and a connection to an earlier life of it.
@@ -72,7 +86,7 @@ impl Link {
                 if self.queue.is_closing() {
                     return;
                 }
-                if std::mem::take(&mut knocks) {
+                if std::mem::take(&mut knocks) || self.is_wanted.swap(false, Ordering::Relaxed) {
                     break;
                 }
                 self.queue.woken().await;
@@ -94,7 +108,9 @@ impl Link {
                 }
             };
             knocks = self.purpose == Purpose::Requests && handler.is_missed(&self.name);
-            if !self.queue.is_closing() || !undelivered.is_empty() {
+            // No request depends on the control connection, and Raft tolerates the loss.
+            let is_control = self.purpose == Purpose::Control;
+            if !is_control && (!self.queue.is_closing() || !undelivered.is_empty()) {
                 handler.unreachable(&self.name, undelivered);
             }
             self.wait(backoff.next(), &handler).await;

@@ -22,6 +22,13 @@ pub const BATCH_MESSAGES: usize = 64;
 pub const BATCH_BYTES: usize = 1024 * 1024;
 /// A connection with more unwritten bytes than this has a backlog.
 const BACKLOG_BYTES: usize = 128 * 1024;
+/// The kernel's send buffer can hide megabytes of backlog. Bodies of at least this size are
+/// therefore assumed to drain at [`SLOW_LINK_BYTES_PER_S`] after they were written.
+const LARGE_BODY_BYTES: usize = 4 * 1024;
+const SLOW_LINK_BYTES_PER_S: f64 = 250_000.0;
+/// Bounds of the estimated time to drain: less is no backlog, and more exceeds any send buffer.
+const MIN_DRAIN_TIME: Duration = Duration::from_millis(250);
+const MAX_DRAIN_TIME: Duration = Duration::from_secs(30);
 /// What a message is taken to weigh besides its body.
 const MESSAGE_WEIGHT: usize = 256;
 
@@ -41,6 +48,8 @@ struct Inner {
     weight: usize,
     /// Weight of the batch that is being written.
     writing: usize,
+    /// When a slow link would have delivered the large bodies that were written.
+    drained_at: Option<Instant>,
     /// Turned away, until the connection's task reports them.
     refused: Vec<Envelope>,
     closing: bool,
@@ -107,7 +116,7 @@ impl Queue {
     pub(super) fn take(&self, batch: &mut Vec<Envelope>) -> Taken {
         let mut inner = self.inner.lock();
         inner.writing = 0;
-        let (mut count, mut bytes) = (0, 0);
+        let (mut count, mut bytes, mut large_bytes) = (0, 0, 0);
         for waiting in inner.waiting.iter().take(BATCH_MESSAGES) {
             let due = waiting.due.filter(|due| *due > Instant::now());
             match due {
@@ -117,7 +126,17 @@ impl Queue {
                 None => {}
             }
             count += 1;
-            bytes += weight(&waiting.envelope);
+            let weight = weight(&waiting.envelope);
+            bytes += weight;
+            if weight >= MESSAGE_WEIGHT + LARGE_BODY_BYTES {
+                large_bytes += weight;
+            }
+        }
+        if large_bytes > 0 {
+            let now = Instant::now();
+            let start = inner.drained_at.map_or(now, |at| at.max(now));
+            let time = Duration::from_secs_f64(large_bytes as f64 / SLOW_LINK_BYTES_PER_S);
+            inner.drained_at = Some((start + time).min(now + MAX_DRAIN_TIME));
         }
         inner.weight -= bytes;
         inner.writing = bytes;
@@ -150,10 +169,13 @@ impl Queue {
         !self.inner.lock().waiting.is_empty()
     }
 
-    /// Returns whether a message pushed now would wait behind many unwritten bytes.
+    /// Returns whether a message pushed now may wait behind many bytes, here or in the kernel.
     pub(super) fn has_backlog(&self) -> bool {
         let inner = self.inner.lock();
         inner.weight + inner.writing > BACKLOG_BYTES
+            || inner
+                .drained_at
+                .is_some_and(|at| at > Instant::now() + MIN_DRAIN_TIME)
     }
 
     /// Whether [`Queue::close`] was called.
@@ -164,6 +186,11 @@ impl Queue {
     /// Where the node of the newest message is.
     pub(super) fn address(&self) -> String {
         self.inner.lock().address.clone()
+    }
+
+    /// Sets the node's address without a message.
+    pub(super) fn set_address(&self, address: &str) {
+        address.clone_into(&mut self.inner.lock().address);
     }
 
     /// Takes no more; what waits may still go.
@@ -190,4 +217,34 @@ impl Queue {
 
 fn weight(envelope: &Envelope) -> usize {
     MESSAGE_WEIGHT + envelope.message.body().map_or(0, Bytes::len)
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_messages::message::{Answer, Message, RequestId};
+
+    use super::*;
+
+    /// Returns whether a queue has a backlog after `count` bodies were handed to the kernel.
+    fn has_backlog_after(count: usize, bytes: usize) -> bool {
+        let queue = Queue::default();
+        for _ in 0..count {
+            let message = Message::Answer {
+                id: RequestId(0),
+                answer: Answer::Found,
+                body: Bytes::from(vec![0; bytes]),
+            };
+            queue.push("", Envelope { clock: 0, message }, None);
+            while queue.take(&mut Vec::new()) == Taken::Some {}
+        }
+        queue.has_backlog()
+    }
+
+    #[test]
+    fn large_bodies_count_as_backlog_after_they_were_written() {
+        assert!(has_backlog_after(1, 3_000_000));
+        assert!(has_backlog_after(100, 30_000));
+        assert!(!has_backlog_after(1, 30_000));
+        assert!(!has_backlog_after(1_000, 1_000));
+    }
 }

@@ -4,11 +4,11 @@ use rkv_messages::groups::GroupMessage;
 
 use super::*;
 
-const BACKLOG: usize = 64;
+const BACKLOG: usize = 16;
 
-/// Queues 64 MiB and then a control message for a peer that speaks up to `version`. Returns how
-/// many of the large messages arrive first.
-async fn position_of_control_message(version: u16) -> usize {
+/// Queues 16 MiB and then a control message for a peer that speaks up to `version`. Returns whether
+/// the control message overtakes in one of `rounds`; the first round only opens its connection.
+async fn control_message_overtakes(version: u16, rounds: usize) -> bool {
     let mut a = setup("a").start().await;
     let (sender, events) = unbounded_channel();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -28,25 +28,29 @@ async fn position_of_control_message(version: u16) -> usize {
     a.reach(&mut b, 0).await;
 
     let large = Bytes::from(vec![0; 1 << 20]);
-    (0..BACKLOG).for_each(|id| a.send(&b.peer, answer(id as u64, large.clone())));
-    let message = Message::Raft {
-        message: Box::new(GroupMessage::Letters(Vec::new())),
-        body: Bytes::new(),
-    };
-    a.send(&b.peer, Envelope { clock: 0, message });
-    let mut position = 0;
-    while !matches!(b.message().await.1.message, Message::Raft { .. }) {
-        position += 1;
+    for _ in 0..rounds {
+        (0..BACKLOG).for_each(|id| a.send(&b.peer, answer(id as u64, large.clone())));
+        let message = Message::Raft {
+            message: Box::new(GroupMessage::Letters(Vec::new())),
+            body: Bytes::new(),
+        };
+        a.send(&b.peer, Envelope { clock: 0, message });
+        for _ in 0..BACKLOG {
+            if matches!(b.message().await.1.message, Message::Raft { .. }) {
+                return true;
+            }
+        }
+        b.message().await;
     }
-    position
+    false
 }
 
 #[tokio::test]
 async fn raft_heartbeat_overtakes_a_backlog() {
-    assert!(position_of_control_message(PROTOCOL_MAX).await < BACKLOG);
+    assert!(control_message_overtakes(PROTOCOL_MAX, 50).await);
 }
 
 #[tokio::test]
 async fn older_peer_gets_no_control_connection() {
-    assert_eq!(position_of_control_message(2).await, BACKLOG);
+    assert!(!control_message_overtakes(2, 3).await);
 }
