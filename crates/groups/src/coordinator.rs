@@ -622,8 +622,10 @@ impl Coordinator {
         if !open.is_stale {
             self.leaders.insert(group, to.clone());
         }
+        // A large request may still be in transit, to the leader or from there to its followers.
+        let allowance_ms = rkv_raft::message::transfer_allowance_ms(body.len());
         out.send(to, message, body);
-        self.wake(number, now + ANSWER_MS);
+        self.wake(number, now + ANSWER_MS + allowance_ms);
     }
 
     /// Nothing can be sent before the ring lists the group.
