@@ -28,6 +28,8 @@ impl Cluster {
         let shape = Shape {
             backend: "fjall".to_owned(),
             durability: "batch".to_owned(),
+            // The default, so that failure detection races with elections as in production.
+            environment: vec![("RKV_CLUSTER__GOSSIP_INTERVAL_MS".into(), "100".into())],
             ..Shape::default()
         };
         let mut processes = Processes::start_shaped(0, shape)?;

@@ -49,7 +49,8 @@ pub fn inject_faults(shared: &Shared<'_>) -> Result<()> {
         nodes.shuffle(&mut rng);
         let leader = cluster.leader_according_to(nodes[0]);
         let position = nodes.iter().position(|node| Some(*node) == leader);
-        if let Some(position) = position.filter(|_| rng.random_bool(0.5)) {
+        let targets_leader = rng.random_bool(0.5);
+        if let Some(position) = position.filter(|_| targets_leader) {
             nodes.swap(0, position);
         }
         let victim = &cluster.nodes[nodes[0]];

@@ -230,7 +230,7 @@ fn isolated_node_fails_fast_and_disconnects_waiting_clients() -> Result<()> {
         let start = Instant::now();
         let reply = redis.call(&["SET", "k", "v"])?;
         ensure!(
-            reply.text().starts_with("CLUSTERDOWN"),
+            reply.text().contains("nothing was applied"),
             "SET returned {reply:?}"
         );
         ensure!(
@@ -289,6 +289,19 @@ fn log_crosses_a_slow_link_once() -> Result<()> {
 #[ignore = "needs root"]
 fn snapshot_crosses_a_slow_link_once() -> Result<()> {
     catch_up(7, 3 * MB)
+}
+
+#[test]
+#[ignore = "needs root"]
+fn forwarded_request_crosses_a_slow_link_once() -> Result<()> {
+    scenario(|cluster, [leader, follower, _]| {
+        cluster.network.limit_bandwidth(leader, 10)?;
+        cluster.retry(follower, &["SET", "large", &"x".repeat(3 * MB)])?;
+        std::thread::sleep(OUTAGE);
+        let sent = cluster.network.delivered_bytes(leader)?;
+        ensure!(sent < 4 * MB as u64, "{sent} bytes were sent");
+        Ok(())
+    })
 }
 
 #[test]
