@@ -25,6 +25,7 @@ mod membership;
 mod messages;
 mod namesakes;
 mod nemesis;
+mod netns;
 mod no_node;
 mod outages;
 mod overload;
