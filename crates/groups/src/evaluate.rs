@@ -362,7 +362,8 @@ impl<'a> Run<'a> {
     fn is_elsewhere(&self, spec: &Spec, args: &[Bytes]) -> bool {
         let (first, end) = self.setting.slots;
         let is_here = |key: &Bytes| (first..end).contains(&Slot::of(key).0);
-        (first, end) != (0, SLOTS) && !spec.keys_of(args).into_iter().all(is_here)
+        (first, end) != (0, SLOTS)
+            && (spec.reads_any_slot(args) || !spec.keys_of(args).into_iter().all(is_here))
     }
 
     /// A SCAN that has seen all keys of this shard goes on with the next one.

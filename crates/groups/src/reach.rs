@@ -57,6 +57,7 @@ impl Reach {
                 let slot = rkv_types::scan_slot(&args[1]);
                 Reach::Slots(slot, slot)
             }
+            _ if spec.reads_any_slot(args) => Reach::Slots(0, rkv_ring::slot::SLOTS - 1),
             _ => Reach::of_keys(spec.keys_of(args)),
         }
     }

@@ -43,7 +43,7 @@ pub enum Keys {
     FirstAndCounted,
     /// The argument behind a subcommand's name.
     Second,
-    /// The first argument, and that which follows STORE or STOREDIST.
+    /// The first argument, and the one after the last STORE or STOREDIST.
     AndStored,
     /// All arguments from the second on.
     FromSecond,
@@ -90,12 +90,14 @@ impl Spec {
             Keys::Counted(at) => counted(at).collect(),
             Keys::Second => args.iter().skip(2).take(1).collect(),
             Keys::AndStored => {
-                let is = |arg: &Bytes| {
-                    arg.eq_ignore_ascii_case(b"STORE") || arg.eq_ignore_ascii_case(b"STOREDIST")
-                };
-                let stored = args.iter().skip(5).position(is);
-                let stored = stored.and_then(|at| args.get(at + 6));
-                args.iter().skip(1).take(1).chain(stored).collect()
+                let (mut stored, mut options) = (None, args.iter().skip(5));
+                while let Some(option) = options.next() {
+                    let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+                    if is("STORE") || is("STOREDIST") {
+                        stored = options.next();
+                    }
+                }
+                args.get(1).into_iter().chain(stored).collect()
             }
             Keys::FromSecond => args.iter().skip(2).collect(),
             Keys::Streams => {
@@ -113,25 +115,31 @@ impl Spec {
                 behind.iter().take(behind.len() / 2).collect()
             }
             Keys::Sorted => {
-                let (mut keys, mut rest) = (Vec::from_iter(args.get(1)), args.get(2..));
-                while let Some([option, behind @ ..]) = rest {
-                    let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
-                    let is_pattern = is("BY") || is("GET");
-                    let key = behind
-                        .first()
-                        .filter(|key| is("STORE") || is_pattern && key.contains(&b'*'));
-                    keys.extend(key);
-                    let values = match () {
-                        () if is_pattern || is("STORE") => 1,
-                        () if is("LIMIT") => 2,
-                        () => 0,
-                    };
-                    rest = behind.get(values..);
-                }
-                keys
+                let (patterns, stored) = sort_keys(args);
+                let patterns = args.get(1).into_iter().chain(patterns);
+                patterns.chain(stored).collect()
             }
             Keys::FirstAndCounted => args.iter().skip(1).take(1).chain(counted(2)).collect(),
         }
+    }
+
+    /// [`Spec::keys_of`] without the patterns of SORT.
+    pub fn named_keys_of<'a>(&self, args: &'a [Bytes]) -> Vec<&'a Bytes> {
+        match self.keys {
+            Keys::Sorted => args.get(1).into_iter().chain(sort_keys(args).1).collect(),
+            _ => self.keys_of(args),
+        }
+    }
+
+    /// Whether the slots of the keys that the command reads depend on the data: a pattern of SORT
+    /// has no complete hashtag before its `*`.
+    pub fn reads_any_slot(&self, args: &[Bytes]) -> bool {
+        let has_fixed_slot = |pattern: &&Bytes| {
+            let prefix = pattern.iter().take_while(|byte| **byte != b'*');
+            let mut tag = prefix.skip_while(|byte| **byte != b'{').skip(1);
+            matches!(tag.position(|byte| *byte == b'}'), Some(1..))
+        };
+        self.keys == Keys::Sorted && !sort_keys(args).0.iter().all(has_fixed_slot)
     }
 
     /// Whether it does no more than look at keys that stand among its arguments, or change them: it never waits, and is about no key
@@ -146,6 +154,22 @@ impl Spec {
         let arity = self.arity.unsigned_abs() as usize;
         count == arity || (self.arity < 0 && count > arity)
     }
+}
+
+/// Returns the patterns of SORT that stand for keys, and its destination.
+fn sort_keys(args: &[Bytes]) -> (Vec<&Bytes>, Option<&Bytes>) {
+    let (mut patterns, mut stored, mut options) = (Vec::new(), None, args.iter().skip(2));
+    while let Some(option) = options.next() {
+        let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        if is("BY") || is("GET") {
+            patterns.extend(options.next().filter(|it| it.contains(&b'*')));
+        } else if is("STORE") {
+            stored = options.next();
+        } else if is("LIMIT") {
+            options.nth(1);
+        }
+    }
+    (patterns, stored)
 }
 
 static BY_NAME: LazyLock<Names<&'static Spec>> =

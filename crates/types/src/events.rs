@@ -35,7 +35,7 @@ impl Evaluation<'_> {
         classes: EventClasses,
         events: &mut Vec<KeyEvent>,
     ) -> Result<Reply, Unreadable> {
-        let keys = spec.keys_of(args);
+        let keys = spec.named_keys_of(args);
         let (before, after) = (Sizes::new(), Sizes::new());
         let mut report = Report {
             classes,
@@ -150,11 +150,7 @@ impl<'a> Report<'a> {
                 self.stored(b'z', name, first)
             }
             "georadius" | "georadiusbymember" => self.stored(b'z', "georadiusstore", last),
-            "sort" => {
-                if let Some(at) = (3..args.len()).rfind(|at| is(at - 1, "store")) {
-                    self.stored(b'l', "sortstore", &args[at]);
-                }
-            }
+            "sort" if matches!(reply, Reply::Integer(_)) => self.stored(b'l', "sortstore", last),
             "xadd" => {
                 let before = self.before.get(first).copied().unwrap_or(0);
                 self.changed(b't', name, first);
