@@ -178,7 +178,7 @@ fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         b"and" => |a, b| a & b,
         b"or" => |a, b| a | b,
         b"xor" => |a, b| a ^ b,
-        b"not" if args.len() == 4 => |a, _| !a,
+        b"not" if args.len() == 4 => |a, _| a,
         b"not" => return refuse("ERR BITOP NOT must be called with a single source key."),
         _ => return Err(CommandError::Syntax.into()),
     };
@@ -194,13 +194,16 @@ fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         return Ok(Reply::Integer(0));
     }
     let byte = |source: &Bytes, at: usize| source.get(at).copied().unwrap_or(0);
+    let inverted_bits = if args[1].eq_ignore_ascii_case(b"NOT") {
+        0xff
+    } else {
+        0
+    };
     let mut value = BytesMut::zeroed(length);
     for (at, joined) in value.iter_mut().enumerate() {
         let first = byte(&sources[0], at);
-        *joined = match &sources[1..] {
-            [] => join(first, first),
-            rest => rest.iter().fold(first, |sum, it| join(sum, byte(it, at))),
-        };
+        let others = sources[1..].iter().map(|source| byte(source, at));
+        *joined = others.fold(first, join) ^ inverted_bits;
     }
     let head = crate::head::Head::string(value.freeze());
     on.replace(&args[2], head)?;
