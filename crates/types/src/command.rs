@@ -191,10 +191,16 @@ pub fn find(args: &[Bytes]) -> Result<&'static Spec, CommandError> {
     let unknown = || rkv_resp::command::unknown(args);
     let spec = args.first().and_then(|name| BY_NAME.find(name));
     let spec = spec.ok_or_else(unknown)?;
-    match spec.takes(args.len()) {
-        true => Ok(spec),
-        false => Err(CommandError::WrongArity(spec.name)),
+    if !spec.takes(args.len()) {
+        return Err(CommandError::WrongArity(spec.name));
     }
+    // The other subcommands of MEMORY are about the node, which serves them itself.
+    if spec.keys == Keys::Second
+        && (spec.name != "memory" || args[1].eq_ignore_ascii_case(b"usage"))
+    {
+        commands::find_subcommand(spec, args)?;
+    }
+    Ok(spec)
 }
 
 #[cfg(test)]

@@ -337,9 +337,11 @@ impl Group {
 
     /// The last that is pending. Engines read forwards alone: ever longer pieces before the end are read.
     pub(crate) fn last_pending(&self, on: &Evaluation<'_>, stream: &Stream) -> Result<Option<Id>> {
-        let (mut to, mut span) = (stream.last, 1_000_u128 << 64);
+        // XSETID can move the last ID of the stream below a pending entry that was deleted.
+        let (mut to, mut span) = (Id::MAX, 1_000_u128 << 64);
         while self.pending > 0 && self.first <= to {
-            let (from, mut last) = (to.saturating_sub(span).max(self.first), None);
+            let from = to.min(stream.last).saturating_sub(span).max(self.first);
+            let mut last = None;
             self.each_pending(on, stream, (from, to), |id, _| {
                 last = Some(id);
                 true

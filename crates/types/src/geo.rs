@@ -86,7 +86,11 @@ impl Point {
     /// In metres.
     pub(crate) fn distance(self, other: Point) -> f64 {
         let [one, two] = [self, other].map(|point| point.latitude.to_radians());
-        let across = (other.longitude - self.longitude).to_radians();
+        let across = other.longitude.to_radians() - self.longitude.to_radians();
+        // STOREDIST exposes every bit, so the order of operations is that of Redis.
+        if across == 0.0 {
+            return EARTH_M * (two - one).abs();
+        }
         let (u, v) = (((two - one) / 2.0).sin(), (across / 2.0).sin());
         2.0 * EARTH_M * (u * u + one.cos() * two.cos() * v * v).sqrt().asin()
     }
@@ -99,7 +103,8 @@ impl Area {
         let is_inside = match self {
             Area::Circle { radius } => distance <= radius,
             Area::Box { width, height } => {
-                let up = (point.latitude - middle.latitude).to_radians().abs() * EARTH_M;
+                let up =
+                    (point.latitude.to_radians() - middle.latitude.to_radians()).abs() * EARTH_M;
                 let beside = Point {
                     latitude: point.latitude,
                     ..middle

@@ -28,11 +28,21 @@ pub(crate) fn parse(text: &[u8]) -> Result<f64> {
     }
 }
 
-/// As C's `strtod` takes a whole text, but for hexadecimal numbers.
+/// Parses a decimal number. `None` if it is NaN, or too large or too small for an `f64`.
 pub(crate) fn number(text: &[u8]) -> Option<f64> {
+    let number = saturating(text)?;
+    let mut mantissa = text
+        .iter()
+        .take_while(|byte| !byte.eq_ignore_ascii_case(&b'e'));
+    let is_extreme = number.is_infinite() || number == 0.0;
+    let is_out_of_range = is_extreme && mantissa.any(|byte| matches!(byte, b'1'..=b'9'));
+    (!is_out_of_range).then_some(number)
+}
+
+/// Like [`number`], but rounds a number that is out of range to infinity or zero.
+pub(crate) fn saturating(text: &[u8]) -> Option<f64> {
     let number: f64 = str::from_utf8(text).ok()?.parse().ok()?;
-    let is_too_large = number.is_infinite() && text.iter().any(u8::is_ascii_digit);
-    (!number.is_nan() && !is_too_large).then_some(number)
+    (!number.is_nan()).then_some(number)
 }
 
 #[cfg(test)]

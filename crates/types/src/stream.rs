@@ -147,13 +147,34 @@ impl Stream {
         Ok(on.changes.get(&self.place(on, id))?)
     }
 
-    /// Deletes the first so many entries; only those below `end`.
-    pub(crate) fn trim(&mut self, on: &mut Evaluation<'_>, most: u64, end: Id) -> Result<u64> {
+    /// Returns the number of entries with an ID below `end`, but at most `limit`.
+    pub(crate) fn count_below(&self, on: &Evaluation<'_>, end: Id, limit: u64) -> Result<u64> {
+        let (mut from, mut count) = (0, 0);
+        while count < limit && from < end {
+            let page = self.read(on, from, end - 1, PAGE)?;
+            let Some((last, _)) = page.last() else {
+                break;
+            };
+            (from, count) = (last + 1, count + page.len() as u64);
+        }
+        Ok(count.min(limit))
+    }
+
+    /// Deletes up to `most` of the oldest entries, only those below `end` if that is given.
+    pub(crate) fn trim(
+        &mut self,
+        on: &mut Evaluation<'_>,
+        most: u64,
+        end: Option<Id>,
+    ) -> Result<u64> {
         let mut trimmed = 0;
         while trimmed < most && self.count > 0 {
             let page = usize::try_from(most - trimmed).unwrap_or(PAGE).min(PAGE);
             let first = self.read(on, self.first, Id::MAX, page + 1)?;
-            let gone = first.iter().take(page).take_while(|(id, _)| *id < end);
+            let gone = first
+                .iter()
+                .take(page)
+                .take_while(|(id, _)| end.is_none_or(|end| *id < end));
             let gone = gone.map(|(id, _)| *id).collect::<Vec<Id>>();
             for id in &gone {
                 on.changes.delete(self.place(on, *id));

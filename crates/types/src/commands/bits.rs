@@ -264,7 +264,7 @@ impl Field {
         };
         let place = integer::parse(argument).and_then(|place| place.checked_mul(each));
         match place.and_then(|place| u64::try_from(place).ok()) {
-            Some(place) if place + (self.bits as u64) <= MOST_BITS => Ok(place as usize),
+            Some(place) if place < MOST_BITS => Ok(place as usize),
             _ => refuse(NO_OFFSET),
         }
     }

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
 
+use super::first_of;
 use super::lists::{end, lmpop, move_one};
 use super::sorted_sets::{pop, zmpop};
 use crate::command::Keys::{ButLast, Counted, First};
@@ -29,6 +30,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         move_one(on, (&args[1], End::Right), (&args[2], End::Left))
     }),
     Spec::writes("blmpop", -5, Counted(2), |on, args| {
+        first_of(&args[2..], ["LEFT", "RIGHT"])?;
         timeout_ms(&args[1])?;
         lmpop(on, &args[1..])
     }),
@@ -39,6 +41,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         zpop_first(on, args, true)
     }),
     Spec::writes("bzmpop", -5, Counted(2), |on, args| {
+        first_of(&args[2..], ["MIN", "MAX"])?;
         timeout_ms(&args[1])?;
         zmpop(on, &args[1..])
     }),
@@ -66,10 +69,12 @@ pub(crate) fn waits_ms(args: &[Bytes]) -> Option<u64> {
 }
 
 fn timeout_ms(argument: &[u8]) -> Result<u64> {
-    let Some(seconds) = score::number(argument) else {
+    let Some(seconds) = score::saturating(argument) else {
         return refuse("ERR timeout is not a float or out of range");
     };
     match (seconds * 1_000.0).ceil() {
+        // A timeout that is too short for an `f64` must not become infinite.
+        0.0 if score::number(argument).is_none() => Ok(1),
         0.0 => Ok(u64::MAX),
         ..0.0 => refuse("ERR timeout is negative"),
         ms if ms >= i64::MAX as f64 => refuse("ERR timeout is out of range"),

@@ -167,13 +167,18 @@ fn around(on: &mut Evaluation<'_>, args: &[Bytes], form: Form) -> Result<Reply> 
         .to_ascii_lowercase()
         .starts_with(b"georadiusbymember");
     let options = if is_by_member { 5 } else { 6 };
-    let mut search = Search::parse(on, &args[1], args, options, form)?;
-    search.from = match is_by_member {
+    // Errors come in the order of the arguments.
+    SortedSet::open(on, &args[1])?;
+    let from = match is_by_member {
         true => member(on, &args[1], &args[2])?,
         false => Some(point(&args[2], &args[3])?),
     };
-    let radius = circle(&args[options - 2], &args[options - 1])?;
-    (search.area, search.unit) = (Some(radius.0), radius.1);
+    let radius = from.map(|_| circle(&args[options - 2], &args[options - 1]));
+    let radius = radius.transpose()?;
+    let mut search = Search::parse(on, &args[1], args, options, form)?;
+    if let Some((area, unit)) = radius {
+        (search.from, search.area, search.unit) = (from, Some(area), unit);
+    }
     search.answer(on)
 }
 
@@ -226,13 +231,14 @@ impl Search {
             unit: 1.0,
             ..Search::default()
         };
-        let (mut rest, mut has_middle) = (&args[options..], false);
+        SortedSet::open(on, key)?;
+        let (mut rest, mut from_member, mut from_point) = (&args[options..], false, false);
         let searches = matches!(form, Form::Search | Form::Store);
         while let [option, behind @ ..] = rest {
             let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
-            // Each is said once.
-            let may_choose = searches && !has_middle;
-            let may_span = searches && search.area.is_none();
+            // An option may be repeated, but not combined with its alternative.
+            let by_box = matches!(search.area, Some(Area::Box { .. }));
+            let by_radius = matches!(search.area, Some(Area::Circle { .. }));
             rest = behind;
             match behind {
                 _ if is("WITHDIST") => search.with_distances = true,
@@ -256,22 +262,24 @@ impl Search {
                     search.target = Some((target.clone(), is("STOREDIST")));
                     rest = behind;
                 }
-                [name, behind @ ..] if may_choose && is("FROMMEMBER") => {
+                [name, behind @ ..] if searches && !from_point && is("FROMMEMBER") => {
                     search.from = member(on, key, name)?;
-                    has_middle = true;
+                    from_member = true;
                     rest = behind;
                 }
-                [longitude, latitude, behind @ ..] if may_choose && is("FROMLONLAT") => {
+                [longitude, latitude, behind @ ..]
+                    if searches && !from_member && is("FROMLONLAT") =>
+                {
                     search.from = Some(point(longitude, latitude)?);
-                    has_middle = true;
+                    from_point = true;
                     rest = behind;
                 }
-                [radius, unit, behind @ ..] if may_span && is("BYRADIUS") => {
+                [radius, unit, behind @ ..] if searches && !by_box && is("BYRADIUS") => {
                     let (area, unit) = circle(radius, unit)?;
                     (search.area, search.unit) = (Some(area), unit);
                     rest = behind;
                 }
-                [width, height, unit, behind @ ..] if may_span && is("BYBOX") => {
+                [width, height, unit, behind @ ..] if searches && !by_radius && is("BYBOX") => {
                     let (area, unit) = rectangle(width, height, unit)?;
                     (search.area, search.unit) = (Some(area), unit);
                     rest = behind;
@@ -289,7 +297,7 @@ impl Search {
             return refuse(format!(
                 "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             ));
-        } else if searches && !has_middle {
+        } else if searches && !from_member && !from_point {
             return refuse(format!(
                 "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
             ));

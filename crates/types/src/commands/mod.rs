@@ -60,44 +60,56 @@ pub(crate) const TABLE: &[&[Spec]] = &[
     pages::COMMANDS,
 ];
 
-/// The subcommands of a command: their names, their arity with both names counted, and their functions.
+/// The subcommands of a command: their full names such as `xinfo|stream`, their arity with both
+/// names counted, and their functions.
 type Subcommands = &'static [(&'static str, i32, Run)];
 
-/// Carries out the subcommand that the second argument names. `container` is the command's name in upper case.
-fn subcommand(
-    on: &mut Evaluation<'_>,
-    args: &[Bytes],
-    container: &'static str,
-    all: Subcommands,
-    help: &[&str],
-) -> Result<Reply> {
-    let is = |name: &str| args[1].eq_ignore_ascii_case(name.as_bytes());
-    let wrong_number = |name: &str| {
-        let container = container.to_ascii_lowercase();
-        refuse(format!(
-            "ERR wrong number of arguments for '{container}|{name}' command"
-        ))
+/// Returns the function of the subcommand that `args` names, or `None` if the command has no
+/// subcommands. Fails if the subcommand is unknown or has the wrong number of arguments.
+pub(crate) fn find_subcommand(spec: &Spec, args: &[Bytes]) -> Result<Option<Run>, CommandError> {
+    let all = match spec.name {
+        "xgroup" => stream_groups::SUBCOMMANDS,
+        "xinfo" => stream_info::SUBCOMMANDS,
+        "object" => objects::OBJECT,
+        "memory" => objects::MEMORY,
+        _ => return Ok(None),
     };
-    if is("help") {
-        if args.len() != 2 {
-            return wrong_number("help");
-        }
-        let title = format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
-        let lines = help.iter().chain(&["HELP", "    Prints this help."]);
-        let lines = std::iter::once(title).chain(lines.map(|line| (*line).to_owned()));
-        return Ok(Reply::Array(lines.map(Reply::simple).collect()));
-    }
-    let Some((name, arity, run)) = all.iter().find(|(name, ..)| is(name)) else {
-        let name = String::from_utf8_lossy(&args[1]);
-        return refuse(format!(
-            "ERR unknown subcommand '{name}'. Try {container} HELP."
-        ));
+    let is_named =
+        |name: &str| args[1].eq_ignore_ascii_case(&name.as_bytes()[spec.name.len() + 1..]);
+    let Some((name, arity, run)) = all.iter().find(|(name, ..)| is_named(name)) else {
+        return Err(CommandError::UnknownSubcommand {
+            subcommand: rkv_resp::error::shown(&args[1]),
+            container: spec.name.to_ascii_uppercase(),
+        });
     };
     let least = arity.unsigned_abs() as usize;
     match args.len() == least || *arity < 0 && args.len() > least {
-        true => run(on, args),
-        false => wrong_number(name),
+        true => Ok(Some(*run)),
+        false => Err(CommandError::WrongArity(name)),
     }
+}
+
+/// Executes the subcommand that the second argument names.
+fn subcommand(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
+    let run = find_subcommand(crate::command::find(args)?, args)?;
+    run.ok_or(CommandError::Syntax)?(on, args)
+}
+
+/// Returns the reply to HELP. `container` is the command's name in upper case.
+fn help(container: &str, lines: &[&str]) -> Result<Reply> {
+    let title = format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let lines = lines.iter().chain(&["HELP", "    Prints this help."]);
+    let lines = std::iter::once(title).chain(lines.map(|line| (*line).to_owned()));
+    Ok(Reply::Array(lines.map(Reply::simple).collect()))
+}
+
+/// Rejects options that a subcommand does not take.
+fn subcommand_syntax_error<T>(args: &[Bytes]) -> Result<T> {
+    let container = String::from_utf8_lossy(&args[0]).to_ascii_uppercase();
+    let name = String::from_utf8_lossy(&args[1]);
+    refuse(format!(
+        "ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."
+    ))
 }
 
 /// The whole number that an argument is.
@@ -160,8 +172,9 @@ fn first_of<'a>(args: &'a [Bytes], ends: [&str; 2]) -> Result<(&'a [Bytes], bool
     }
     let most = match options {
         [] => 1,
-        [name, most] if name.eq_ignore_ascii_case(b"COUNT") => {
-            at_least_one(most, "ERR count should be greater than 0")?
+        [name, most, rest @ ..] if name.eq_ignore_ascii_case(b"COUNT") => {
+            let most = at_least_one(most, "ERR count should be greater than 0")?;
+            rest.is_empty().then_some(most).ok_or_else(syntax)?
         }
         _ => return Err(syntax().into()),
     };

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, node};
 use rkv_ring::Slot;
 
-use super::{count, subcommand};
+use super::{count, help, subcommand};
 use crate::changes::after;
 use crate::command::Keys::Second;
 use crate::head::{Body, Head, Split, Type};
@@ -13,28 +13,25 @@ use crate::refusal::Result;
 use crate::{Entry, Evaluation, Spec, Table};
 
 pub(super) const COMMANDS: &[Spec] = &[
-    Spec::reads("object", -2, Second, |on, args| {
-        subcommand(on, args, "OBJECT", OBJECT, OBJECT_HELP)
-    }),
-    Spec::reads("memory", -2, Second, |on, args| {
-        subcommand(on, args, "MEMORY", MEMORY, MEMORY_HELP)
-    }),
+    Spec::reads("object", -2, Second, subcommand),
+    Spec::reads("memory", -2, Second, subcommand),
 ];
 
-const OBJECT: super::Subcommands = &[
-    ("encoding", 3, |on, args| {
+pub(super) const OBJECT: super::Subcommands = &[
+    ("object|help", 2, |_, _| help("OBJECT", OBJECT_HELP)),
+    ("object|encoding", 3, |on, args| {
         about(on, args, |on, head| {
             Ok(Reply::bulk(encoding(on, &args[2], head)?))
         })
     }),
-    ("refcount", 3, |on, args| {
+    ("object|refcount", 3, |on, args| {
         about(on, args, |_, _| Ok(Reply::Integer(1)))
     }),
     // Keys have no access time: none was left alone for long.
-    ("idletime", 3, |on, args| {
+    ("object|idletime", 3, |on, args| {
         about(on, args, |_, _| Ok(Reply::Integer(0)))
     }),
-    ("freq", 3, |on, args| {
+    ("object|freq", 3, |on, args| {
         about(on, args, |_, _| Err(CommandError::NoFrequency.into()))
     }),
 ];
@@ -54,7 +51,10 @@ const OBJECT_HELP: &[&str] = &[
     "    <key>.",
 ];
 
-const MEMORY: super::Subcommands = &[("usage", -3, usage)];
+pub(super) const MEMORY: super::Subcommands = &[
+    ("memory|help", 2, |_, _| help("MEMORY", MEMORY_HELP)),
+    ("memory|usage", -3, usage),
+];
 
 const MEMORY_HELP: &[&str] = &[
     "USAGE <key> [SAMPLES <count>]",

@@ -224,16 +224,18 @@ fn store(on: &mut Evaluation<'_>, key: &Bytes, members: Vec<Entry>) -> Result<Re
 
 fn sintercard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (keys, options) = counted_keys(&args[1..])?;
-    let most = match options {
-        [] => 0,
-        [name, most] if name.eq_ignore_ascii_case(b"LIMIT") => {
-            match integer::parse(most).map(u64::try_from) {
-                Some(Ok(most)) => most,
-                _ => return refuse("ERR LIMIT can't be negative"),
+    let mut most = 0;
+    for option in options.chunks(2) {
+        most = match option {
+            [name, most] if name.eq_ignore_ascii_case(b"LIMIT") => {
+                match integer::parse(most).map(u64::try_from) {
+                    Some(Ok(most)) => most,
+                    _ => return refuse("ERR LIMIT can't be negative"),
+                }
             }
-        }
-        _ => return Err(CommandError::Syntax.into()),
-    };
+            _ => return Err(CommandError::Syntax.into()),
+        };
+    }
     let most = if most == 0 { u64::MAX } else { most };
     Ok(count(intersection(on, keys, most)?.len() as u64))
 }

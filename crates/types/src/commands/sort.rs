@@ -79,7 +79,7 @@ impl Query {
                     args = rest;
                 }
                 (b"BY", [pattern, rest @ ..]) => {
-                    query.is_unsorted = !pattern.contains(&b'*');
+                    query.is_unsorted |= !pattern.contains(&b'*');
                     query.by = (!query.is_unsorted).then(|| Pattern::parse(pattern));
                     args = rest;
                 }
@@ -96,8 +96,8 @@ impl Query {
     /// The elements in their order, or what GET asks for of each.
     fn run(&self, on: &mut Evaluation<'_>, key: &Bytes) -> Result<Vec<Option<Bytes>>> {
         let (kind, mut elements) = elements(on, key)?;
-        // What is stored has to have an order: that of their names.
-        let is_named = self.is_unsorted && kind == Type::Set && self.store.is_some();
+        // A set has no order of its own, but STORE and scripts need a repeatable one.
+        let is_named = self.is_unsorted && kind == Type::Set;
         if !self.is_unsorted || is_named {
             elements = self.sorted(on, elements, self.is_alpha || is_named)?;
         } else if self.is_reverse {
@@ -214,10 +214,12 @@ fn elements(on: &mut Evaluation<'_>, key: &Bytes) -> Result<(Type, Vec<Bytes>)> 
 fn weight(text: Option<&[u8]>) -> Result<f64> {
     match text {
         None | Some(b"") => Ok(0.0),
-        Some(text) => match score::number(text) {
-            Some(weight) => Ok(weight),
-            None => refuse("ERR One or more scores can't be converted into double"),
-        },
+        Some(text) => {
+            match score::number(text.trim_ascii_start()).filter(|it| !it.is_subnormal()) {
+                Some(weight) => Ok(weight),
+                None => refuse("ERR One or more scores can't be converted into double"),
+            }
+        }
     }
 }
 

@@ -127,7 +127,7 @@ fn score_end(text: &[u8], is_max: bool) -> Option<u64> {
     let score = if text.is_empty() {
         0.0
     } else {
-        score::number(text)?
+        score::saturating(text.trim_ascii_start())?
     };
     Some(encode(score) + u64::from(is_outside != is_max))
 }

@@ -6,7 +6,7 @@ use rkv_resp::{CommandError, Reply, integer};
 
 use super::stream_reads::{no_group, open};
 use super::streams::{bound, entry, id_of, shown};
-use super::{count, number, subcommand};
+use super::{count, help, number, subcommand, subcommand_syntax_error};
 use crate::command::Keys::{First, Second};
 use crate::consumers::{Group, Pending};
 use crate::refusal::{Result, refuse};
@@ -14,21 +14,20 @@ use crate::stream::{Id, Stream};
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[
-    Spec::writes("xgroup", -2, Second, |on, args| {
-        subcommand(on, args, "XGROUP", SUBCOMMANDS, HELP)
-    }),
+    Spec::writes("xgroup", -2, Second, subcommand),
     Spec::writes("xack", -4, First(1), xack),
     Spec::reads("xpending", -3, First(1), xpending),
     Spec::writes("xclaim", -6, First(1), xclaim),
     Spec::writes("xautoclaim", -6, First(1), xautoclaim),
 ];
 
-const SUBCOMMANDS: super::Subcommands = &[
-    ("create", -5, create),
-    ("setid", -5, set_id),
-    ("destroy", 4, destroy),
-    ("createconsumer", 5, create_consumer),
-    ("delconsumer", 5, delete_consumer),
+pub(super) const SUBCOMMANDS: super::Subcommands = &[
+    ("xgroup|help", 2, |_, _| help("XGROUP", HELP)),
+    ("xgroup|create", -5, create),
+    ("xgroup|setid", -5, set_id),
+    ("xgroup|destroy", 4, destroy),
+    ("xgroup|createconsumer", 5, create_consumer),
+    ("xgroup|delconsumer", 5, delete_consumer),
 ];
 
 const HELP: &[&str] = &[
@@ -65,12 +64,7 @@ fn beginning(args: &[Bytes], may_make: bool) -> Result<(&Bytes, Option<u64>, boo
                 };
                 behind
             }
-            _ => {
-                let name = String::from_utf8_lossy(&args[1]);
-                return refuse(format!(
-                    "ERR unknown subcommand or wrong number of arguments for '{name}'. Try XGROUP HELP."
-                ));
-            }
+            _ => return subcommand_syntax_error(args),
         };
     }
     Ok((&args[4], read, makes))
@@ -107,6 +101,9 @@ fn create(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         Some(stream) => Some(stream),
         None => Some(stream_of_group(on, &args[2])?),
     };
+    if args.len() > 8 {
+        return subcommand_syntax_error(args);
+    }
     let last = match &from[..] {
         b"$" => stream.as_ref().map_or(0, |stream| stream.last),
         from => id_of(from, 0)?,
@@ -126,8 +123,13 @@ fn create(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 fn set_id(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (from, read, _) = beginning(args, false)?;
     let (stream, mut group) = group_of(on, args)?;
+    if args.len() > 7 {
+        return subcommand_syntax_error(args);
+    }
     group.last = match &from[..] {
         b"$" => stream.last,
+        b"-" => 0,
+        b"+" => Id::MAX,
         from => id_of(from, 0)?,
     };
     group.read = read;
@@ -181,12 +183,14 @@ fn xack(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 fn xpending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (rest, idle_ms) = match &args[3..] {
         [] => return summary(on, args),
+        rest if !(3..=6).contains(&rest.len()) => return Err(CommandError::Syntax.into()),
         [option, idle, rest @ ..] if option.eq_ignore_ascii_case(b"IDLE") => (rest, number(idle)?),
         rest => (rest, 0),
     };
     let (from, to, most, consumer) = match rest {
         [from, to, most] => (from, to, most, None),
-        [from, to, most, consumer] => (from, to, most, Some(consumer)),
+        // Redis ignores further arguments.
+        [from, to, most, consumer, ..] => (from, to, most, Some(consumer)),
         _ => return Err(CommandError::Syntax.into()),
     };
     let most = usize::try_from(number(most)?).unwrap_or(0);
@@ -328,7 +332,6 @@ fn xclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let now_ms = on.context.now_ms;
     let (ids, claim) = Claim::parse(args, now_ms)?;
     group.last = group.last.max(claim.last);
-    group.seen(on, &stream, &args[3])?;
     let mut claimed = Vec::new();
     for id in ids {
         let before = group.get(on, &stream, id)?;
@@ -342,6 +345,7 @@ fn xclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             Some(before) => before.count,
             None => 1,
         };
+        group.seen(on, &stream, &args[3])?;
         let now = Pending {
             consumer: args[3].clone(),
             delivered_ms: claim.delivered_ms,
@@ -389,7 +393,6 @@ fn xautoclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         return no_group(&args[1], &args[2], "");
     };
     let now_ms = on.context.now_ms;
-    group.seen(on, &stream, &args[3])?;
     let looks_at = most.saturating_mul(LOOKS_AT);
     let pending = group.pending_of(on, &stream, (from, Id::MAX), looks_at + 1, None)?;
     let (mut claimed, mut deleted, mut next) = (Vec::new(), Vec::new(), 0);
@@ -406,6 +409,7 @@ fn xautoclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         if before.idle_ms(now_ms) < idle_ms {
             continue;
         }
+        group.seen(on, &stream, &args[3])?;
         let now = Pending {
             consumer: args[3].clone(),
             delivered_ms: now_ms,

@@ -6,21 +6,20 @@ use rkv_resp::Reply;
 use super::stream_groups::no_such_group;
 use super::stream_reads::{entries_before, has_gaps};
 use super::streams::{entries, entry, shown};
-use super::{count, number, subcommand};
+use super::{count, help, number, subcommand, subcommand_syntax_error};
 use crate::command::Keys::Second;
 use crate::consumers::{Consumer, Group, Pending};
 use crate::refusal::{NO_SUCH_KEY, Result, refuse};
 use crate::stream::{Id, Stream};
 use crate::{Evaluation, Spec};
 
-pub(super) const COMMANDS: &[Spec] = &[Spec::reads("xinfo", -2, Second, |on, args| {
-    subcommand(on, args, "XINFO", SUBCOMMANDS, HELP)
-})];
+pub(super) const COMMANDS: &[Spec] = &[Spec::reads("xinfo", -2, Second, subcommand)];
 
-const SUBCOMMANDS: super::Subcommands = &[
-    ("stream", -3, stream),
-    ("groups", 3, groups),
-    ("consumers", 4, consumers),
+pub(super) const SUBCOMMANDS: super::Subcommands = &[
+    ("xinfo|stream", -3, stream),
+    ("xinfo|groups", 3, groups),
+    ("xinfo|consumers", 4, consumers),
+    ("xinfo|help", 2, |_, _| help("XINFO", HELP)),
 ];
 
 const HELP: &[&str] = &[
@@ -56,16 +55,19 @@ fn known(number: Option<u64>) -> Reply {
 }
 
 /// How many entries the group has still to read, as far as that is known.
-fn lag(stream: &Stream, group: &Group) -> Option<u64> {
+fn lag(stream: &Stream, group: &Group) -> Reply {
     let read = match group.read {
-        _ if stream.added == 0 => return Some(0),
+        _ if stream.added == 0 => Some(0),
         Some(read) if !has_gaps(stream, group.last) => Some(read),
         _ => entries_before(stream, group.last),
     };
-    read.map(|read| stream.added.saturating_sub(read))
+    // ENTRIESREAD can make it negative.
+    let lag = |read| Reply::Integer(stream.added.wrapping_sub(read).cast_signed());
+    read.map_or(Reply::Null, lag)
 }
 
 fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
+    let stream = open(on, &args[2])?;
     let most = match &args[3..] {
         [] => None,
         [full] if full.eq_ignore_ascii_case(b"FULL") => Some(10),
@@ -76,14 +78,8 @@ fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             let most = usize::try_from(number(most)?).unwrap_or(10);
             Some(if most == 0 { usize::MAX } else { most })
         }
-        _ => {
-            let name = String::from_utf8_lossy(&args[1]);
-            return refuse(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{name}'. Try XINFO HELP."
-            ));
-        }
+        _ => return subcommand_syntax_error(args),
     };
-    let stream = open(on, &args[2])?;
     let nodes = stream.count.div_ceil(NODE);
     let common = [
         ("length", count(stream.count)),
@@ -141,7 +137,7 @@ fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, most: usize) -> Res
             ("name", Reply::Bulk(name.clone())),
             ("seen-time", count(consumer.seen_ms)),
             ("pel-count", count(consumer.pending)),
-            ("pel", Reply::Array(own.collect())),
+            ("pending", Reply::Array(own.collect())),
         ]))
     };
     let consumers = group.consumers(on, stream)?.into_iter().map(own);
@@ -149,9 +145,12 @@ fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, most: usize) -> Res
         ("name", Reply::Bulk(group.name.clone())),
         ("last-delivered-id", shown(group.last)),
         ("entries-read", known(group.read)),
-        ("lag", known(lag(stream, group))),
+        ("lag", lag(stream, group)),
         ("pel-count", count(group.pending)),
-        ("pel", Reply::Array(pending.map(shown_pending).collect())),
+        (
+            "pending",
+            Reply::Array(pending.map(shown_pending).collect()),
+        ),
         ("consumers", Reply::Array(consumers.collect::<Result<_>>()?)),
     ]))
 }
@@ -166,7 +165,7 @@ fn groups(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             ("pending", count(group.pending)),
             ("last-delivered-id", shown(group.last)),
             ("entries-read", known(group.read)),
-            ("lag", known(lag(&stream, &group))),
+            ("lag", lag(&stream, &group)),
         ]));
     }
     Ok(Reply::Array(all))

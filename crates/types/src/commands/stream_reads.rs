@@ -105,6 +105,7 @@ fn xread(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (mut found, mut next) = (Vec::new(), args.to_vec());
     let first_id = args.len() - read.ids.len();
     for (at, (key, id)) in read.keys.iter().zip(read.ids).enumerate() {
+        let stream = Stream::open(on, key)?;
         let is_new = id == "$";
         let behind = match is_new {
             true => 0,
@@ -115,7 +116,6 @@ fn xread(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             }
             false => id_of(id, 0)?,
         };
-        let stream = Stream::open(on, key)?;
         if is_new {
             // From here on, also when it is asked again later.
             let last = stream.as_ref().map_or(0, |stream| stream.last);
@@ -155,7 +155,8 @@ fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
                 );
             }
             b">" => None,
-            id => Some(id_of(id, 0)?),
+            // Redis treats the highest ID as `>`.
+id => Some(id_of(id, 0)?).filter(|id| *id < Id::MAX),
         });
     }
     let mut found = Vec::new();
@@ -273,7 +274,7 @@ fn history(
 
 /// Whether an entry at this id or behind it was deleted by its id: then it is not known how many follow.
 pub(super) fn has_gaps(stream: &Stream, from: Id) -> bool {
-    stream.count > 0 && stream.deleted > 0 && from <= stream.deleted
+    stream.count > 0 && stream.deleted > 0 && from.max(stream.first()) <= stream.deleted
 }
 
 /// How many entries the stream ever had up to this one, which counts; none: that is not known.

@@ -22,22 +22,22 @@ pub(super) const COMMANDS: &[Spec] = &[
 ];
 
 const INVALID_ID: &str = "ERR Invalid stream ID specified as stream command argument";
-/// `~` lets Redis keep entries until it can drop so many at once.
-const ROUGHLY: u64 = 100;
+/// Approximate trimming removes entries in batches of this size, that of a node in Redis.
+const TRIM_BATCH: u64 = 100;
+/// Maximum number of entries that approximate trimming removes without a LIMIT option.
+const DEFAULT_TRIM_LIMIT: u64 = 100 * TRIM_BATCH;
 
+/// Parses `ms-counter`, or `ms` with the given counter.
 pub(super) fn id_of(text: &[u8], counter: u64) -> Result<Id> {
-    let text = str::from_utf8(text).ok();
-    let parts = text.map(|text| text.split_once('-').unwrap_or((text, "")));
-    let parse = |text: &str| {
-        let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<u64>().ok().filter(|_| is_number)
+    let parse = |part: &[u8]| match str::from_utf8(part.trim_ascii_start()).map(str::parse::<u64>) {
+        Ok(Ok(number)) => Ok(number),
+        _ => refuse(INVALID_ID),
     };
-    let id = parts.and_then(|(ms, rest)| {
-        let has_counter = text.is_some_and(|text| text.contains('-'));
-        let counter = if has_counter { parse(rest)? } else { counter };
-        Some(Id::from(parse(ms)?) << 64 | Id::from(counter))
-    });
-    id.map_or_else(|| refuse(INVALID_ID), Ok)
+    let (ms, counter) = match text.iter().position(|byte| *byte == b'-') {
+        Some(dash) => (parse(&text[..dash])?, parse(&text[dash + 1..])?),
+        None => (parse(text)?, counter),
+    };
+    Ok(Id::from(ms) << 64 | Id::from(counter))
 }
 
 pub(super) fn shown(id: Id) -> Reply {
@@ -55,102 +55,107 @@ pub(super) fn entries(found: Vec<(Id, Bytes)>) -> Result<Reply> {
     all.collect::<Result<_>>().map(Reply::Array)
 }
 
-/// MAXLEN and MINID.
+/// The options of XADD and XTRIM.
 #[derive(Default)]
-struct Trim {
-    length: Option<u64>,
-    least: Option<Id>,
-    is_rough: bool,
-    most: Option<u64>,
+struct Options {
+    threshold: Option<Threshold>,
+    is_approximate: bool,
+    limit: Option<u64>,
+    needs_stream: bool,
 }
 
-impl Trim {
-    /// Reads the option that stands first, if it is one of these; returns the rest.
-    fn parse<'a>(&mut self, args: &'a [Bytes]) -> Result<Option<&'a [Bytes]>> {
-        let [name, rest @ ..] = args else {
-            return Ok(None);
+#[derive(Clone, Copy)]
+enum Threshold {
+    MaxLength(u64),
+    MinId(Id),
+}
+
+impl Options {
+    /// Parses the leading options and returns the remaining arguments too.
+    fn parse(mut args: &[Bytes], is_add: bool) -> Result<(Options, &[Bytes])> {
+        let unsigned = |text: &[u8], name: &str| match u64::try_from(number(text)?) {
+            Ok(value) => Ok(value),
+            Err(_) => refuse(format!("ERR The {name} argument must be >= 0.")),
         };
-        let is_length = name.eq_ignore_ascii_case(b"MAXLEN");
-        if !is_length && !name.eq_ignore_ascii_case(b"MINID") {
-            return Ok(None);
-        }
-        if self.length.is_some() || self.least.is_some() {
-            return refuse(
-                "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
-            );
-        }
-        let rest = match rest {
-            [how, rest @ ..] if how == "~" || how == "=" => {
-                self.is_rough = how == "~";
-                rest
-            }
-            rest => rest,
-        };
-        let [threshold, rest @ ..] = rest else {
-            return Err(CommandError::Syntax.into());
-        };
-        if is_length {
-            let length = u64::try_from(number(threshold)?);
-            self.length = match length {
-                Ok(length) => Some(length),
-                Err(_) => return refuse("ERR The MAXLEN argument must be >= 0."),
-            };
-        } else {
-            self.least = Some(id_of(threshold, 0)?);
-        }
-        match rest {
-            [name, most, rest @ ..] if name.eq_ignore_ascii_case(b"LIMIT") => {
-                self.most = match u64::try_from(number(most)?) {
-                    Ok(most) => Some(most),
-                    Err(_) => return refuse("ERR The LIMIT argument must be >= 0."),
-                };
-                if !self.is_rough {
-                    return refuse(
-                        "ERR syntax error, LIMIT cannot be used without the special ~ option",
-                    );
+        let mut options = Options::default();
+        while let [option, rest @ ..] = args {
+            let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+            args = match rest {
+                [first, rest @ ..] if is("MAXLEN") || is("MINID") => {
+                    if options.threshold.is_some() {
+                        return refuse(
+                            "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+                        );
+                    }
+                    let (value, rest) = match rest {
+                        [value, rest @ ..] if first == "~" || first == "=" => (value, rest),
+                        _ => (first, rest),
+                    };
+                    options.is_approximate = first == "~";
+                    options.threshold = Some(match is("MAXLEN") {
+                        true => Threshold::MaxLength(unsigned(value, "MAXLEN")?),
+                        false => Threshold::MinId(id_of(value, 0)?),
+                    });
+                    rest
                 }
-                Ok(Some(rest))
-            }
-            rest => Ok(Some(rest)),
+                [limit, rest @ ..] if is("LIMIT") => {
+                    options.limit = Some(unsigned(limit, "LIMIT")?);
+                    rest
+                }
+                _ if is_add && is("NOMKSTREAM") => {
+                    options.needs_stream = true;
+                    rest
+                }
+                _ if is_add => break,
+                _ => return Err(CommandError::Syntax.into()),
+            };
         }
+        Ok((options, args))
     }
 
-    fn carry_out(&self, on: &mut Evaluation<'_>, stream: &mut Stream) -> Result<u64> {
-        let most = self.most.filter(|most| *most > 0).unwrap_or(u64::MAX);
-        let (excess, end) = match (self.length, self.least) {
-            (Some(length), _) => (stream.count.saturating_sub(length), Id::MAX),
-            (None, Some(least)) => (stream.count, least),
-            (None, None) => return Ok(0),
+    /// Fails if the options do not fit together.
+    fn check(&self, is_add: bool) -> Result<()> {
+        refuse(match (self.threshold, self.limit) {
+            (None, Some(1..)) => {
+                "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
+            }
+            (None, _) if !is_add => {
+                "ERR syntax error, XTRIM must be called with a trimming strategy"
+            }
+            (_, Some(_)) if !self.is_approximate => {
+                "ERR syntax error, LIMIT cannot be used without the special ~ option"
+            }
+            _ => return Ok(()),
+        })
+    }
+
+    /// Returns the number of entries that were removed.
+    fn trim(&self, on: &mut Evaluation<'_>, stream: &mut Stream) -> Result<u64> {
+        let limit = match self.limit {
+            None if self.is_approximate => DEFAULT_TRIM_LIMIT,
+            None | Some(0) => u64::MAX,
+            Some(limit) => limit,
         };
-        let excess = match self.is_rough {
-            true => excess.min(most) / ROUGHLY * ROUGHLY,
-            false => excess,
+        let excess = match self.threshold {
+            None => return Ok(0),
+            Some(Threshold::MaxLength(length)) => stream.count.saturating_sub(length).min(limit),
+            Some(Threshold::MinId(id)) if self.is_approximate => {
+                stream.count_below(on, id, limit)?
+            }
+            Some(Threshold::MinId(id)) => return stream.trim(on, limit, Some(id)),
         };
-        if self.is_rough && self.least.is_some() {
-            // Whole hundreds, as far as all of them are to go.
-            let page = usize::try_from(excess.min(most)).unwrap_or(usize::MAX);
-            let before = stream.read(on, 0, end.saturating_sub(1), page.min(10_000))?;
-            return stream.trim(on, before.len() as u64 / ROUGHLY * ROUGHLY, end);
+        // The last batch may be smaller than the others.
+        match self.is_approximate && excess < stream.count {
+            true => stream.trim(on, excess - excess % TRIM_BATCH, None),
+            false => stream.trim(on, excess, None),
         }
-        stream.trim(on, excess, end)
     }
 }
 
 fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let (mut trim, mut makes) = (Trim::default(), true);
-    let mut rest = &args[2..];
-    loop {
-        if let Some(behind) = trim.parse(rest)? {
-            rest = behind;
-        } else if let [option, behind @ ..] = rest
-            && option.eq_ignore_ascii_case(b"NOMKSTREAM")
-        {
-            (makes, rest) = (false, behind);
-        } else {
-            break;
-        }
-    }
+    let (options, rest) = Options::parse(&args[2..], true)?;
     let [wanted, pairs @ ..] = rest else {
+        options.check(true)?;
         return Err(CommandError::WrongArity("xadd").into());
     };
     let (pairs, odd) = pairs.as_chunks::<2>();
@@ -165,9 +170,10 @@ fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     }
     let wanted = match wanted.strip_suffix(b"-*") {
         _ if wanted == "*" => Wanted::Next,
-        Some(ms) => Wanted::In((id_of(ms, 0)? >> 64) as u64),
-        None => Wanted::This(id_of(wanted, 0)?),
+        Some(ms) if !ms.contains(&b'-') => Wanted::In((id_of(ms, 0)? >> 64) as u64),
+        _ => Wanted::This(id_of(wanted, 0)?),
     };
+    options.check(true)?;
     if pairs.is_empty() || !odd.is_empty() {
         return Err(CommandError::WrongArity("xadd").into());
     }
@@ -176,10 +182,15 @@ fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     }
     let mut stream = match Stream::open(on, &args[1])? {
         Some(stream) => stream,
-        None if !makes => return Ok(Reply::Null),
+        None if options.needs_stream => return Ok(Reply::Null),
         None => Stream::new(on, &args[1]),
     };
     let last = stream.last;
+    if last == Id::MAX {
+        return refuse(
+            "ERR The stream has exhausted the last possible ID, unable to add more items",
+        );
+    }
     let id = match wanted {
         Wanted::Next => {
             let ms = on.context.now_ms.max((last >> 64) as u64);
@@ -199,19 +210,19 @@ fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         .map(|[name, value]| (name.clone(), value.clone()))
         .collect();
     stream.add(on, id, &fields);
-    trim.carry_out(on, &mut stream)?;
+    options.trim(on, &mut stream)?;
     stream.save(on);
     Ok(shown(id))
 }
 
 fn xdel(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
+    let Some(mut stream) = Stream::open(on, &args[1])? else {
+        return Ok(Reply::Integer(0));
+    };
     let ids: Vec<Id> = args[2..]
         .iter()
         .map(|id| id_of(id, 0))
         .collect::<Result<_>>()?;
-    let Some(mut stream) = Stream::open(on, &args[1])? else {
-        return Ok(Reply::Integer(0));
-    };
     let mut deleted = 0;
     for id in ids {
         deleted += i64::from(stream.delete(on, id)?);
@@ -223,15 +234,12 @@ fn xdel(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 fn xtrim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let mut trim = Trim::default();
-    match trim.parse(&args[2..])? {
-        Some([]) => {}
-        _ => return Err(CommandError::Syntax.into()),
-    }
+    let (options, _) = Options::parse(&args[2..], false)?;
+    options.check(false)?;
     let Some(mut stream) = Stream::open(on, &args[1])? else {
         return Ok(Reply::Integer(0));
     };
-    let trimmed = trim.carry_out(on, &mut stream)?;
+    let trimmed = options.trim(on, &mut stream)?;
     if trimmed > 0 {
         stream.save(on);
     }
@@ -267,18 +275,17 @@ pub(super) fn bound(text: &[u8], is_end: bool) -> Result<Id> {
 fn range(on: &mut Evaluation<'_>, args: &[Bytes], is_reverse: bool) -> Result<Reply> {
     let (from, to) = match is_reverse {
         false => (bound(&args[2], false)?, bound(&args[3], true)?),
-        true => {
-            let to = bound(&args[2], true)?;
-            (bound(&args[3], false)?, to)
-        }
+        true => (bound(&args[3], false)?, bound(&args[2], true)?),
     };
-    let most = match &args[4..] {
-        [] => usize::MAX,
-        [name, most] if name.eq_ignore_ascii_case(b"COUNT") => {
-            usize::try_from(number(most)?).unwrap_or(0)
-        }
-        _ => return Err(CommandError::Syntax.into()),
-    };
+    let mut most = usize::MAX;
+    for option in args[4..].chunks(2) {
+        most = match option {
+            [name, most] if name.eq_ignore_ascii_case(b"COUNT") => {
+                usize::try_from(number(most)?).unwrap_or(0)
+            }
+            _ => return Err(CommandError::Syntax.into()),
+        };
+    }
     let Some(stream) = Stream::open(on, &args[1])? else {
         return Ok(Reply::EMPTY);
     };
@@ -327,11 +334,7 @@ fn xsetid(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         );
     }
-    if id < stream.deleted {
-        return refuse(
-            "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id",
-        );
-    }
+
     stream.last = id;
     stream.added = added.unwrap_or(stream.added);
     if deleted > 0 {

@@ -160,3 +160,29 @@ fn heard(file: &str, address: &str, protocol: Protocol) -> Vec<String> {
     }
     replies
 }
+
+#[test]
+fn invalid_subcommands_are_rejected_before_they_are_queued() {
+    for line in [
+        "XGROUP nosuch s",
+        "XGROUP CREATE s",
+        "XINFO GROUPS",
+        "OBJECT FREQ a b",
+        "MEMORY USAGE",
+    ] {
+        assert!(rkv_types::command::find(&words(line)).is_err(), "{line}");
+    }
+    assert!(rkv_types::command::find(&words("MEMORY DOCTOR")).is_ok());
+}
+
+#[test]
+fn xinfo_stream_full_names_the_pending_entries() {
+    let lines = [
+        "XGROUP CREATE s g 0 MKSTREAM",
+        "XGROUP CREATECONSUMER s g ann",
+        "XINFO STREAM s FULL",
+    ];
+    let replies = Keyspace::new(Limits::default()).run(&lines.map(words));
+    let info = shown(&replies[2], Protocol::Resp2, false);
+    assert_eq!(info.matches("$7 pending *0").count(), 2, "{info}");
+}
