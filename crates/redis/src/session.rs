@@ -217,6 +217,8 @@ impl Session {
 
     /// SUBSCRIBE and its kin
     pub(crate) fn subscribe(&mut self, kind: Kind, names: &[Bytes]) -> Reply {
+        // Confirmations are push messages, which CLIENT REPLY does not suppress.
+        self.own_silence = Some(false);
         let new = || Box::new(Subscription::new(self.server.clone(), self.client.clone()));
         let subscription = self.subscription.get_or_insert_with(new);
         subscription.add(kind, names, self.protocol)
@@ -224,6 +226,8 @@ impl Session {
 
     /// UNSUBSCRIBE and its kin
     pub(crate) fn unsubscribe(&mut self, kind: Kind, names: &[Bytes]) -> Reply {
+        // Confirmations are push messages, which CLIENT REPLY does not suppress.
+        self.own_silence = Some(false);
         let new = || Box::new(Subscription::new(self.server.clone(), self.client.clone()));
         let subscription = self.subscription.get_or_insert_with(new);
         let reply = subscription.remove(kind, names, self.protocol);

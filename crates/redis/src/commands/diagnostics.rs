@@ -3,23 +3,28 @@
 //! OBJECT and MEMORY USAGE read the key as GET does, and describe the value; how a storage engine lays it out is another
 //! matter.
 
+use bytes::Bytes;
+use rkv_kv::KvError;
+use rkv_kv::parts::{Held, Wanted, What};
 use rkv_quorum::Object;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
+use super::super::lanes::Access;
+use super::super::operation::Ask;
 use super::super::scope::Scope;
 use super::super::session::Session;
-use super::{Family, Function, Work, count, help, read};
+use super::{Family, Found, Function, Work, collections, count, failed, help, look};
+
+/// More elements than Redis keeps in a compact encoding.
+const SAMPLED_ELEMENTS: u32 = 1_000;
+/// The number of different hashes of element names.
+const HASHES: u64 = 1 << 48;
 
 pub(super) const COMMANDS: Family = &[
-    (
-        "object|encoding",
-        Function::Store(|_, args| {
-            about(args, |object, _| Reply::bulk(node::encoding(object.body())))
-        }),
-    ),
+    ("object|encoding", Function::Store(encoding)),
     (
         "object|refcount",
-        Function::Store(|_, args| about(args, |_, _| Reply::Integer(1))),
+        Function::Store(|_, args| about(args, |_| Reply::Integer(1))),
     ),
     (
         "object|idletime",
@@ -27,7 +32,7 @@ pub(super) const COMMANDS: Family = &[
     ),
     (
         "object|freq",
-        Function::Store(|_, args| about(args, |_, _| CommandError::NoFrequency.into())),
+        Function::Store(|_, args| about(args, |_| CommandError::NoFrequency.into())),
     ),
     ("object|help", Function::Session(help)),
     ("memory|usage", Function::Store(memory_usage)),
@@ -58,27 +63,74 @@ pub(super) const COMMANDS: Family = &[
 const DOCTOR: &str = "INFO memory tells what this node takes, and 'rkv status' what each member holds: the allocator keeps no \
                       statistics to look into.\n";
 
-/// What `answer` says of the object of a key at a time; null where the key is not there.
-fn about(args: &mut Arguments, answer: fn(&Object, u64) -> Reply) -> Result<Work, CommandError> {
-    Ok(read(args.take(2)?, move |found| match &found.object {
-        Some(object) if found.value().is_some() => answer(object, found.wall_ms),
-        _ => Reply::Null,
+/// Replies with `answer` if the key exists, whatever its type, and with null otherwise.
+fn about(args: &mut Arguments, answer: fn(&Found) -> Reply) -> Result<Work, CommandError> {
+    Ok(look(args.take(2)?, move |found| match found.what {
+        What::Nothing => Reply::Null,
+        What::String | What::Collection(_) => answer(&found),
     }))
 }
 
-fn idle_seconds(object: &Object, wall_ms: u64) -> Reply {
-    let written_ms = object.version().stamp().map_or(wall_ms, |s| s.wall_ms());
-    count(wall_ms.saturating_sub(written_ms) / 1_000)
+fn idle_seconds(found: &Found) -> Reply {
+    let stamp = found.object.as_ref().and_then(|it| it.version().stamp());
+    let written_ms = stamp.map_or(found.wall_ms, |stamp| stamp.wall_ms());
+    count(found.wall_ms.saturating_sub(written_ms) / 1_000)
+}
+
+fn encoding(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
+    Ok(sample(args.take(2)?, |key, held| match held.what {
+        What::Collection(of) => collections::encoding(key, of, held),
+        _ => Reply::bulk(node::encoding(
+            held.head.as_ref().map_or(&[], |it| &it.body()[..]),
+        )),
+    }))
 }
 
 fn memory_usage(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     node::samples(args.from(3))?;
-    let key = args.take(2)?;
-    let key_bytes = key.len();
-    Ok(read(key, move |found| match &found.object {
-        Some(object) if found.value().is_some() => count(key_bytes + object.encoded_len()),
-        _ => Reply::Null,
+    Ok(sample(args.take(2)?, |key, held| {
+        let own = key.len() + held.head.as_ref().map_or(0, Object::encoded_len);
+        let parts = held
+            .parts
+            .iter()
+            .map(|(name, value)| name.len() + value.len());
+        // Elements are ordered by hash, so the cursor tells which fraction has been read.
+        let sampled_hashes = held.next.unwrap_or(HASHES).max(1);
+        let parts = parts.sum::<usize>() as u128 * u128::from(HASHES) / u128::from(sampled_hashes);
+        count(own as u128 + parts)
     }))
+}
+
+/// Reads a key and, if it is a collection, its first [`SAMPLED_ELEMENTS`] elements. Replies with
+/// `answer` if the key exists, and with null otherwise.
+fn sample(key: Bytes, answer: fn(Bytes, Held) -> Reply) -> Work {
+    let ask = Ask::run(Access::Read, move |scope, key, promise| {
+        let (of_scope, name) = (scope.clone(), key.clone());
+        let reply = move |key, held: Result<Held, KvError>| match held {
+            Ok(held) if held.what == What::Nothing => Reply::Null,
+            Ok(held) => answer(key, held),
+            Err(error) => failed(&error),
+        };
+        let done = Box::new(move |held: Result<Held, KvError>| {
+            let Ok(Held {
+                what: What::Collection(of),
+                ..
+            }) = held
+            else {
+                return promise.reply(reply(name, held));
+            };
+            let page = Wanted::Page {
+                of,
+                from: 0,
+                most: SAMPLED_ELEMENTS,
+            };
+            let key = name.clone();
+            let done = Box::new(move |held| promise.reply(reply(key, held)));
+            of_scope.engine.parts(&of_scope.keyspace, &name, page, done);
+        });
+        scope.engine.parts(&scope.keyspace, &key, Wanted::Any, done);
+    });
+    Work::Key(key, ask)
 }
 
 fn slow_log(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use rkv_kv::KvError;
 use rkv_kv::parts::{Changed, Held, Wanted, What};
+use rkv_quorum::object::Collection;
 use rkv_quorum::policy::PutOptions;
 use rkv_resp::frame::detach;
 use rkv_resp::scan::{Options, cursor};
@@ -135,6 +136,12 @@ fn answer(scope: &Arc<Scope>, key: Bytes, (command, held): (Command, Held), prom
     let (keyspace, options) = (&scope.keyspace, PutOptions::default());
     let engine = &scope.engine;
     engine.change_parts(keyspace, &key, (change, held), &options, told);
+}
+
+/// OBJECT ENCODING of a collection with these elements.
+pub(super) fn encoding(key: Bytes, of: Collection, held: Held) -> Reply {
+    let args = ["OBJECT".into(), "ENCODING".into(), key.clone()];
+    evaluate(of.as_str(), &args, &[(key, held)], 0).reply
 }
 
 /// ZADD without options: with them its answer is one that all replicas must agree on.
