@@ -348,7 +348,7 @@ impl<'a> Run<'a> {
                 // Of most commands, without a list of its own.
                 Keys::First(1) => self.done.changed.push(args[1].clone()),
                 _ => {
-                    let keys = spec.keys_of(args).into_iter().cloned();
+                    let keys = self.on.changed_keys(spec, args).into_iter().cloned();
                     self.done.changed.extend(keys);
                 }
             }
@@ -527,6 +527,7 @@ impl<'a> Run<'a> {
             let end = self.evaluate(&[Bytes::from_static(b"pexpiretime"), key.clone()])?;
             ends_ms.push(match end {
                 Reply::Integer(end @ 1..) => end.unsigned_abs(),
+                Reply::Integer(-2) => Token::ABSENT,
                 _ => 0,
             });
         }

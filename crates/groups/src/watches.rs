@@ -14,6 +14,8 @@ const CELLS: usize = 4_096;
 pub(crate) struct Changed {
     /// Of what was before this entry nothing is known.
     since: u64,
+    /// The last entry that deleted all keys.
+    flushed: u64,
     cells: Vec<u64>,
 }
 
@@ -22,6 +24,7 @@ impl Changed {
     pub(crate) fn since(index: u64) -> Changed {
         Changed {
             since: index,
+            flushed: 0,
             cells: vec![0; CELLS],
         }
     }
@@ -31,7 +34,12 @@ impl Changed {
         self.cells[cell(key)] = index;
     }
 
-    /// This entry deletes all keys.
+    /// This entry deletes all keys, which does not change the absent ones.
+    pub(crate) fn flush(&mut self, index: u64) {
+        self.flushed = index;
+    }
+
+    /// This entry may change any key.
     pub(crate) fn empty(&mut self, index: u64) {
         self.since = index;
     }
@@ -53,11 +61,14 @@ pub(crate) struct Token {
     pub(crate) group: (u64, u32),
     /// The last entry whose writes the client can see.
     pub(crate) index: u64,
-    /// When each key ends, in unix milliseconds; 0: never, or it is not there.
+    /// When each key ends, in unix milliseconds; 0: never; [`Token::ABSENT`]: it does not exist.
     pub(crate) ends_ms: Vec<u64>,
 }
 
 impl Token {
+    /// Older versions read this as an expiry time that never comes.
+    pub(crate) const ABSENT: u64 = u64::MAX;
+
     pub(crate) fn encode(&self) -> Bytes {
         let mut out = BytesMut::with_capacity(20 + 8 * self.ends_ms.len());
         out.put_u64(self.group.0);
@@ -92,7 +103,9 @@ pub(crate) fn have_changed(
         return true;
     };
     let has_ended = |end: &u64| *end != 0 && *end <= now_ms;
+    let any_existed = token.ends_ms.iter().any(|end| *end != Token::ABSENT);
     token.group != group
+        || any_existed && token.index < changed.flushed
         || token.ends_ms.iter().any(has_ended)
         || keys.iter().any(|key| changed.is_above(key, token.index))
 }
@@ -122,6 +135,10 @@ mod tests {
         assert!(!have(&changed, &token(11, 0), "b"));
         assert!(have(&changed, &token(12, 5_000), "a"), "it has ended");
         assert!(!have(&changed, &token(12, 5_001), "a"));
+        changed.flush(13);
+        assert!(have(&changed, &token(12, 0), "b"));
+        assert!(!have(&changed, &token(12, Token::ABSENT), "b"));
+        assert!(have(&changed, &token(11, Token::ABSENT), "a"), "created");
         changed.empty(13);
         assert!(have(&changed, &token(12, 0), "b"));
         for group in [(7, 2), (8, 1)] {

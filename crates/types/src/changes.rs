@@ -106,7 +106,7 @@ impl<'t> Changes<'t> {
     }
 
     /// What was written to a key.
-    fn written(&self, key: &[u8]) -> Option<&Option<Bytes>> {
+    pub(crate) fn written(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         let at = self.index.find(&self.writes, key)?;
         Some(&self.writes[at].1)
     }

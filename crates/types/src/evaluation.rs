@@ -207,6 +207,23 @@ impl<'t> Evaluation<'t> {
         self.changes.bytes() + self.replaced + new.map_or(0, Looked::bytes)
     }
 
+    /// Returns the keys that a command may have changed, given that it has just written something.
+    /// Leaves out keys that the evaluation has only read.
+    pub fn changed_keys<'a>(&self, spec: &Spec, args: &'a [Bytes]) -> Vec<&'a Bytes> {
+        let mut keys = spec.named_keys_of(args);
+        // Of the commands with several keys, only XREADGROUP changes one without writing its head.
+        if keys.len() > 1 && spec.keys != Keys::Streams {
+            let is_pending = self.looked.as_ref().is_some_and(|looked| looked.is_new);
+            let is_written = |key: &[u8]| {
+                self.changes
+                    .written(&self.context.place.head(key))
+                    .is_some()
+            };
+            keys.retain(|key| is_pending && self.has_looked(key) || is_written(key));
+        }
+        keys
+    }
+
     /// By how many keys there are more so far.
     pub fn keys(&self) -> i64 {
         self.keys

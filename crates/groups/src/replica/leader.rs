@@ -94,7 +94,7 @@ impl Ahead {
     /// This entry makes what was evaluated.
     pub(super) fn has_appended(&mut self, index: u64, evaluated: Evaluated) {
         if evaluated.outcome.empties {
-            self.changed.empty(index);
+            self.changed.flush(index);
             self.census.empty();
         }
         // What it did not look at may be another by now.
