@@ -295,6 +295,7 @@ fn redis_config(config: &Config, addresses: &Addresses) -> RedisConfig {
             .collect(),
         databases: config.redis.databases.clone(),
         connections: config.limits.connections as usize,
+        memory_bytes: config.limits.memory_bytes.or_else(process::memory_share),
         announced: addresses.redis.clone(),
         ..RedisConfig::default()
     }

@@ -179,6 +179,7 @@ impl UnderWay {
                 counted.called.failed(text.trim_end());
             }
             counted.called.called(*label, us, is_error);
+            counted.note_lookup(*label, reply);
         };
         match answer {
             Ok(mut replies) if labels.len() == 1 && before.is_empty() && !goes_on => {

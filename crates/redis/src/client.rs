@@ -23,6 +23,7 @@ pub(crate) struct Client {
     /// What its buffers held after its last turn.
     buffers: Buffers,
     is_killed: AtomicBool,
+    is_blocked: AtomicBool,
     /// The connection's task.
     task: AtomicWaker,
 }
@@ -107,6 +108,7 @@ impl Client {
             fd,
             buffers: Buffers::default(),
             is_killed: AtomicBool::new(false),
+            is_blocked: AtomicBool::new(false),
             task: AtomicWaker::new(),
         }
     }
@@ -120,6 +122,15 @@ impl Client {
     /// Whether somebody ended it.
     pub(crate) fn is_killed(&self) -> bool {
         self.is_killed.load(Ordering::Acquire)
+    }
+
+    /// Whether a blocking command of this client is in flight.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.is_blocked.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_blocked(&self, is_blocked: bool) {
+        self.is_blocked.store(is_blocked, Ordering::Relaxed);
     }
 
     /// Has its connection look whether it is to end.

@@ -621,6 +621,7 @@ impl Connection {
         let [output, replies] = [self.output.len(), self.pipeline.bytes()];
         let room = self.input.capacity() - self.input.len();
         self.admitted.client.holds(input, room, output, replies);
+        self.admitted.client.set_blocked(self.pipeline.is_blocked());
         let queued = transaction.map_or(0, |(_, bytes)| bytes);
         self.admitted.buffers(input + output + replies + queued);
     }

@@ -104,26 +104,41 @@ fn server_fields(server: &Server) -> Fields {
 }
 
 fn client_fields(server: &Server) -> Fields {
+    let clients = server.clients();
+    let blocked = clients.iter().filter(|client| client.is_blocked());
     vec![
         field("connected_clients", server.connected()),
         field("maxclients", server.config.connections),
-        field("blocked_clients", 0),
+        field("blocked_clients", blocked.count()),
     ]
 }
 
-fn memory_fields(_: &Server) -> Fields {
-    let resident = resident_bytes().unwrap_or(0);
-    vec![
-        field("used_memory", resident),
-        field(
-            "used_memory_human",
-            format!("{:.2}M", resident as f64 / f64::from(1 << 20)),
-        ),
-        field("used_memory_rss", resident),
-        field("used_memory_peak", peak_bytes().unwrap_or(resident)),
-        field("maxmemory", 0),
+fn memory_fields(server: &Server) -> Fields {
+    let mut fields = Vec::new();
+    if let Some(resident) = resident_bytes() {
+        let human = format!("{:.2}M", resident as f64 / f64::from(1 << 20));
+        fields.extend([
+            field("used_memory", resident),
+            field("used_memory_human", human),
+            field("used_memory_rss", resident),
+        ]);
+    }
+    fields.extend(peak_bytes().map(|peak| field("used_memory_peak", peak)));
+    fields.extend([
+        field("maxmemory", max_memory(server)),
         field("maxmemory_policy", "noeviction"),
-    ]
+    ]);
+    fields
+}
+
+/// Returns the limit on stored data in bytes, or 0 if there is none, as with a disk backend.
+pub(crate) fn max_memory(server: &Server) -> u64 {
+    let is_volatile = server.engine.host().store().is_volatile();
+    server
+        .config
+        .memory_bytes
+        .filter(|_| is_volatile)
+        .unwrap_or(0)
 }
 
 /// What every acknowledgement survives is `storage.durability`'s affair; nothing is loaded while requests are taken.
@@ -154,7 +169,7 @@ fn stats_fields(server: &Server) -> Fields {
         field("total_error_replies", totals.errors),
         field("keyspace_hits", totals.hits),
         field("keyspace_misses", totals.misses),
-        field("expired_keys", 0),
+        // Nothing is ever evicted. Expired keys are not counted, so that field is absent.
         field("evicted_keys", 0),
     ]
 }
@@ -200,7 +215,7 @@ fn keyspace_fields(server: &Server) -> Fields {
                 .engine
                 .size_known(&*server.engine.keyspace(Some(name)).ok()?),
         };
-        let text = format!("keys={keys},expires={ending},avg_ttl=0");
+        let text = format!("keys={keys},expires={ending}");
         (keys > 0).then(|| field(&format!("db{index}"), text))
     });
     told.collect()

@@ -563,6 +563,11 @@ impl Pipeline {
         }
     }
 
+    /// Whether a blocking command is in flight.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.waits.is_some()
+    }
+
     /// The client is gone, or about to be: it is not to be given what it waits for.
     pub(crate) fn stop_waiting(&mut self) {
         if let (Some(ask), Some(strong)) = (self.waits.take(), &self.server.config.strong) {

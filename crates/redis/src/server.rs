@@ -55,6 +55,8 @@ pub struct RedisConfig {
     pub event_classes: EventClasses,
     /// `limits.connections`.
     pub connections: usize,
+    /// `limits.memory_bytes`, which applies to the memory backend.
+    pub memory_bytes: Option<u64>,
     /// `advertise.redis`: what clients are told.
     pub announced: String,
     /// How long a client may take.
@@ -77,6 +79,7 @@ impl Default for RedisConfig {
             databases: vec!["default".to_owned()],
             event_classes: EventClasses::default(),
             connections: 10_000,
+            memory_bytes: None,
             announced: String::new(),
             patience: Patience::default(),
             door: None,

@@ -41,7 +41,7 @@ fn all(server: &Server) -> [(&'static str, String); 16] {
         ("cluster-enabled", "yes".to_owned()),
         ("databases", server.config.databases.len().to_string()),
         ("maxclients", server.config.connections.to_string()),
-        ("maxmemory", "0".to_owned()),
+        ("maxmemory", super::info::max_memory(server).to_string()),
         ("maxmemory-policy", "noeviction".to_owned()),
         ("port", server.local.port().to_string()),
         ("proto-max-bulk-len", server.limits().max_bulk.to_string()),

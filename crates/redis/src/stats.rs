@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use rkv_kv::PerThread;
+use rkv_resp::{Label, Name};
 
 use super::command_stats::{Called, CommandStats};
 
@@ -71,6 +72,19 @@ pub(crate) struct Counted {
     pub(crate) input_bytes: u64,
     pub(crate) output_bytes: u64,
     pub(crate) called: Called,
+}
+
+impl Counted {
+    /// Counts a hit or a miss if `reply` is the encoded reply of a strong keyspace to a GET.
+    pub(crate) fn note_lookup(&mut self, label: Label, reply: &[u8]) {
+        if label == Name::GET.into() {
+            match reply {
+                [b'_', ..] | [b'$', b'-', ..] => self.misses += 1,
+                [b'$', ..] => self.hits += 1,
+                _ => {}
+            }
+        }
+    }
 }
 
 #[derive(Debug, Default)]

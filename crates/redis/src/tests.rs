@@ -564,13 +564,13 @@ async fn keys_are_counted_and_named() {
         assert!(key == "'{t}a'" || key == "'{t}b'", "{key}");
     }
     let info = client.say("INFO keyspace").await.remove(0);
-    assert!(info.contains("db0:keys=2,expires=0,"), "{info}");
+    assert!(info.contains("db0:keys=2,expires=0\r"), "{info}");
     // A deadline is counted from the write that sets it to the one that takes it away.
     for (line, expires) in [
-        ("EXPIRE {t}a 1000", "expires=1,"),
-        ("SET {t}b 1 EX 1000", "expires=2,"),
-        ("PERSIST {t}a", "expires=1,"),
-        ("SET {t}b 2", "expires=0,"),
+        ("EXPIRE {t}a 1000", "expires=1\r"),
+        ("SET {t}b 1 EX 1000", "expires=2\r"),
+        ("PERSIST {t}a", "expires=1\r"),
+        ("SET {t}b 2", "expires=0\r"),
     ] {
         client.say(line).await;
         let patience = Instant::now() + Duration::from_secs(20);
