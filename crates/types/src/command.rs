@@ -252,7 +252,10 @@ mod tests {
         assert_eq!(names.len(), all().count());
         for spec in all() {
             let upper = Bytes::from(spec.name.to_ascii_uppercase());
-            let args = vec![upper; spec.arity.unsigned_abs() as usize];
+            let mut args = vec![upper; spec.arity.unsigned_abs() as usize];
+            if spec.keys == Keys::Second {
+                args[1] = "help".into();
+            }
             assert_eq!(find(&args).unwrap().name, spec.name);
         }
     }

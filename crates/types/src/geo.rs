@@ -9,6 +9,8 @@ const EARTH_M: f64 = 6_372_797.560_856;
 const BITS: u32 = 26;
 /// A search reads at most so many cells.
 const CELLS: u64 = 9;
+/// The scores of points at the highest longitude or latitude, which lie outside all cells.
+const EDGE_SCORES: (u64, u64) = (1 << (2 * BITS), 1 << (2 * BITS + 2));
 
 /// Degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -24,13 +26,13 @@ pub(crate) enum Area {
     Box { width: f64, height: f64 },
 }
 
-/// Every second bit, from the lowest on.
+/// Every second bit, from the lowest on. The highest coordinate needs one bit more than [`BITS`].
 fn spread(number: u64) -> u64 {
-    (0..BITS).fold(0, |all, bit| all | (number >> bit & 1) << (2 * bit))
+    (0..=BITS).fold(0, |all, bit| all | (number >> bit & 1) << (2 * bit))
 }
 
 fn gathered(bits: u64) -> u64 {
-    (0..BITS).fold(0, |all, bit| all | (bits >> (2 * bit) & 1) << bit)
+    (0..=BITS).fold(0, |all, bit| all | (bits >> (2 * bit) & 1) << bit)
 }
 
 /// The cell of so many bits in which a coordinate lies.
@@ -151,9 +153,10 @@ impl Area {
                 }
             }
             ranges.sort_unstable();
+            ranges.push(EDGE_SCORES);
             return ranges;
         }
-        vec![(0, 1 << (2 * BITS))]
+        vec![(0, EDGE_SCORES.1)]
     }
 }
 
@@ -185,7 +188,7 @@ mod tests {
                 prop_assert!(area.distance(middle, place).is_some());
                 let score = place.score();
                 let ranges = area.scores(middle);
-                prop_assert!(ranges.len() <= CELLS as usize);
+                prop_assert!(ranges.len() <= CELLS as usize + 1);
                 let is_in = ranges.iter().any(|(from, to)| (*from..*to).contains(&score));
                 prop_assert!(is_in, "{middle:?} {place:?} {ranges:?}");
             }

@@ -165,14 +165,19 @@ impl Query {
         let mut combined: BTreeMap<&Bytes, (f64, usize)> = BTreeMap::new();
         for source in &sources {
             for (member, score) in &source.members {
-                let score = a_number(source.weight * score);
+                let weighted = source.weight * score;
+                // Redis passes a NaN on to the aggregate function of an intersection.
+                let score = match self.how {
+                    How::Intersection => weighted,
+                    _ => a_number(weighted),
+                };
                 let merge = |held: &mut (f64, usize)| {
                     *held = (a_number((self.aggregate)(held.0, score)), held.1 + 1);
                 };
                 combined
                     .entry(member)
                     .and_modify(merge)
-                    .or_insert((score, 1));
+                    .or_insert((a_number(score), 1));
             }
         }
         let least = if self.how == How::Union {
