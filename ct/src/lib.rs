@@ -7,6 +7,7 @@
 //! - [`chaos`]: failures and membership changes under load
 //! - [`crowd`]: memory use with many connections
 //! - [`replies`]: compares replies with those of redis-server
+//! - [`differential`]: does the same with generated commands
 //! - [`compare`]: compares performance with other systems
 
 pub mod chaos;
@@ -14,6 +15,7 @@ pub mod clock;
 pub mod compare;
 mod compat;
 pub mod crowd;
+pub mod differential;
 pub mod disk;
 pub mod processes;
 pub mod replies;

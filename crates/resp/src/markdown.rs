@@ -91,6 +91,27 @@ counts for itself, and the number is the sum:
 - The first request begins the keyspace, once all members run a version that has it. Older versions cannot come back into the cluster from then on.
   That one takes up to three seconds longer, until a second node has a copy.
 
+## Differences from Redis on database 1
+
+`rkv-ct differential` compares replies and data with redis-server 7.0.15 on generated commands. Apart
+from the entries in the tables below, these are the differences:
+
+| subject | on database 1 |
+|---|---|
+| order | Hashes, sets, KEYS and scans come in a different order. So do geo searches without ASC, DESC or COUNT, equal distances or ALPHA weights, and a set under `SORT BY nosort`. |
+| choice | SPOP, RANDOMKEY, the RAND commands and ANY choose different elements. |
+| cursors | Scans use different cursors and page sizes. |
+| clock | Relative TTLs, idle times and automatic stream IDs follow the leader's clock. |
+| representation | OBJECT describes the current value, regardless of its history. MEMORY USAGE, the bytes of a HyperLogLog and the digits of a score in ZSCAN can differ. |
+| numbers | INCRBYFLOAT and HINCRBYFLOAT add exactly in decimal, to 17 places. A score of `-0` is stored as `0`. Hexadecimal floats are rejected. |
+| approximate trimming | `~` removes batches of 100 entries, or all entries. Redis removes nodes, which can hold fewer. |
+| lexicographic ranges | Where the scores differ, the result is unspecified, as in Redis, and may be another. |
+| error texts | A value that is too long names `limits.value_bytes`. A timeout that is too long is `out of range`. Quoted arguments that are not UTF-8 are altered. |
+| overflow | The counters of streams, the RANK of LPOS and `#` offsets of BITFIELD do not wrap around at 2^63. |
+| DBSIZE | An expired key counts until a write or the background walk removes it. A read does not. |
+| faults of Redis | Geo searches find members at the highest longitude and latitude. MEMORY USAGE of an expired key is null. SORT does not fail because of an earlier number out of range. |
+| SORT | With several shards, a BY or GET pattern needs the key's hashtag before its `*`. |
+
 ## Scripts
 
 EVAL, EVALSHA and their read-only forms run Lua 5.1 on strong keyspaces, with the libraries that Redis has: `cjson`, `cmsgpack`, `bit`, `struct`.

@@ -4,6 +4,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use anyhow::{Context, Result, bail, ensure};
+use bytes::{Bytes, BytesMut};
+use rkv_resp::reply::{write_bulk, write_length};
 
 use crate::processes::PATIENCE;
 
@@ -26,6 +28,7 @@ impl Connection {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_write_timeout(Some(PATIENCE))?;
         let mut connection = Connection {
             reader: BufReader::new(stream),
         };
@@ -47,9 +50,34 @@ impl Connection {
         Ok(reply)
     }
 
+    /// Sends all commands without waiting and returns their replies. Fails if a reply is missing.
+    pub fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Vec<u8>>> {
+        let mut request = BytesMut::new();
+        for args in commands {
+            write_length(b'*', args.len(), &mut request);
+            args.iter().for_each(|arg| write_bulk(arg, &mut request));
+        }
+        let mut writer = self.reader.get_ref().try_clone()?;
+        // A server stops reading while its replies are not read.
+        std::thread::scope(|scope| {
+            scope.spawn(move || writer.write_all(&request));
+            let read = |args: &Vec<Bytes>| {
+                let mut reply = Vec::new();
+                self.read(&mut reply)?;
+                ensure!(!reply.is_empty(), "no reply to {args:?}");
+                Ok(reply)
+            };
+            commands.iter().map(read).collect()
+        })
+    }
+
     fn read(&mut self, reply: &mut Vec<u8>) -> Result<()> {
         let begun = reply.len();
         if self.reader.read_until(b'\n', reply).unwrap_or(0) == 0 {
+            return Ok(());
+        }
+        // An error may quote binary arguments.
+        if reply[begun] == b'-' {
             return Ok(());
         }
         let line = std::str::from_utf8(&reply[begun..])?.trim_end();
@@ -59,7 +87,7 @@ impl Connection {
                 .with_context(|| format!("{rest} is no length"))
         };
         match kind {
-            "+" | "-" | ":" | "," | "#" | "_" | "(" => Ok(()),
+            "+" | ":" | "," | "#" | "_" | "(" => Ok(()),
             "$" | "=" | "!" => match u64::try_from(length()?) {
                 Ok(bytes) => {
                     let read = (&mut self.reader).take(bytes + 2).read_to_end(reply)?;

@@ -52,6 +52,8 @@ impl RedisServer {
             .arg("--dir")
             .arg(folder.path())
             .args(options)
+            // SORT ALPHA collates by the locale.
+            .env("LC_ALL", "C")
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()?;

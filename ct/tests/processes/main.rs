@@ -24,6 +24,7 @@ mod namesakes;
 mod nemesis;
 mod overload;
 mod own_services;
+mod redis_semantics;
 mod refusals;
 mod released;
 mod replies;

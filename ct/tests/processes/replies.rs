@@ -2,9 +2,9 @@
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::Processes;
-use rkv_ct::replies;
 use rkv_ct::replies::script::Script;
 use rkv_ct::replies::server::RedisServer;
+use rkv_ct::{differential, replies};
 
 /// Lost without it: a client library that reads a reply by its bytes meets other bytes than with Redis.
 #[test]
@@ -32,5 +32,18 @@ fn replies_are_those_of_redis_server() -> Result<()> {
         differences.extend(outcome.differences);
     }
     ensure!(differences.is_empty(), "{}", differences.join("\n"));
+    Ok(())
+}
+
+#[test]
+fn generated_commands_give_the_results_of_redis_server() -> Result<()> {
+    if !RedisServer::is_installed() {
+        eprintln!("skipped: redis-server is not installed");
+        return Ok(());
+    }
+    let redis = RedisServer::start(false, None)?;
+    let node = Processes::start(1, "memory", "batch")?;
+    let report = differential::run(redis.port, node.nodes[0].redis, 0, 20_000)?;
+    ensure!(report.failures == 0, "{report}");
     Ok(())
 }

@@ -107,7 +107,7 @@ const OBJECT_SUBCOMMANDS: &[Spec] = &[
     Spec {
         text: "object|idletime",
         summary: "Returns for how many seconds the key has not been used.",
-        differences: "Counted from the last write: reads leave no trace.",
+        differences: "Counted from the last write, or from the creation of a collection: reads leave no trace.",
         on_strong: "0: keys have no access time.",
         ..OBJECT
     },
@@ -138,7 +138,7 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
         categories: &["@read", "@slow"],
         usage: "key [SAMPLES count]",
         summary: "Returns how many bytes a key and its object take in one copy.",
-        differences: "Counts what is stored of it: the key, the object and its head; not how a store lays it out.",
+        differences: "Counts what is stored of it: the key, the object and its head; not how a store lays it out. Of a collection, the names and values, estimated from up to 1,000 elements.",
         ..MEMORY
     },
     Spec {

@@ -26,7 +26,7 @@ pub(super) const SERVER: &[Spec] = &[
         usage: "[section [section ...]]",
         summary: "Returns figures of this node.",
         group: "server",
-        differences: "Has sections of our own: Ring, Quorum, Handoff. Latencystats is empty: `/metrics` has the histograms. Keys are those of the whole cluster, as DBSIZE counts them, a moment old.",
+        differences: "Has sections of our own: Ring, Quorum, Handoff. Latencystats is empty: `/metrics` has the histograms. Keys are those of the whole cluster, as DBSIZE counts them, a moment old. `expired_keys` and `avg_ttl` are absent. `maxmemory` is `limits.memory_bytes` with the memory backend, else 0. Hits and misses count GET and MGET on database 0, and GET on unsharded strong keyspaces.",
         ..COMMAND
     },
     Spec {

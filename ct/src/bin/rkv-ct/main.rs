@@ -4,6 +4,7 @@ mod chaos;
 mod clients;
 mod compare;
 mod crowd;
+mod differential;
 mod replies;
 
 use std::path::PathBuf;
@@ -30,6 +31,8 @@ enum Tool {
     Compare(compare::Options),
     /// Measure the memory of a node with many connections
     Crowd(crowd::Options),
+    /// Run generated commands on database 1 and on redis-server; exit 1 if any result differs
+    Differential(differential::Options),
     /// Compare replies with those of redis-server; exit 1 if any differ
     Replies {
         /// Files of commands [default: ct/replies/*.txt]
@@ -48,6 +51,7 @@ fn main() -> Result<ExitCode> {
         Tool::Clients { names } => clients::run(&names),
         Tool::Compare(options) => compare::run(&options).map(|()| ExitCode::SUCCESS),
         Tool::Crowd(options) => crowd::run(&options).map(|()| ExitCode::SUCCESS),
+        Tool::Differential(options) => differential::run(&options),
         Tool::Replies { files } => replies::run(files),
     }
 }

@@ -1,0 +1,217 @@
+//! Decides whether two replies to a command agree, apart from the differences that COMMANDS.md
+//! lists.
+
+use bytes::Bytes;
+
+use super::value::Value;
+use super::{has_option, name};
+
+/// How far two times may be apart, because the servers run a command at different moments.
+const TIME_TOLERANCE_MS: i64 = 120_000;
+
+/// Absolute expiry times are generated above this Unix time, and are compared exactly.
+const FIXED_EXPIRY_MS: i64 = 4_000_000_000_000;
+
+/// A difference that the section "Differences from Redis on database 1" of COMMANDS.md lists.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Listed {
+    /// The order of elements, where Redis specifies none.
+    Order,
+    /// Elements that are chosen at random or arbitrarily; their number and types are compared.
+    Choice,
+    /// A page of a scan that is not complete.
+    Cursor,
+    /// A time that depends on the moment of execution.
+    Clock,
+    /// A description of the internal representation.
+    Representation,
+    /// A score of `-0`.
+    NegativeZero,
+    /// The text of an error about a limit, or of one that quotes binary data.
+    ErrorText,
+    /// The rounding of INCRBYFLOAT and HINCRBYFLOAT.
+    Rounding,
+}
+
+impl Listed {
+    /// Whether the servers hold different data afterwards.
+    pub(super) fn changes_state(self) -> bool {
+        self == Listed::Rounding
+    }
+}
+
+/// Returns the listed difference that explains two unequal replies, or `None` if there is none.
+pub(super) fn explain(args: &[Bytes], redis: &Value, rkv: &Value) -> Option<Listed> {
+    if redis.is_error() || rkv.is_error() {
+        return explain_error(redis, rkv);
+    }
+    let equal_after = |normalize: &dyn Fn(&mut Value)| {
+        let (mut redis, mut rkv) = (redis.clone(), rkv.clone());
+        normalize(&mut redis);
+        normalize(&mut rkv);
+        redis == rkv
+    };
+    let order = || equal_after(&|it| it.items.sort()).then_some(Listed::Order);
+    let choice = || equal_after(&erase_content).then_some(Listed::Choice);
+    let has = |option| has_option(args, option);
+    let name = name(args);
+    match name.as_str() {
+        "hkeys" | "hvals" | "smembers" | "sinter" | "sunion" | "sdiff" | "keys" => order(),
+        "hgetall" => equal_after(&sort_pairs).then_some(Listed::Order),
+        "spop" | "srandmember" | "hrandfield" | "zrandmember" | "randomkey" => choice(),
+        "sort" | "sort_ro" if has_unspecified_order(args) && has("LIMIT") => {
+            (redis.text == rkv.text && redis.kind == b'*').then_some(Listed::Choice)
+        }
+        "sort" | "sort_ro" if has_unspecified_order(args) => order(),
+        "scan" | "sscan" | "hscan" | "zscan" => {
+            let cursor = &args[if name == "scan" { 1 } else { 2 }];
+            let is_last = |page: &Value| page.items.first().is_some_and(|it| it.text == b"0");
+            if cursor != "0" || !is_last(redis) || !is_last(rkv) {
+                return (redis.items.len() == rkv.items.len()).then_some(Listed::Cursor);
+            }
+            let sort = |page: &mut Value| match (name.as_str(), page.items.last_mut()) {
+                ("hscan", Some(elements)) => sort_pairs(elements),
+                ("zscan", Some(elements)) => {
+                    elements.items.chunks_exact_mut(2).for_each(|pair| {
+                        let score = pair[1].number::<f64>().map(|score| score + 0.0);
+                        pair[1].text = format!("{score:?}").into();
+                    });
+                    sort_pairs(elements);
+                }
+                (_, Some(elements)) => elements.items.sort(),
+                (_, None) => {}
+            };
+            equal_after(&sort).then_some(Listed::Order)
+        }
+        _ if name.starts_with("georadius") || name == "geosearch" => match () {
+            () if has("ANY") => choice(),
+            () if has("ASC") || has("DESC") || has("COUNT") => None,
+            () => order(),
+        },
+        "ttl" | "pttl" | "expiretime" | "pexpiretime" => {
+            let unit_ms = if name.starts_with('p') { 1 } else { 1_000 };
+            let [a, b] = [redis, rkv].map(|it| it.number::<i64>().filter(|time| *time >= 0));
+            let is_fixed = name.ends_with("time") && a? > FIXED_EXPIRY_MS / unit_ms;
+            (!is_fixed && (a? - b?).abs() <= TIME_TOLERANCE_MS / unit_ms).then_some(Listed::Clock)
+        }
+        "xpending" | "xinfo" => {
+            let (mut redis, mut rkv) = (redis.clone(), rkv.clone());
+            let (a, b) = (take_times(&mut redis), take_times(&mut rkv));
+            let is_close = |(a, b): (&i64, &i64)| (a - b).abs() <= TIME_TOLERANCE_MS;
+            let listed = match a == b {
+                true => Listed::Representation,
+                false => Listed::Clock,
+            };
+            (redis == rkv && a.iter().zip(&b).all(is_close)).then_some(listed)
+        }
+        "object" | "memory" => equal_after(&erase_content).then_some(Listed::Representation),
+        "incrbyfloat" | "hincrbyfloat" => {
+            let (a, b) = (redis.number::<f64>()?, rkv.number::<f64>()?);
+            (a == b || (a - b).abs() <= 1e-15 * a.abs().max(1.0)).then_some(Listed::Rounding)
+        }
+        _ if name.starts_with('z') || name.starts_with("bz") => {
+            equal_after(&|it| it.walk(&mut erase_sign_of_zero)).then_some(Listed::NegativeZero)
+        }
+        _ => None,
+    }
+}
+
+fn explain_error(redis: &Value, rkv: &Value) -> Option<Listed> {
+    let [a, b] = [redis, rkv].map(|error| String::from_utf8_lossy(&error.text));
+    let is_limit = a.contains("proto-max-bulk-len") && b.contains("limits.value_bytes")
+        || a == "ERR timeout is negative" && b == "ERR timeout is out of range";
+    let [a, b] = [&a, &b].map(|text| text.split_once(char::REPLACEMENT_CHARACTER));
+    let quotes_binary = a.zip(b).is_some_and(|(a, b)| a.0 == b.0);
+    (redis.kind == rkv.kind && (is_limit || quotes_binary)).then_some(Listed::ErrorText)
+}
+
+/// Whether SORT may meet equal weights, or may return a set unsorted.
+fn has_unspecified_order(args: &[Bytes]) -> bool {
+    let mut patterns = args
+        .windows(2)
+        .filter(|it| it[0].eq_ignore_ascii_case(b"BY"));
+    patterns.any(|by| has_option(args, "ALPHA") || !by[1].contains(&b'*'))
+}
+
+fn sort_pairs(value: &mut Value) {
+    value.items.as_chunks_mut::<2>().0.sort();
+}
+
+fn erase_content(value: &mut Value) {
+    value.walk(&mut |it| {
+        if matches!(it.kind, b'$' | b',' | b':') {
+            it.text.clear();
+        }
+    });
+}
+
+fn erase_sign_of_zero(value: &mut Value) {
+    if value.text == b"-0" {
+        value.text.remove(0);
+    }
+}
+
+/// Removes and returns the times in a reply of XPENDING or XINFO, and erases the radix tree sizes.
+fn take_times(reply: &mut Value) -> Vec<i64> {
+    let mut times = Vec::new();
+    let mut take = |value: &mut Value| {
+        times.extend(value.number::<i64>());
+        value.text.clear();
+    };
+    reply.walk(&mut |value| match &mut value.items[..] {
+        // A pending entry: its ID, perhaps its consumer, a time and the delivery count.
+        [id, .., time, count]
+            if id.text.last().is_some_and(u8::is_ascii_digit)
+                && [time.kind, count.kind] == *b"::" =>
+        {
+            take(time);
+        }
+        items => {
+            for [field, value] in items.as_chunks_mut().0 {
+                match &field.text[..] {
+                    b"idle" | b"seen-time" => take(value),
+                    b"radix-tree-keys" | b"radix-tree-nodes" => value.text.clear(),
+                    _ => {}
+                }
+            }
+        }
+    });
+    times
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::command;
+    use super::*;
+
+    fn explained(line: &str, redis: &str, rkv: &str) -> Option<Listed> {
+        let parse = |text: &str| Value::parse(format!("{text} ").replace(' ', "\r\n").as_bytes());
+        let args = command(&Vec::from_iter(line.split(' ')));
+        explain(&args, &parse(redis), &parse(rkv))
+    }
+
+    #[test]
+    fn only_listed_differences_are_explained() {
+        let (ab, ba) = ("*2 $1 a $1 b", "*2 $1 b $1 a");
+        assert_eq!(explained("SMEMBERS t", ab, ba), Some(Listed::Order));
+        assert_eq!(explained("SPOP t", "$1 a", "$1 b"), Some(Listed::Choice));
+        assert_eq!(explained("TTL k", ":900", ":899"), Some(Listed::Clock));
+        for (line, redis, rkv) in [
+            ("SMEMBERS t", ab, "*2 $1 a $1 c"),
+            ("LRANGE l 0 -1", ab, ba),
+            ("HGETALL h", ab, ba),
+            ("SORT l BY w_*", ab, ba),
+            ("GEOSEARCH g ASC", ab, ba),
+            ("SPOP t", "$1 a", "$-1"),
+            ("SPOP t 2", ab, "*1 $1 a"),
+            ("TTL k", ":-1", ":-2"),
+            ("TTL k", ":900", ":100"),
+            ("PEXPIRETIME k", ":7000000000000", ":7000000000001"),
+            ("XPENDING x g", "*3 $3 1-0 :5 :1", "*3 $3 1-0 :5 :2"),
+            ("INCRBYFLOAT k 1", "$3 1.5", "$3 2.5"),
+            ("GET k", "-ERR", "-WRONGTYPE"),
+        ] {
+            assert_eq!(explained(line, redis, rkv), None, "{line}: {redis}, {rkv}");
+        }
+    }
+}
