@@ -8,6 +8,7 @@
 //! - [`netns`]: database 1 on a network that drops packets silently
 //! - [`crowd`]: memory use with many connections
 //! - [`replies`]: compares replies with those of redis-server
+//! - [`differential`]: does the same with generated commands
 //! - [`compare`]: compares performance with other systems
 
 pub mod chaos;
@@ -15,6 +16,7 @@ pub mod clock;
 pub mod compare;
 mod compat;
 pub mod crowd;
+pub mod differential;
 pub mod disk;
 pub mod netns;
 pub mod processes;

@@ -357,7 +357,7 @@ impl<'a> Run<'a> {
                 // Of most commands, without a list of its own.
                 Keys::First(1) => self.done.changed.push(args[1].clone()),
                 _ => {
-                    let keys = spec.keys_of(args).into_iter().cloned();
+                    let keys = self.on.changed_keys(spec, args).into_iter().cloned();
                     self.done.changed.extend(keys);
                 }
             }
@@ -371,7 +371,8 @@ impl<'a> Run<'a> {
     fn is_elsewhere(&self, spec: &Spec, args: &[Bytes]) -> bool {
         let (first, end) = self.setting.slots;
         let is_here = |key: &Bytes| (first..end).contains(&Slot::of(key).0);
-        (first, end) != (0, SLOTS) && !spec.keys_of(args).into_iter().all(is_here)
+        (first, end) != (0, SLOTS)
+            && (spec.reads_any_slot(args) || !spec.keys_of(args).into_iter().all(is_here))
     }
 
     /// A SCAN that has seen all keys of this shard goes on with the next one.
@@ -536,6 +537,7 @@ impl<'a> Run<'a> {
             let end = self.evaluate(&[Bytes::from_static(b"pexpiretime"), key.clone()])?;
             ends_ms.push(match end {
                 Reply::Integer(end @ 1..) => end.unsigned_abs(),
+                Reply::Integer(-2) => Token::ABSENT,
                 _ => 0,
             });
         }

@@ -30,6 +30,7 @@ mod no_node;
 mod outages;
 mod overload;
 mod own_services;
+mod redis_semantics;
 mod redis_users;
 mod refusals;
 mod released;
