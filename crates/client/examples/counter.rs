@@ -1,4 +1,4 @@
-//! Counters that lose nothing: a hundred tasks count at once, and a node dies meanwhile.
+//! Increments a strongly consistent counter from 100 concurrent tasks, then kills a node.
 //!
 //!     cargo run -p rkv-client --example counter [PEER...]
 
@@ -10,7 +10,7 @@ const TASKS: i64 = 100;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (mut own, builder) = cluster::builder().await?;
+    let (mut test_cluster, builder) = cluster::builder().await?;
     let client = builder.build().await?;
     let visits = client.strong::<i64>("strong");
     visits.put("visits", &0).await?;
@@ -20,15 +20,15 @@ async fn main() -> anyhow::Result<()> {
         async move { visits.add("visits", 1).await }
     });
     let sums = try_join_all(tasks).await?;
-    println!("{TASKS} tasks have counted to {:?}", sums.iter().max());
+    println!("{TASKS} tasks counted to {:?}", sums.iter().max());
     assert_eq!(visits.get("visits").await?, Some(TASKS));
 
-    if let Some(cluster) = &mut own {
+    if let Some(cluster) = &mut test_cluster {
         cluster.kill(0).await?;
-        println!("a node is dead: {}", visits.add("visits", 1).await?);
+        println!("after killing a node: {}", visits.add("visits", 1).await?);
     }
 
-    // Any other change: the closure runs again if somebody else was quicker.
+    // `update` makes arbitrary changes. It reruns the closure if another client wrote first.
     let names = client.strong::<Vec<String>>("strong");
     names
         .update("names", |names| names.push("ada".into()))

@@ -1,4 +1,4 @@
-//! A strong keyspace that is split when it has many keys, and is one shard again when they are gone.
+//! A strong keyspace that splits as keys are added and merges again when they are deleted.
 //!
 //!     cargo run -p rkv-client --example many_keys [PEER...]
 
@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (_own, builder) = cluster::builder().await?;
+    let (_test_cluster, builder) = cluster::builder().await?;
     let client = builder.build().await?;
     let policy = Policy::default().shards(1..=16).keys_per_shard(100);
     client.create("kv", policy).await?;
@@ -29,13 +29,14 @@ async fn main() -> anyhow::Result<()> {
         kv.delete(i.to_string()).await?;
     }
     until(&kv, |shards| shards == 1).await?;
-    println!("and in one again when they are gone");
+    println!("merged into one shard after deleting them");
     Ok(())
 }
 
-/// Waits until there are as many shards. One that was split rests for ten seconds before it is merged.
+/// Waits until the shard count satisfies `is_enough`, and returns it. A shard is not merged within
+/// ten seconds of a split.
 async fn until(kv: &Strong<u32>, is_enough: fn(usize) -> bool) -> anyhow::Result<usize> {
-    let look = async {
+    let poll = async {
         loop {
             let shards = kv.shards().await?.len();
             if is_enough(shards) {
@@ -44,5 +45,5 @@ async fn until(kv: &Strong<u32>, is_enough: fn(usize) -> bool) -> anyhow::Result
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(Duration::from_secs(120), look).await?
+    timeout(Duration::from_secs(120), poll).await?
 }

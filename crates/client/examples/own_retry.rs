@@ -1,4 +1,4 @@
-//! A retry policy of your own. Here every write may be repeated, because its value is the same each time.
+//! A custom retry policy. These writes are idempotent, so all of them are safe to repeat.
 //!
 //!     cargo run -p rkv-client --example own_retry [PEER...]
 
@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use rkv_client::{Error, RetryPolicy};
 
-/// Tries again whatever may get better, unknown writes included, and says so.
+/// Retries transient errors, including writes with an unknown outcome, and prints each failure.
 struct Idempotent;
 
 impl RetryPolicy for Idempotent {
     fn after(&self, tries: u32, error: &Error) -> Option<Duration> {
-        let may_get_better = error.is_retryable() || error.was_maybe_applied();
-        (may_get_better && tries < 20).then(|| {
-            println!("try {tries}: {error}");
+        let is_transient = error.is_retryable() || error.was_maybe_applied();
+        (is_transient && tries < 20).then(|| {
+            println!("attempt {tries}: {error}");
             Duration::from_millis(50)
         })
     }
@@ -23,17 +23,17 @@ impl RetryPolicy for Idempotent {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (mut own, builder) = cluster::builder().await?;
+    let (mut test_cluster, builder) = cluster::builder().await?;
     let client = builder.retry(Idempotent).build().await?;
     for number in 0..300 {
         if number == 100
-            && let Some(cluster) = &mut own
+            && let Some(cluster) = &mut test_cluster
         {
             cluster.kill(2).await?;
-            println!("node3 is dead");
+            println!("killed node3");
         }
         client.put(format!("seen:{number}"), "yes").await?;
     }
-    println!("300 keys are written");
+    println!("wrote 300 keys");
     Ok(())
 }

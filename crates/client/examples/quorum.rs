@@ -1,4 +1,4 @@
-//! Quorum put and get: how many replicas must answer, and what each of them answered.
+//! Writes and reads with explicit quorums, and prints the result of each replica.
 //!
 //!     cargo run -p rkv-client --example quorum [PEER...]
 
@@ -10,7 +10,7 @@ use rkv_client::Replica;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (mut own, builder) = cluster::builder().await?;
+    let (mut test_cluster, builder) = cluster::builder().await?;
     let client = builder.build().await?;
     let timeout = Duration::from_secs(2);
 
@@ -23,9 +23,9 @@ async fn main() -> anyhow::Result<()> {
     let (value, node, partition) = client.service().get("food").await?;
     println!("{node} answered {value:?} for partition {partition}");
 
-    if let Some(cluster) = &mut own {
+    if let Some(cluster) = &mut test_cluster {
         cluster.kill(0).await?;
-        println!("node1 is dead");
+        println!("killed node1");
         match client.put_quorum("food", "figs", 3, 3, timeout).await {
             Ok(put) => show("put n=3 w=3", &put.result),
             Err(error) => {

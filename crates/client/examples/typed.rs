@@ -1,4 +1,4 @@
-//! Values of a Rust type. A type with a new field still reads what was written without it.
+//! Stores values of a Rust type. A type that gains a field can still read older values.
 //!
 //!     cargo run -p rkv-client --example typed [PEER...]
 
@@ -26,7 +26,7 @@ struct SessionOfNextYear {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (_own, builder) = cluster::builder().await?;
+    let (_test_cluster, builder) = cluster::builder().await?;
     let client = builder.build().await?;
 
     let sessions = client.typed::<Session>();
@@ -40,7 +40,7 @@ async fn main() -> anyhow::Result<()> {
     let later = client.typed::<SessionOfNextYear>();
     println!("{:?}", later.get("session:ada").await?);
 
-    // With options: this one ends by itself.
+    // To pass options such as a TTL, encode the value and call `put_with`.
     let value = encode(&Session {
         user: "guest".to_owned(),
         visits: 1,
@@ -48,7 +48,7 @@ async fn main() -> anyhow::Result<()> {
     let hour = WriteOptions::default().ttl(Duration::from_secs(3600));
     client.put_with("session:guest", value, &hour).await?;
 
-    // Bytes that are no session are told as what they are.
+    // Reading bytes that are not a `Session` returns an error.
     client.put("session:odd", "no session").await?;
     println!("{}", sessions.get("session:odd").await.unwrap_err());
     Ok(())

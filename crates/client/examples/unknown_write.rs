@@ -1,4 +1,4 @@
-//! A write that may or may not have been applied: read before you write again.
+//! Handles a write with an unknown outcome by reading the key before writing again.
 //!
 //!     cargo run -p rkv-client --example unknown_write [PEER...]
 
@@ -8,43 +8,44 @@ use rkv_client::{Client, Error};
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let (mut own, builder) = cluster::builder().await?;
+    let (mut test_cluster, builder) = cluster::builder().await?;
     let client = builder.build().await?;
 
-    let mut looked = 0;
+    let mut read_back = 0;
     for number in 0..300 {
         if number == 100
-            && let Some(cluster) = &mut own
+            && let Some(cluster) = &mut test_cluster
         {
             cluster.kill(1).await?;
-            println!("node2 is dead");
+            println!("killed node2");
         }
-        // A value that nobody else writes: finding it proves that this very write was applied.
+        // No other client writes this value, so reading it back proves that this write was applied.
         let (key, value) = (
             format!("order:{number}"),
             format!("{number} by this process"),
         );
-        looked += u32::from(write_once(&client, &key, &value).await?);
+        read_back += u32::from(write_once(&client, &key, &value).await?);
     }
-    println!("300 orders are written, once each; {looked} had to be looked up");
+    println!("wrote 300 orders, once each; {read_back} had to be read back");
     Ok(())
 }
 
-/// Writes until it is known to be written; returns whether it had to look.
+/// Retries until the write is known to be applied. Returns whether a read was needed.
 async fn write_once(client: &Client, key: &str, value: &str) -> Result<bool, Error> {
-    let mut has_looked = false;
+    let mut has_read = false;
     loop {
         match client.put(key.to_owned(), value.to_owned()).await {
-            Ok(()) => return Ok(has_looked),
+            Ok(()) => return Ok(has_read),
             Err(error) if error.was_maybe_applied() => {
                 println!("{key}: {error}");
-                has_looked = true;
+                has_read = true;
                 if client.get(key).await?.as_deref() == Some(value.as_bytes()) {
                     return Ok(true);
                 }
-                // Not seen by a majority: it may still turn up, but only as what is about to be written anyway.
+                // The quorum read did not see the write. It may still appear later, but it has the
+                // same value as the retry.
             }
-            // All else was tried again by the client as long as that made sense.
+            // The client has already retried all other errors that are retryable.
             Err(error) => return Err(error),
         }
     }

@@ -1,4 +1,4 @@
-//! The settings of a client.
+//! Client configuration.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -21,15 +21,15 @@ use crate::client::{Client, Inner};
 use crate::error::Error;
 use crate::leaders::Leaders;
 use crate::retry::{Backoff, RetryPolicy};
-use crate::scout::{Shared, meet_until};
+use crate::topology::{Shared, fetch_from_seeds_until};
 
-/// Most operations of one client that are under way; the next waits, within its own time. A node takes as many from one
-/// connection.
+/// Maximum number of in-flight operations per client. Further operations wait, and the wait counts
+/// towards their timeout. A node has the same limit per connection.
 pub const MAX_IN_FLIGHT: usize = 1024;
-/// How long an operation may take, unless told otherwise.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// Default timeout of an operation.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Makes a [`Client`].
+/// Configures and connects a [`Client`].
 pub struct Builder {
     seeds: Vec<String>,
     secret: Option<String>,
@@ -49,19 +49,20 @@ impl Builder {
             user: None,
             ca_file: None,
             name: "client".to_owned(),
-            timeout: TIMEOUT,
+            timeout: DEFAULT_TIMEOUT,
             retry: Arc::new(Backoff::default()),
         }
     }
 
-    /// Peer addresses to begin with: `host:port` of a node's `listen.peer`, which `rkv start` has at `127.0.0.1:7379`. One that
-    /// answers is enough; from then on the client knows all members.
+    /// Adds seed addresses: the `host:port` of a node's `listen.peer`, which is `127.0.0.1:7379` by
+    /// default. One reachable seed is enough; the client learns all other members from it.
     pub fn seeds(mut self, seeds: impl IntoIterator<Item = impl Into<String>>) -> Builder {
         self.seeds.extend(seeds.into_iter().map(Into::into));
         self
     }
 
-    /// What the nodes have as `cluster.client_secret`. Without it or a [`user`](Builder::user), only loopback addresses are talked to.
+    /// Sets the nodes' `cluster.client_secret`. Without a secret or a [`user`](Builder::user), the
+    /// client connects only to loopback addresses.
     pub fn secret(mut self, secret: impl Into<String>) -> Builder {
         self.secret = Some(secret.into());
         self
@@ -79,36 +80,41 @@ impl Builder {
         self
     }
 
-    /// The file with the certificate of who signs those of the nodes, in PEM form. Then the client talks only over TLS, and only to
-    /// nodes that are who they say; they need `tls.peer`. With a secret the connection is encrypted without it, too.
+    /// Sets the PEM file of the CA that signs the nodes' certificates. The client then connects
+    /// only over TLS and verifies each node's certificate; the nodes must enable `tls.peer`. A
+    /// secret encrypts the connection even without TLS.
     pub fn ca_file(mut self, path: impl Into<PathBuf>) -> Builder {
         self.ca_file = Some(path.into());
         self
     }
 
-    /// What the nodes' logs call this client. Default `client`. It need not be unique.
+    /// Sets the name of this client in the nodes' logs. It need not be unique. Default: `client`.
     pub fn name(mut self, name: impl Into<String>) -> Builder {
         self.name = name.into();
         self
     }
 
-    /// How long an operation may take in all, retries included. Default 5 s.
+    /// Sets the total timeout of an operation, including retries. Default: 5 s.
     pub fn timeout(mut self, timeout: Duration) -> Builder {
         self.timeout = timeout;
         self
     }
 
-    /// Whether and when an operation is tried again. Default [`Backoff`]: only what is known not to have been applied.
+    /// Sets the retry policy. Default: [`Backoff`], which retries only operations that are known
+    /// not to have been applied.
     pub fn retry(mut self, policy: impl RetryPolicy) -> Builder {
         self.retry = Arc::new(policy);
         self
     }
 
-    /// Finds a seed that answers and pulls the ring from it, within the timeout. Needs a tokio runtime, which carries the
-    /// connections until the last clone of the client is dropped.
+    /// Connects to a seed and fetches the ring. Fails if no seed replies within the timeout.
+    ///
+    /// Must be called on a tokio runtime, which drives the connections until the last clone of the
+    /// client is dropped.
     pub async fn build(self) -> Result<Client, Error> {
         if self.seeds.is_empty() {
-            let message = "a client needs the peer address of at least one node: Client::builder().seeds([...])";
+            let message = "a client needs the peer address of at least one node: \
+                Client::builder().seeds([...])";
             return Err(Error::invalid("no_seeds", message));
         }
         let calls = Arc::new(Calls::default());
@@ -121,7 +127,7 @@ impl Builder {
         });
         transport.start(None, calls.clone());
         let until = Instant::now() + self.timeout;
-        let routing = meet_until(&transport, &calls, &self.seeds, until).await?;
+        let routing = fetch_from_seeds_until(&transport, &calls, &self.seeds, until).await?;
         let shared = Arc::new(Shared {
             transport,
             calls,
@@ -129,13 +135,13 @@ impl Builder {
             leaders: Leaders::default(),
             seeds: self.seeds,
         });
-        let scout = tokio::spawn(shared.clone().scout()).abort_handle();
+        let refresher = tokio::spawn(shared.clone().refresh_topology()).abort_handle();
         Ok(Client::new(Inner {
             shared,
             retry: self.retry,
             in_flight: Semaphore::new(MAX_IN_FLIGHT),
             timeout: self.timeout,
-            scout,
+            refresher,
         }))
     }
 
@@ -145,7 +151,8 @@ impl Builder {
         };
         let credentials = Credentials::new(name, password).ok_or_else(|| {
             let message = format!(
-                "a user name has 1 to {MAX_TEXT} bytes, and a password at most {MAX_PASSWORD_BYTES}"
+                "a user name must have 1 to {MAX_TEXT} bytes, and a password at most \
+                 {MAX_PASSWORD_BYTES}"
             );
             Error::invalid("bad_user", message)
         })?;
@@ -167,12 +174,13 @@ impl Builder {
     }
 
     fn identity(&self) -> Result<Identity, Error> {
-        let mut life = [0; 16];
-        getrandom::fill(&mut life)
-            .map_err(|error| Error::Unreachable(format!("no random numbers: {error}")))?;
+        let mut incarnation = [0; 16];
+        getrandom::fill(&mut incarnation).map_err(|error| {
+            Error::Unreachable(format!("failed to generate a client ID: {error}"))
+        })?;
         Ok(Identity {
             name: self.name.as_str().into(),
-            incarnation: Incarnation(u128::from_le_bytes(life)),
+            incarnation: Incarnation(u128::from_le_bytes(incarnation)),
             boot: 1,
             role: Role::Client,
             address: String::new(),

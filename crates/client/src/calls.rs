@@ -1,7 +1,7 @@
-//! The requests in flight, and the nodes that cannot be reached.
+//! Tracks in-flight requests and unreachable nodes.
 //!
-//! Requests to one node share a connection and are answered in any order. Each ends in one of three ways: with a reply;
-//! with the knowledge that it was never sent; or in silence, when its connection was lost.
+//! Requests to one node share a connection, and replies arrive in any order. A request completes in
+//! one of three ways: it gets a reply, it was never sent, or its connection is lost after sending.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,83 +23,83 @@ use rkv_wire::tcp::TcpTransport;
 use rkv_wire::transport::{Handler, Peer};
 use tokio::sync::{Notify, oneshot};
 
-/// What came of a request.
+/// The outcome of one request.
 #[derive(Debug)]
-pub(crate) enum Heard {
-    /// A reply, of a node that routes by this ring.
+pub(crate) enum Response {
+    /// A reply, with the ID of the replying node's ring.
     Reply(RingId, Box<Reply>, Bytes),
-    /// Nobody can have understood it.
-    NeverLeft,
-    /// It left, and its connection was lost.
+    /// The request was not delivered, so no node can have executed it.
+    NotSent,
+    /// The request was sent, and the connection was lost before a reply arrived.
     Lost,
 }
 
-/// The requests of one client that are under way. As many as the client lets: see `MAX_IN_FLIGHT`.
+/// The in-flight requests of one client, bounded by `MAX_IN_FLIGHT`.
 #[derive(Default)]
 pub(crate) struct Calls {
-    waiting: Mutex<BTreeMap<u64, Waiting>>,
+    waiting: Mutex<BTreeMap<u64, Waiter>>,
     next: AtomicU64,
-    /// Nodes that could not be reached when last tried.
+    /// Nodes that were unreachable at the last attempt.
     lost: ArcSwap<BTreeSet<NodeName>>,
-    /// The ring is to be pulled.
-    wants_ring: AtomicBool,
-    news: Notify,
+    /// Whether a ring refresh has been requested.
+    needs_refresh: AtomicBool,
+    wakeup: Notify,
 }
 
-struct Waiting {
+struct Waiter {
     node: NodeName,
-    tell: oneshot::Sender<Heard>,
+    sender: oneshot::Sender<Response>,
 }
 
-impl Waiting {
-    fn tell(self, heard: Heard) {
-        // Who waited may have gone meanwhile.
-        let _ = self.tell.send(heard);
+impl Waiter {
+    fn complete(self, response: Response) {
+        // The caller may have dropped its receiver.
+        let _ = self.sender.send(response);
     }
 }
 
-/// One request under way; dropped, nobody waits for it any more.
-pub(crate) struct Asked<'a> {
+/// An in-flight request. Dropping it stops waiting for the reply.
+pub(crate) struct PendingCall<'a> {
     calls: &'a Calls,
     id: u64,
-    heard: oneshot::Receiver<Heard>,
-    is_over: bool,
+    response: oneshot::Receiver<Response>,
+    is_complete: bool,
 }
 
-impl Asked<'_> {
-    /// What comes of it.
-    pub(crate) async fn heard(mut self) -> Heard {
-        poll_fn(|cx| self.poll_heard(cx)).await
+impl PendingCall<'_> {
+    /// Waits for the outcome.
+    pub(crate) async fn response(mut self) -> Response {
+        poll_fn(|cx| self.poll_response(cx)).await
     }
 
-    /// The same; not to be asked again once it is there.
-    pub(crate) fn poll_heard(&mut self, cx: &mut Context<'_>) -> Poll<Heard> {
-        let heard = ready!(Pin::new(&mut self.heard).poll(cx));
-        self.is_over = true;
-        Poll::Ready(heard.unwrap_or(Heard::Lost))
+    /// Polls for the outcome. Must not be called again after it returns `Ready`.
+    pub(crate) fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Response> {
+        let response = ready!(Pin::new(&mut self.response).poll(cx));
+        self.is_complete = true;
+        Poll::Ready(response.unwrap_or(Response::Lost))
     }
 }
 
-impl Drop for Asked<'_> {
+impl Drop for PendingCall<'_> {
     fn drop(&mut self) {
-        // Who told it took it out.
-        if !self.is_over {
+        // A completed request has already been removed.
+        if !self.is_complete {
             self.calls.waiting.lock().remove(&self.id);
         }
     }
 }
 
 impl Calls {
-    /// Sends a request to `peer`, which has `within` for it.
-    pub(crate) fn ask(
+    /// Sends a request to `peer`. `within` is the timeout that the node applies to it.
+    pub(crate) fn send(
         &self,
         transport: &TcpTransport,
         peer: &Peer,
         within: Duration,
         (cluster, request, body): (Option<ClusterId>, Request, Bytes),
-    ) -> Asked<'_> {
+    ) -> PendingCall<'_> {
         let id = self.next.fetch_add(1, Ordering::Relaxed);
-        let (tell, heard) = oneshot::channel();
+        let (sender, response) = oneshot::channel();
         let message = Message::Request {
             id: RequestId(id),
             within_ms: u32::try_from(within.as_millis()).unwrap_or(u32::MAX).max(1),
@@ -110,34 +110,34 @@ impl Calls {
         let envelope = Envelope { clock: 0, message };
         let node = peer.name.clone();
         let mut waiting = self.waiting.lock();
-        waiting.insert(id, Waiting { node, tell });
-        // Under the lock: whoever finds it there finds it in its connection's queue, or further.
+        waiting.insert(id, Waiter { node, sender });
+        // Send under the lock, so that every request in the map has been queued on its connection.
         transport.send(peer, envelope);
         drop(waiting);
-        Asked {
+        PendingCall {
             calls: self,
             id,
-            heard,
-            is_over: false,
+            response,
+            is_complete: false,
         }
     }
 
-    /// The number of the next one.
+    /// Returns the sequence number of the next request.
     pub(crate) fn number(&self) -> usize {
         self.next.load(Ordering::Relaxed) as usize
     }
 
-    /// Whether `node` could not be reached when it was last tried.
+    /// Returns whether `node` was unreachable at the last attempt.
     pub(crate) fn is_lost(&self, node: &NodeName) -> bool {
         self.lost.load().contains(node)
     }
 
-    /// All of them.
+    /// Returns all unreachable nodes.
     pub(crate) fn lost(&self) -> Arc<BTreeSet<NodeName>> {
         self.lost.load_full()
     }
 
-    /// `node` is out of reach, or no longer.
+    /// Marks `node` as unreachable or reachable. A newly unreachable node triggers a ring refresh.
     pub(crate) fn set_lost(&self, node: &NodeName, is_lost: bool) {
         if self.is_lost(node) == is_lost {
             return;
@@ -151,37 +151,37 @@ impl Calls {
             lost
         });
         if is_lost {
-            self.want_ring();
+            self.request_refresh();
         }
     }
 
-    /// What is known of the ring may be out of date.
-    pub(crate) fn want_ring(&self) {
-        self.wants_ring.store(true, Ordering::Release);
-        self.news.notify_one();
+    /// Requests a ring refresh.
+    pub(crate) fn request_refresh(&self) {
+        self.needs_refresh.store(true, Ordering::Release);
+        self.wakeup.notify_one();
     }
 
-    /// Whether it was asked for since the last call.
-    pub(crate) fn take_want(&self) -> bool {
-        self.wants_ring.swap(false, Ordering::AcqRel)
+    /// Returns whether a refresh was requested since the last call.
+    pub(crate) fn take_refresh_request(&self) -> bool {
+        self.needs_refresh.swap(false, Ordering::AcqRel)
     }
 
-    /// Until it is asked for. For one task.
-    pub(crate) async fn news(&self) {
-        self.news.notified().await;
+    /// Waits until a refresh is requested. Supports a single waiter.
+    pub(crate) async fn refresh_requested(&self) {
+        self.wakeup.notified().await;
     }
 
-    fn tell(&self, id: u64, heard: Heard) {
+    fn complete(&self, id: u64, response: Response) {
         let waiting = self.waiting.lock().remove(&id);
         if let Some(waiting) = waiting {
-            waiting.tell(heard);
+            waiting.complete(response);
         }
     }
 
-    fn never_left(&self, undelivered: Vec<Envelope>) {
+    fn fail_unsent(&self, undelivered: Vec<Envelope>) {
         for envelope in undelivered {
             if let Message::Request { id, .. } = envelope.message {
-                self.tell(id.0, Heard::NeverLeft);
+                self.complete(id.0, Response::NotSent);
             }
         }
     }
@@ -211,24 +211,24 @@ impl Handler for Calls {
         {
             let waiting = waiting.remove();
             drop(all);
-            waiting.tell(Heard::Reply(ring, reply, body));
+            waiting.complete(Response::Reply(ring, reply, body));
         }
     }
 
     fn unreachable(&self, name: &NodeName, undelivered: Vec<Envelope>) {
         self.set_lost(name, true);
-        self.never_left(undelivered);
+        self.fail_unsent(undelivered);
         let mut waiting = self.waiting.lock();
         let of_it = waiting.iter().filter(|(_, waiting)| waiting.node == *name);
         let ids: Vec<u64> = of_it.map(|(id, _)| *id).collect();
-        let lost: Vec<Waiting> = ids.iter().filter_map(|id| waiting.remove(id)).collect();
+        let lost: Vec<Waiter> = ids.iter().filter_map(|id| waiting.remove(id)).collect();
         drop(waiting);
         for waiting in lost {
-            waiting.tell(Heard::Lost);
+            waiting.complete(Response::Lost);
         }
     }
 
     fn overloaded(&self, _: &NodeName, undelivered: Vec<Envelope>) {
-        self.never_left(undelivered);
+        self.fail_unsent(undelivered);
     }
 }

@@ -16,13 +16,15 @@ use crate::machine::{Machine, Machines, Replicated};
 use crate::operation::Operation;
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
 use crate::retry::RetryPolicy;
-use crate::scout::Shared;
 use crate::service::Service;
 use crate::strong::Strong;
+use crate::topology::Shared;
 use crate::typed::Typed;
 
-/// A cluster, as its user sees it. Cheap to clone; all clones share one connection a node. Every method takes `&self`, so
-/// one client serves any number of tasks.
+/// A handle to a cluster.
+///
+/// Cheap to clone: all clones share one connection per node. Every method takes `&self`, so one
+/// client can serve any number of tasks.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -34,22 +36,22 @@ pub(crate) struct Inner {
     pub(crate) retry: Arc<dyn RetryPolicy>,
     pub(crate) in_flight: Semaphore,
     pub(crate) timeout: Duration,
-    pub(crate) scout: AbortHandle,
+    pub(crate) refresher: AbortHandle,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.scout.abort();
+        self.refresher.abort();
     }
 }
 
 impl Client {
-    /// Begins a client.
+    /// Returns a builder with the default settings.
     pub fn builder() -> Builder {
         Builder::new()
     }
 
-    /// A client with the usual settings; `seeds` as in [`Builder::seeds`].
+    /// Connects with the default settings. See [`Builder::seeds`] for the format of `seeds`.
     pub async fn connect(seeds: impl IntoIterator<Item = impl Into<String>>) -> Result<Client> {
         Client::builder().seeds(seeds).build().await
     }
@@ -69,7 +71,8 @@ impl Client {
         &self.inner.shared
     }
 
-    /// The same cluster, another set of keys. A keyspace that is not there is told by the first operation.
+    /// Returns a client for the keyspace `name`. If the keyspace does not exist, its first
+    /// operation fails.
     pub fn keyspace(&self, name: &str) -> Client {
         Client {
             inner: self.inner.clone(),
@@ -77,66 +80,71 @@ impl Client {
         }
     }
 
-    /// The same calls, which also tell who answered.
+    /// Returns a handle whose calls also report the node and partition that replied.
     pub fn service(&self) -> Service {
         Service::new(self.clone())
     }
 
-    /// The same keys with values of type `V`, as MessagePack.
+    /// Returns a handle to the same keyspace that stores values of type `V` as MessagePack.
     pub fn typed<V>(&self) -> Typed<V> {
         Typed::new(self.clone())
     }
 
-    /// Strongly consistent values of type `V` in a keyspace that has them: `strong` is there from birth, and is database 1 of Redis
-    /// clients.
+    /// Returns a handle to values of type `V` in a strongly consistent keyspace. Every cluster has
+    /// one named `strong`, which is database 1 for Redis clients.
     pub fn strong<V>(&self, keyspace: &str) -> Strong<V> {
         Strong::new(self.clone(), keyspace)
     }
 
-    /// The one machine of this name, which the nodes' own program runs: see [`Machine`].
+    /// Returns a handle to the single-instance state machine `name`. The nodes' program must
+    /// register it; see [`Machine`].
     pub fn machine<M: Machine>(&self, name: &str) -> Replicated<M> {
         self.machines(name).only()
     }
 
-    /// The machines of this name, one for each key, which the nodes' own program runs: see [`Machine`].
+    /// Returns a handle to the per-key state machine `name`. The nodes' program must register it;
+    /// see [`Machine`].
     pub fn machines<M: Machine>(&self, name: &str) -> Machines<M> {
         Machines::new(self.clone(), name)
     }
 
-    /// Writes `value` to a majority of the key's replicas. For text and bytes that are borrowed there is
-    /// [`put_slice`](Client::put_slice).
+    /// Writes `value` with the keyspace's write quorum, by default a majority of the key's
+    /// replicas. For borrowed strings and bytes, use [`put_slice`](Client::put_slice).
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<(), Error> {
         let put = self.put_with(key, value, &WriteOptions::default()).await;
         put.map(drop)
     }
 
-    /// As [`put`](Client::put), with a copy of `value`: `put_slice("name", name.as_str())`.
+    /// Like [`put`](Client::put), but copies `value`: `put_slice("name", name.as_str())`.
     pub async fn put_slice(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let value = Bytes::copy_from_slice(value.as_ref());
         self.put(key, value).await
     }
 
-    /// Reads from a majority of the key's replicas; `None` when there is nothing.
+    /// Reads with the keyspace's read quorum, by default a majority of the key's replicas. Returns
+    /// `None` if the key does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
         let got = self.get_with(key, &ReadOptions::default()).await;
         got.map(|got| got.value)
     }
 
-    /// Deletes from a majority of the key's replicas. That there was nothing is no error.
+    /// Deletes the key with the keyspace's write quorum, by default a majority of its replicas.
+    /// Succeeds if the key does not exist.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<(), Error> {
         let deleted = self.delete_with(key, &WriteOptions::default()).await;
         deleted.map(drop)
     }
 
-    /// Sends `value` through the ring to the `ping` service, which adds one.
+    /// Sends `value` through the ring to the `ping` service, which returns `value + 1`.
     pub async fn ping(&self, value: i64) -> Result<i64, Error> {
         self.service().ping(value).await.map(|(pong, ..)| pong)
     }
 
-    /// Writes to the first `n` of the key's replicas and waits for `w` of them.
+    /// Writes to the first `n` of the key's replicas and waits for `w` acknowledgements.
     ///
-    /// Fewer than `w` is an [`Error::QuorumNotMet`] with the same list, and
-    /// [`was_maybe_applied`](Error::was_maybe_applied) tells whether some replica may hold the value all the same.
+    /// Fails with [`Error::QuorumNotMet`], which also lists the replicas' results, if fewer than
+    /// `w` acknowledge. [`was_maybe_applied`](Error::was_maybe_applied) then reports whether a
+    /// replica may have stored the value anyway.
     pub async fn put_quorum(
         &self,
         key: impl AsRef<[u8]>,
@@ -149,8 +157,8 @@ impl Client {
         self.put_with(key, value, &options).await
     }
 
-    /// Reads from the first `n` of the key's replicas and waits for `r` of them. With r + w > n a read sees every
-    /// acknowledged write.
+    /// Reads from the first `n` of the key's replicas and waits for `r` replies. With r + w > n a
+    /// read sees every acknowledged write, unless a fallback counted towards either quorum.
     pub async fn get_quorum(
         &self,
         key: impl AsRef<[u8]>,
@@ -174,7 +182,7 @@ impl Client {
         self.delete_with(key, &options).await
     }
 
-    /// Writes, with all that can be asked for.
+    /// Writes with explicit quorums, TTL and timeout.
     pub async fn put_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -183,12 +191,15 @@ impl Client {
     ) -> Result<Outcome, Error> {
         let (key, value) = (Bytes::copy_from_slice(key.as_ref()), value.into());
         if value.len() > MAX_BODY {
-            let message = format!("a value has at most {MAX_BODY} bytes, not {}", value.len());
+            let message = format!(
+                "the value has {} bytes; the maximum is {MAX_BODY}",
+                value.len()
+            );
             return Err(Error::invalid("value_too_large", message));
         }
         let ttl_ms = options.ttl.map(|ttl| ttl.as_millis() as u64);
         if ttl_ms == Some(0) {
-            let message = "a time to live is at least 1 ms; to end a value now, delete it";
+            let message = "the TTL must be at least 1 ms; to remove a value now, delete it";
             return Err(Error::invalid("bad_ttl", message));
         }
         let request = Request::Put {
@@ -199,11 +210,11 @@ impl Client {
             w: options.w,
             pw: options.pw,
         };
-        let operation = self.writing("put", key, request, value, options)?;
+        let operation = self.write_operation("put", key, request, value, options)?;
         written(self.run(&operation).await?)
     }
 
-    /// Deletes, with all that can be asked for.
+    /// Deletes with explicit quorums and timeout.
     pub async fn delete_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -217,11 +228,11 @@ impl Client {
             w: options.w,
             pw: options.pw,
         };
-        let operation = self.writing("delete", key, request, Bytes::new(), options)?;
+        let operation = self.write_operation("delete", key, request, Bytes::new(), options)?;
         written(self.run(&operation).await?)
     }
 
-    /// Reads, with all that can be asked for.
+    /// Reads with explicit quorums and timeout.
     pub async fn get_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -240,7 +251,7 @@ impl Client {
             key,
             request,
             value: Bytes::new(),
-            led: None,
+            leader_scope: None,
             is_repeatable: true,
             timeout: self.within(options.timeout)?,
         };
@@ -251,11 +262,11 @@ impl Client {
                 },
                 body,
             ) => Ok(Outcome::finished(found.then_some(body), replicas)),
-            _ => Err(another_answer()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    fn writing(
+    fn write_operation(
         &self,
         name: &'static str,
         key: Bytes,
@@ -268,7 +279,7 @@ impl Client {
             key,
             request,
             value,
-            led: None,
+            leader_scope: None,
             is_repeatable: false,
             timeout: self.within(options.timeout)?,
         })
@@ -278,14 +289,17 @@ impl Client {
         self.keyspace.as_deref().map(str::to_owned)
     }
 
-    /// The time that an operation has.
-    pub(crate) fn within(&self, asked: Option<Duration>) -> Result<Duration, Error> {
-        let timeout = asked.unwrap_or(self.inner.timeout);
-        // Beyond this a deadline cannot be told to a node.
-        let most = Duration::from_millis(u64::from(u32::MAX));
+    /// Returns the requested timeout, or the client's default. Fails if it is below 1 ms.
+    pub(crate) fn within(&self, requested: Option<Duration>) -> Result<Duration, Error> {
+        let timeout = requested.unwrap_or(self.inner.timeout);
+        // Requests carry their timeout as a `u32` of milliseconds.
+        let max = Duration::from_millis(u64::from(u32::MAX));
         match timeout.as_millis() {
-            0 => Err(Error::invalid("bad_timeout", "a timeout is at least 1 ms")),
-            _ => Ok(timeout.min(most)),
+            0 => Err(Error::invalid(
+                "bad_timeout",
+                "the timeout must be at least 1 ms",
+            )),
+            _ => Ok(timeout.min(max)),
         }
     }
 }
@@ -293,12 +307,12 @@ impl Client {
 fn written((reply, _): (Reply, Bytes)) -> Result<Outcome, Error> {
     match reply {
         Reply::Written { replicas, .. } => Ok(Outcome::finished((), replicas)),
-        _ => Err(another_answer().after_write()),
+        _ => Err(unexpected_reply().after_write()),
     }
 }
 
-pub(crate) fn another_answer() -> Error {
-    Error::Protocol("an answer to another question".to_owned())
+pub(crate) fn unexpected_reply() -> Error {
+    Error::Protocol("the reply does not match the request".to_owned())
 }
 
 impl fmt::Debug for Client {

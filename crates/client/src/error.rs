@@ -1,85 +1,89 @@
-//! The errors of a client, and what the caller can do about each.
+//! Client errors, and how a caller should handle them.
 
 use std::time::Duration;
 
 use rkv_messages::request::{Refused, Remedy};
 use rkv_quorum::outcome::ReplicaResult;
 
-/// What the calls of a client return.
+/// The result of a client operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why an operation came to nothing.
+/// The reason why an operation failed.
 ///
-/// Two questions matter to a caller, and every error answers both: [`was_maybe_applied`](Error::was_maybe_applied), and
-/// [`is_retryable`](Error::is_retryable). They are never both true: what may have been applied is looked at before it is
-/// written again.
+/// Use [`is_retryable`](Error::is_retryable) and [`was_maybe_applied`](Error::was_maybe_applied) to
+/// decide how to react. They are never both true: after a write that may have been applied, read
+/// the key before writing again.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Yours to mend: a number that no request can have, a key or value too long, a keyspace that is not there.
+    /// The request must be corrected: for example, an impossible quorum, an oversized key or value,
+    /// or an unknown keyspace.
     #[error("{message}")]
     Invalid {
-        /// A word for why, as in the documents.
+        /// A machine-readable reason, such as `bad_quorum`.
         reason: String,
-        /// In words.
+        /// A human-readable description.
         message: String,
     },
-    /// No node could be asked; nothing was sent.
-    #[error("no node could be asked: {0}")]
+    /// No node was reachable. Nothing was applied.
+    #[error("no node is reachable: {0}")]
     Unreachable(String),
-    /// The nodes do not talk to this client: wrong secret, other version. Trying again does not help.
-    #[error("turned away: {0}")]
+    /// The nodes reject this client, for example because of a wrong secret or an incompatible
+    /// version. Retrying does not help.
+    #[error("connection rejected: {0}")]
     TurnedAway(String),
-    /// The service that was asked, or the strong keyspace, said no, in its words. Nothing was applied.
+    /// The service or strong keyspace rejected the request with this message. Nothing was applied.
     #[error("{0}")]
     Refused(String),
     /// No majority of a strong keyspace's replicas was reached in time. Nothing was applied.
     #[error("no leader: a majority cannot be reached; nothing was applied")]
     NoLeader,
-    /// A node would not now: it has too much to do, is about to stop, or its ring is changing. Nothing was applied.
+    /// A node rejected the request temporarily: it is overloaded or shutting down, or its ring is
+    /// changing. Nothing was applied.
     #[error("{message}")]
     Again {
-        /// A word for why.
+        /// A machine-readable reason.
         reason: String,
-        /// In words.
+        /// A human-readable description.
         message: String,
     },
-    /// Fewer replicas answered than were asked for.
+    /// Fewer replicas replied than the quorum requires.
     #[error("{}", .0.message)]
     QuorumNotMet(Box<QuorumNotMet>),
-    /// A write left, and nobody told what became of it: its connection was lost, its time was over, or its
-    /// reply could not be decoded.
+    /// A write was sent, but its outcome is unknown: the connection was lost, the request timed
+    /// out, or the reply could not be decoded.
     #[error("{0}; the write may have been applied")]
     Unknown(String),
-    /// The time was over before anything came of it; nothing was applied.
-    #[error("no answer within {} ms", .0.as_millis())]
+    /// The operation timed out. Nothing was applied.
+    #[error("no reply within {} ms", .0.as_millis())]
     Timeout(Duration),
-    /// A value is not of the type that was asked for, or cannot be written.
+    /// A value is not of the requested type, or cannot be encoded.
     #[error("value: {0}")]
     Value(String),
-    /// A node answered what this client does not understand: is one of them much older?
-    #[error("answer not understood: {0}")]
+    /// A node sent a reply that this client cannot interpret. Their versions may be too far apart.
+    #[error("unexpected reply: {0}")]
     Protocol(String),
 }
 
-/// A request without its quorum.
+/// Details of a request that did not reach its quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QuorumNotMet {
-    /// The kind, as in the documents: `no_replicas`, `timeout`, `quorum_not_met` or `busy`.
+    /// The error kind: `no_replicas`, `timeout`, `quorum_not_met` or `busy`.
     pub kind: String,
-    /// A word for why.
+    /// A machine-readable reason.
     pub reason: String,
-    /// In words.
+    /// A human-readable description.
     pub message: String,
-    /// Whether some replica may hold the write all the same.
+    /// Whether a replica may have stored the write anyway.
     pub maybe_applied: bool,
-    /// How each replica stood.
+    /// The result of each replica.
     pub result: Vec<ReplicaResult>,
 }
 
 impl Error {
-    /// Whether the operation may succeed if it is tried again as it is, and is known not to have been applied.
+    /// Returns whether the operation is known not to have been applied and may succeed if it is
+    /// retried unchanged.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Unreachable(_) | Error::Again { .. } | Error::Timeout(_) | Error::NoLeader => {
@@ -90,7 +94,8 @@ impl Error {
         }
     }
 
-    /// Whether a write may have been applied. False is a promise: it was not, and will not be.
+    /// Returns whether a write may have been applied. `false` guarantees that it was not applied
+    /// and never will be.
     pub fn was_maybe_applied(&self) -> bool {
         match self {
             Error::Unknown(_) => true,
@@ -99,7 +104,7 @@ impl Error {
         }
     }
 
-    /// How each replica stood, where that is known.
+    /// Returns the result of each replica, or an empty slice if the error has no such results.
     pub fn replicas(&self) -> &[ReplicaResult] {
         match self {
             Error::QuorumNotMet(error) => &error.result,
@@ -156,7 +161,7 @@ mod tests {
 
     use super::*;
 
-    fn told(remedy: Remedy, kind: &str) -> (bool, bool) {
+    fn classify(remedy: Remedy, kind: &str) -> (bool, bool) {
         let error = Error::from(Refused {
             remedy,
             kind: kind.to_owned(),
@@ -167,14 +172,13 @@ mod tests {
         (error.is_retryable(), error.was_maybe_applied())
     }
 
-    /// Lost without it: a write that may have been applied is sent again by itself.
     #[test]
-    fn what_may_have_been_applied_is_not_tried_again() {
+    fn possibly_applied_errors_are_not_retryable() {
         for kind in ["timeout", "quorum_not_met", "busy", "internal", "new"] {
-            assert_eq!(told(Remedy::Unknown, kind), (false, true), "{kind}");
-            assert_eq!(told(Remedy::Again, kind), (true, false), "{kind}");
-            assert_eq!(told(Remedy::Elsewhere, kind), (true, false), "{kind}");
-            assert_eq!(told(Remedy::Yours, kind), (false, false), "{kind}");
+            assert_eq!(classify(Remedy::Unknown, kind), (false, true), "{kind}");
+            assert_eq!(classify(Remedy::Again, kind), (true, false), "{kind}");
+            assert_eq!(classify(Remedy::Elsewhere, kind), (true, false), "{kind}");
+            assert_eq!(classify(Remedy::Yours, kind), (false, false), "{kind}");
         }
         assert!(Error::Unknown(String::new()).was_maybe_applied());
         assert!(!Error::TurnedAway(String::new()).is_retryable());

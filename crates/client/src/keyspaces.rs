@@ -1,4 +1,4 @@
-//! Strong keyspaces: how they are created, and how their keys are spread.
+//! Creation and sharding of strong keyspaces.
 
 use std::ops::RangeInclusive;
 
@@ -7,18 +7,18 @@ use rkv_resp::Reply;
 use rkv_ring::NodeName;
 use rkv_ring::keyspace::Settings;
 
-use crate::client::{Client, another_answer};
+use crate::client::{Client, unexpected_reply};
 use crate::error::Result;
 use crate::strong::Strong;
 
-/// What the first argument is of commands about a keyspace.
-const NAME: &str = "rkv.keyspace";
+/// Name of the command that manages a keyspace.
+const KEYSPACE_COMMAND: &str = "rkv.keyspace";
 
-/// How the keys of a strong keyspace, or the states of `rkv_node::Node::machines`, are spread. What is left out is as good for most: one
-/// shard.
+/// The sharding policy of a strong keyspace or of `rkv_node::Node::machines`. The default, a single
+/// shard, suits most uses.
 ///
-/// With several, the commands of one script or transaction of Redis clients have keys that share a slot, such as `{ann}name` and
-/// `{ann}age`. Nothing else differs.
+/// With several shards, all keys of one Redis script or transaction must share a hash slot, such as
+/// `{ann}name` and `{ann}age`. Sharding changes nothing else for clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
     shards: RangeInclusive<u16>,
@@ -35,35 +35,37 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// How few and how many shards there may be. Default: one.
+    /// Sets the minimum and maximum number of shards. Default: `1..=1`.
     pub fn shards(self, shards: RangeInclusive<u16>) -> Policy {
         Policy { shards, ..self }
     }
 
-    /// A shard with more keys is split, and neighbours are merged that together have less than half as many. Default: 1,000,000,
-    /// unless another limit is set.
+    /// Splits a shard that has more keys than this. Adjacent shards are merged when together they
+    /// have fewer than half as many. Default: 1,000,000, unless another limit is set.
     pub fn keys_per_shard(self, keys: u64) -> Policy {
         self.with("keys_per_shard", keys.to_string())
     }
 
-    /// The same by bytes.
+    /// Like [`keys_per_shard`](Policy::keys_per_shard), but limits the size in bytes.
     pub fn bytes_per_shard(self, bytes: u64) -> Policy {
         self.with("bytes_per_shard", bytes.to_string())
     }
 
-    /// The same by commands a second.
+    /// Like [`keys_per_shard`](Policy::keys_per_shard), but limits the commands per second.
     pub fn load_per_shard(self, commands: u64) -> Policy {
         self.with("load_per_shard", commands.to_string())
     }
 
-    /// Neighbours are merged that together use less than this part of what one may. Default: 0.5.
+    /// Merges adjacent shards that together use less than this fraction of the per-shard limits.
+    /// Default: 0.5.
     pub fn merge_ratio(self, ratio: f64) -> Policy {
         self.with("merge_ratio", ratio.to_string())
     }
 
-    /// Whether any replica may answer [`stale`](crate::Replicated::stale) reads. Default: yes.
-    pub fn stale_reads(self, are_taken: bool) -> Policy {
-        self.with("stale_reads", are_taken.to_string())
+    /// Sets whether any replica may serve [`stale`](crate::Replicated::stale) reads. Default:
+    /// `true`.
+    pub fn stale_reads(self, enabled: bool) -> Policy {
+        self.with("stale_reads", enabled.to_string())
     }
 
     fn with(mut self, name: &'static str, value: String) -> Policy {
@@ -72,11 +74,11 @@ impl Policy {
         self
     }
 
-    /// As the ring is told it.
+    /// Returns the policy as the keyspace properties that the ring stores.
     #[doc(hidden)]
     pub fn settings(&self) -> Settings {
-        let (least, most) = (self.shards.start(), self.shards.end());
-        let shards = ("shards", format!("{least}..{most}"));
+        let (min, max) = (self.shards.start(), self.shards.end());
+        let shards = ("shards", format!("{min}..{max}"));
         let all = (*self != Policy::default()).then_some(shards).into_iter();
         let all = all.chain(self.properties.iter().cloned());
         Settings(all.map(|(name, value)| (name.to_owned(), value)).collect())
@@ -89,20 +91,20 @@ impl Policy {
     }
 }
 
-/// Keys that one group of replicas has.
+/// A range of keys that one Raft group replicates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Shard {
-    /// The hash slots of its keys, as Redis Cluster counts them.
+    /// The Redis Cluster hash slots of the shard.
     pub slots: RangeInclusive<u16>,
-    /// How many keys it has.
+    /// The number of keys in the shard.
     pub keys: u64,
-    /// Who leads it, if somebody does.
+    /// The leader's node, if there is a leader.
     pub leader: Option<NodeName>,
 }
 
 impl Client {
-    /// Creates a strong keyspace. False: it is there, with the same policy.
+    /// Creates a strong keyspace. Returns `false` if it already exists with the same policy.
     ///
     /// ```
     /// # #[tokio::main]
@@ -122,29 +124,30 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Error::Invalid`](crate::Error::Invalid): there is one of this name with another policy, or no keyspace can be called so or have that policy.
+    /// Fails with [`Error::Invalid`](crate::Error::Invalid) if the keyspace exists with another
+    /// policy, or if the name or the policy is invalid.
     pub async fn create(&self, keyspace: &str, policy: Policy) -> Result<bool> {
         let mut args = vec![Bytes::from_static(b"create")];
         args.extend(policy.arguments());
-        match self.about(keyspace, args).await? {
+        match self.keyspace_command(keyspace, args).await? {
             Reply::Integer(created) => Ok(created == 1),
-            _ => Err(another_answer().after_write()),
+            _ => Err(unexpected_reply().after_write()),
         }
     }
 
-    /// How the keys of a keyspace are spread now.
+    /// Returns the current shards of a keyspace.
     pub(crate) async fn shards(&self, keyspace: &str) -> Result<Vec<Shard>> {
         let args = vec![Bytes::from_static(b"shards")];
-        let reply = self.about(keyspace, args).await?;
+        let reply = self.keyspace_command(keyspace, args).await?;
         let Reply::Array(fields) = reply else {
-            return Err(another_answer());
+            return Err(unexpected_reply());
         };
-        let shards = fields.chunks_exact(4).map(read);
-        shards.collect::<Option<_>>().ok_or_else(another_answer)
+        let shards = fields.chunks_exact(4).map(parse_shard);
+        shards.collect::<Option<_>>().ok_or_else(unexpected_reply)
     }
 
-    async fn about(&self, keyspace: &str, args: Vec<Bytes>) -> Result<Reply> {
-        let name = Bytes::from_static(NAME.as_bytes());
+    async fn keyspace_command(&self, keyspace: &str, args: Vec<Bytes>) -> Result<Reply> {
+        let name = Bytes::from_static(KEYSPACE_COMMAND.as_bytes());
         let command = [name].into_iter().chain(args).collect();
         let key = Bytes::copy_from_slice(keyspace.as_bytes());
         let keys = Strong::<()>::new(self.clone(), keyspace);
@@ -153,13 +156,13 @@ impl Client {
 }
 
 impl<V> Strong<V> {
-    /// How the keys are spread now.
+    /// Returns the current shards of the keyspace.
     pub async fn shards(&self) -> Result<Vec<Shard>> {
         self.client.shards(&self.keyspace).await
     }
 }
 
-fn read(fields: &[Reply]) -> Option<Shard> {
+fn parse_shard(fields: &[Reply]) -> Option<Shard> {
     let text = |at: usize| match fields.get(at) {
         Some(Reply::Bulk(bytes)) => str::from_utf8(bytes).ok(),
         _ => None,

@@ -1,4 +1,5 @@
-//! Remembers who answers for the parts of a strong keyspace: their leaders. Whoever else is asked has to ask them.
+//! Caches the leader of each shard of a strong keyspace. Any other node has to forward the request
+//! to the leader, which costs an extra hop.
 
 use std::collections::BTreeMap;
 
@@ -6,8 +7,8 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use rkv_ring::{NodeName, Partition};
 
-/// By keyspace, or machine, and by the ring's partition of a key. Where the boundary of two shards lies in one, only some requests take
-/// the detour.
+/// Leaders by keyspace or state machine name and ring partition. If a shard boundary falls inside a
+/// partition, some requests for that partition are forwarded.
 #[derive(Debug, Default)]
 pub(crate) struct Leaders(ArcSwap<BTreeMap<(Bytes, Partition), NodeName>>);
 
@@ -16,7 +17,7 @@ impl Leaders {
         self.0.load().get(of).cloned()
     }
 
-    /// This one has answered.
+    /// Records the leader that replied to a request.
     pub(crate) fn note(&self, of: (Bytes, Partition), leader: &NodeName) {
         if self.0.load().get(&of) != Some(leader) {
             self.0.rcu(|known| {

@@ -1,11 +1,21 @@
 #![doc = include_str!("../README.md")]
 //!
-//! ## Inside
+//! ## Internals
 //!
-//! In reading order: [`client`] what can be done · [`builder`] what a client is told · `operation` how one operation finds
-//! its way · `routing` which nodes, in which order · `leaders` who leads · `calls` who waits for which reply · `scout` who is there again ·
-//! [`retry`] · [`error`] · [`outcome`] · [`service`] · [`typed`] · [`siblings`] · [`strong`] ·
-//! [`keyspaces`] · [`machine`].
+//! By default, the client never repeats a write that may have been applied. Modules in reading
+//! order:
+//!
+//! - [`client`] has the handle and its key-value operations
+//! - [`builder`] configures and connects it
+//! - `operation` executes one operation, with failover, hedging and retries
+//! - `routing` orders the candidate nodes for a request
+//! - `leaders` caches the leaders of shards
+//! - `calls` matches replies to in-flight requests
+//! - `topology` refreshes the ring and probes unreachable nodes
+//! - [`retry`], [`error`], [`outcome`] define retry policies, errors, options and results
+//! - [`service`], [`typed`], [`siblings`] add service calls, serde values and concurrent values
+//! - [`strong`], [`keyspaces`] add strongly consistent values and their sharding
+//! - [`machine`] calls user-defined state machines
 
 pub mod builder;
 mod calls;
@@ -18,12 +28,12 @@ mod operation;
 pub mod outcome;
 pub mod retry;
 mod routing;
-mod scout;
 pub mod service;
 pub mod siblings;
 pub mod strong;
 #[cfg(feature = "test-cluster")]
 pub mod test_cluster;
+mod topology;
 pub mod typed;
 
 #[doc(inline)]

@@ -1,6 +1,7 @@
-//! States with commands of one's own, and the handles that call them.
+//! User-defined replicated state machines, and the handles that call them.
 //!
-//! A program that is a node runs them (`rkv_node::Node`); any client calls them by name.
+//! A node program registers a state machine with `rkv_node::Node`. Any client can then call it by
+//! name.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -21,56 +22,62 @@ use crate::keyspaces::Shard;
 use crate::strong::Data;
 use crate::typed::{decode, encode};
 
-/// How long a client waits before it asks again whether leadership was handed over.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
-/// How often it asks before it says once more who is to lead.
-const LOOKS: u32 = 50;
+/// Interval between checks whether a leadership transfer has completed.
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Number of checks before the transfer is requested again.
+const MAX_TRANSFER_POLLS: u32 = 50;
 
-/// A state that changes by commands alone.
+/// A replicated state machine: a state that only commands can change.
 ///
-/// A program runs it in one of three ways:
+/// A node program runs it in one of three modes:
 ///
-/// | `rkv_node::Node::` | there is | who takes commands |
+/// | `rkv_node::Node::` | instances | commands are accepted by |
 /// |---|---|---|
-/// | `machine` | one state for all | its leader |
-/// | `machines` | one for each key | their leader |
-/// | `merging` | one for each key | any owner of the key: see [`Merging`] |
+/// | `machine` | one | its Raft leader |
+/// | `machines` | one per key | the Raft leader of the key's shard |
+/// | `merging` | one per key | any owner of the key: see [`Merging`] |
 ///
-/// With a leader all replicas carry out the same commands in the same order, once a majority has them. So [`apply`](Machine::apply)
-/// must come to the same everywhere: it takes the time from [`Cx::unix_ms`], draws no random numbers, and does not depend on the order
-/// of a `HashMap`. Its state survives the death of any minority of its nodes.
+/// With Raft, all replicas apply the same commands in the same order, once a majority has logged
+/// them. [`apply`](Machine::apply) must therefore be deterministic: take the time from
+/// [`Cx::unix_ms`], use no random numbers, and do not depend on the iteration order of a `HashMap`.
+/// The state survives the failure of any minority of its replicas.
 ///
-/// States and commands are stored as serde writes them, so a new program must decode those of the
-/// old one: add fields with `#[serde(default)]`, and keep old variants. A replica that cannot decode
-/// a logged command or its state stops, leaves its data unchanged, and raises an alarm in
+/// States and commands are stored in their serde encoding, so a new program must decode those of
+/// the old one: add fields with `#[serde(default)]`, and keep old variants. A replica that cannot
+/// decode a logged command or its state stops, leaves its data unchanged, and raises an alarm in
 /// `rkv status`. Its node is not ready until it runs a program that can.
 ///
-/// These functions run on the thread that serves all strong keyspaces of a node. What takes longer than some milliseconds belongs into
-/// [`Cx::on_leader`]. If one panics, its caller is told so, and what it had changed of an only state stays, on all replicas alike.
+/// These methods run on the thread that serves all strong keyspaces of a node. Move work that takes
+/// more than a few milliseconds to [`Cx::on_leader`]. If a method panics, the caller gets an error.
+/// A single-instance state keeps the changes made before the panic, on all replicas alike.
 pub trait Machine: Data + Default {
-    /// The latest version of its commands that this program understands. Raise it with a command that older programs cannot carry out
-    /// as this one does, and let [`apply`](Machine::apply) go by [`Cx::version`]: so programs may differ while nodes are upgraded one
-    /// after the other.
+    /// The highest command version that this program supports.
+    ///
+    /// Increase it when you add a command that older programs cannot apply in the same way, and
+    /// make [`apply`](Machine::apply) branch on [`Cx::version`]. Replicas then stay consistent
+    /// during a rolling upgrade.
     const VERSION: u32 = 1;
 
-    /// What changes it. An enum, usually.
+    /// A request that changes the state, usually an enum.
     type Command: Data;
-    /// What the caller of a command is told.
+    /// The result of a command.
     type Reply: Data;
-    /// What can be asked without changing it.
+    /// A read-only request.
     type Query: Data;
-    /// What is answered.
+    /// The result of a query.
     type Answer: Data;
 
-    /// Carries out a command. Everything begins with the default state.
+    /// Applies a command. The initial state is `Self::default()`.
     fn apply(&mut self, cx: &mut Cx<'_>, command: Self::Command) -> Self::Reply;
 
-    /// Answers.
+    /// Evaluates a query against the current state.
     fn query(&self, query: Self::Query) -> Self::Answer;
 
-    /// Whether a command is taken on, by the state that is there when it comes. `Err` goes to the caller as
-    /// [`Error::Refused`]. Commands before it may still be under way: what must hold when it is carried out
-    /// belongs into [`apply`](Machine::apply).
+    /// Validates a command against the current state before it is accepted. The caller receives an
+    /// `Err` as [`Error::Refused`].
+    ///
+    /// Earlier commands may still be in flight, so check conditions that must hold at execution
+    /// time in [`apply`](Machine::apply).
     fn check(&self, command: &Self::Command) -> Result<(), String> {
         let _ = command;
         Ok(())
@@ -86,60 +93,66 @@ pub trait Machine: Data + Default {
         1
     }
 
-    /// Where there is a state for each key: whether this one can go, because there is nothing left to remember. The key begins anew
-    /// with the default. A merging state goes when all its copies have been so for `delete.grace_s`; until then one of them may
-    /// still be merged with what comes anew.
+    /// Returns whether this per-key state is empty and can be deleted. The key then restarts from
+    /// the default state.
+    ///
+    /// A merging state is deleted after it has been empty on all replicas for `delete.grace_s`.
+    /// Until then, an old replica may still be merged with new writes.
     fn is_gone(&self) -> bool {
         false
     }
 
-    /// The replica on this node begins to lead, or to follow. With a state for each key this is asked of a default one.
+    /// Called when the local replica becomes leader or follower. For per-key state machines it is
+    /// called on a default instance.
     fn on_role(&self, role: Role) {
         let _ = role;
     }
 
-    /// These nodes have a replica from now on; may be told again after a restart.
+    /// Called with the nodes that now have a replica. The call may be repeated after a restart.
     fn on_members(&self, members: &[NodeName]) {
         let _ = members;
     }
 }
 
-/// A machine that needs no leader, because two of its states have a meaning together.
+/// A state machine that needs no leader because its states can be merged: a state-based CRDT.
 ///
-/// Any owner of a key takes commands on. It answers when a majority of the owners, and all that are up, have the new state; states
-/// that differ, as after a network was cut, are merged.
+/// Any owner of a key accepts commands. It replies once a majority of the owners, and all owners
+/// that are up, have the new state. States that diverge, for example in a network partition, are
+/// merged.
 pub trait Merging: Machine {
-    /// Takes in another copy's state. Must commute, associate and repeat: `a` with `b` is `b` with `a`, and `a` with `a` is `a`. Equal
-    /// states must also be written alike, so a `BTreeMap` will do and a `HashMap` will not.
+    /// Merges the state of another replica into this one.
+    ///
+    /// Must be commutative, associative and idempotent. Equal states must also have equal
+    /// encodings, so use a `BTreeMap` rather than a `HashMap`.
     fn merge(&mut self, other: Self);
 }
 
-/// What a replica of a machine is.
+/// The Raft role of a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    /// It takes commands on.
+    /// This replica accepts commands.
     Leader,
-    /// Another one does.
+    /// This replica is not the leader.
     Follower {
-        /// Its node, if it is known.
+        /// The leader's node, if known.
         leader: Option<NodeName>,
     },
 }
 
-type Later = Pin<Box<dyn Future<Output = ()> + Send>>;
+type Effect = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What a command may know and do besides changing the state.
+/// The context of a command: its metadata, and a way to schedule side effects.
 pub struct Cx<'a> {
     node: &'a str,
     key: &'a [u8],
     unix_ms: u64,
     index: u64,
     version: u32,
-    later: Vec<Later>,
+    effects: Vec<Effect>,
 }
 
 impl<'a> Cx<'a> {
-    /// For whoever runs machines.
+    /// Creates a context. For use by the node only.
     #[doc(hidden)]
     pub fn new(node: &'a str, key: &'a [u8], unix_ms: u64, (index, version): (u64, u32)) -> Cx<'a> {
         Cx {
@@ -148,47 +161,52 @@ impl<'a> Cx<'a> {
             unix_ms,
             index,
             version,
-            later: Vec::new(),
+            effects: Vec::new(),
         }
     }
 
-    /// The same.
+    /// Returns the scheduled side effects. For use by the node only.
     #[doc(hidden)]
-    pub fn into_later(self) -> Vec<Later> {
-        self.later
+    pub fn into_later(self) -> Vec<Effect> {
+        self.effects
     }
 
-    /// The key; empty where there is one state for all.
+    /// Returns the key, which is empty for a single-instance state machine.
     pub fn key(&self) -> &[u8] {
         self.key
     }
 
-    /// The node that took the command on. What each node counts apart can be merged.
+    /// Returns the node that accepted the command. Use it to keep mergeable per-node counts.
     pub fn node(&self) -> &str {
         self.node
     }
 
-    /// Unix time in milliseconds. Where there is a leader it is the same on every replica, and never before that of an earlier
-    /// command.
+    /// Returns the Unix time in milliseconds. With Raft it is the same on every replica and never
+    /// decreases from one command to the next.
     pub fn unix_ms(&self) -> u64 {
         self.unix_ms
     }
 
-    /// The command's place in the log: later ones have higher ones, so it will do as a fencing token. 0 where there is no leader.
+    /// Returns the command's Raft log index. It increases with every command, so it can serve as a
+    /// fencing token. Always 0 in a merging state machine.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// The lowest [`VERSION`](Machine::VERSION) of the programs that had a replica when the command was taken on; it never falls.
+    /// Returns the lowest [`VERSION`](Machine::VERSION) among the replicas at the time the command
+    /// was accepted. It never decreases.
     pub fn version(&self) -> u32 {
         self.version
     }
 
-    /// Something to be done outside, such as a message to another system. It is done at most once, by the leader that took the command
-    /// on, and not at all if that dies or is replaced before it carries the command out. The other replicas drop the future without
-    /// having polled it. In a merging machine it begins while the new state is on its way to the other owners.
+    /// Schedules a side effect, such as a message to another system.
+    ///
+    /// The effect runs at most once, on the leader that accepted the command. It does not run if
+    /// that leader fails or is deposed before it applies the command. Other replicas drop the
+    /// future without polling it. In a merging state machine, the effect starts while the new state
+    /// is being replicated to the other owners.
     pub fn on_leader(&mut self, effect: impl Future<Output = ()> + Send + 'static) {
-        self.later.push(Box::pin(effect));
+        self.effects.push(Box::pin(effect));
     }
 }
 
@@ -202,7 +220,7 @@ impl fmt::Debug for Cx<'_> {
     }
 }
 
-/// The machines of one name, one for each key. Made by [`Client::machines`]; cheap to clone.
+/// A handle to a per-key state machine. Created by [`Client::machines`]; cheap to clone.
 pub struct Machines<M> {
     client: Client,
     name: Arc<str>,
@@ -220,7 +238,7 @@ impl<M: Machine> Machines<M> {
         }
     }
 
-    /// That of a key; it begins with the default state.
+    /// Returns the instance for `key`. A new key starts from the default state.
     pub fn at(&self, key: impl AsRef<[u8]>) -> Replicated<M> {
         Replicated {
             all: self.clone(),
@@ -229,17 +247,17 @@ impl<M: Machine> Machines<M> {
         }
     }
 
-    /// The only one.
+    /// Returns the instance of a single-instance state machine, which has the empty key.
     pub(crate) fn only(&self) -> Replicated<M> {
         self.at([])
     }
 
-    /// How the keys are spread now, where they have leaders.
+    /// Returns the current shards of a Raft-backed state machine.
     pub async fn shards(&self) -> Result<Vec<Shard>> {
         self.client.shards(&self.name).await
     }
 
-    /// The same, with another time for each call. Default: the client's.
+    /// Returns a handle that uses `timeout` for each call instead of the client's timeout.
     pub fn within(&self, timeout: Duration) -> Machines<M> {
         Machines {
             timeout: Some(timeout),
@@ -248,14 +266,17 @@ impl<M: Machine> Machines<M> {
     }
 }
 
-/// One machine, as its callers see it. Made by [`Client::machine`] and [`Machines::at`]; cheap to clone.
+/// A handle to one state machine instance. Created by [`Client::machine`] and [`Machines::at`];
+/// cheap to clone.
 ///
-/// It finds the leader by itself, also through elections, and a command is carried out once.
+/// The handle finds the leader automatically, including across elections, and never applies a
+/// command twice.
 ///
 /// # Errors
 ///
-/// After [`Error::Unknown`] a command may have been carried out: its time was over first, the node that was asked died, or its reply
-/// is too large or not a [`Machine::Reply`]. Everything else is a promise that it was not. [`Error::NoLeader`]: no majority was there in time.
+/// After [`Error::Unknown`] the command may have been applied: the call timed out, the contacted
+/// node failed, or the reply is too large or not a [`Machine::Reply`]. All other errors guarantee
+/// that it was not applied. [`Error::NoLeader`] means that no majority was reachable in time.
 pub struct Replicated<M> {
     all: Machines<M>,
     key: Bytes,
@@ -263,12 +284,13 @@ pub struct Replicated<M> {
 }
 
 impl<M: Machine> Replicated<M> {
-    /// Has a command carried out.
+    /// Applies a command and returns its reply.
     pub async fn write(&self, command: M::Command) -> Result<M::Reply> {
         self.ask(Ask::Write(command), self.all.timeout).await
     }
 
-    /// Asks. Where there is a leader, the answer holds everything that was acknowledged before the call.
+    /// Evaluates a query. With Raft, the result reflects every command that was acknowledged before
+    /// the call.
     pub async fn read(&self, query: M::Query) -> Result<M::Answer> {
         let ask = match self.is_stale {
             true => Ask::Stale(query),
@@ -277,7 +299,8 @@ impl<M: Machine> Replicated<M> {
         self.ask(ask, self.all.timeout).await
     }
 
-    /// The same machine, read from any replica, leader or not: there also without a majority, and perhaps old.
+    /// Returns a handle that reads from any replica. Its reads work without a majority, but may
+    /// return stale data.
     pub fn stale(&self) -> Replicated<M> {
         Replicated {
             is_stale: true,
@@ -285,7 +308,7 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// The same machine, with another time for each call.
+    /// Returns a handle that uses `timeout` for each call.
     pub fn within(&self, timeout: Duration) -> Replicated<M> {
         Replicated {
             all: self.all.within(timeout),
@@ -293,12 +316,13 @@ impl<M: Machine> Replicated<M> {
         }
     }
 
-    /// The node that leads. Waits until one does.
+    /// Returns the leader's node, waiting for an election if necessary.
     pub async fn leader(&self) -> Result<NodeName> {
         self.ask(Ask::Leader(()), self.all.timeout).await
     }
 
-    /// Lets the replica on this node lead from now on, before maintenance, say; `None`: whichever is furthest. Returns who leads then.
+    /// Transfers leadership to the replica on node `to`, for example before maintenance. `None`
+    /// selects the most up-to-date replica. Returns the new leader.
     ///
     /// The balancer leaves the new leader in place for 15 minutes; call again to extend that. An
     /// election still replaces a leader that fails.
@@ -310,18 +334,18 @@ impl<M: Machine> Replicated<M> {
             left => Ok(Some(left.max(Duration::from_millis(1)))),
         };
         loop {
-            let heir: NodeName = self.ask(Ask::HandOver(to.cloned()), left()?).await?;
-            for _ in 0..LOOKS {
-                if self.ask::<NodeName>(Ask::Leader(()), left()?).await? == heir {
+            let new_leader: NodeName = self.ask(Ask::HandOver(to.cloned()), left()?).await?;
+            for _ in 0..MAX_TRANSFER_POLLS {
+                if self.ask::<NodeName>(Ask::Leader(()), left()?).await? == new_leader {
                     // The same request to the new leader pins leadership there, unless the
                     // balancer has moved it in between.
-                    let pin = Ask::HandOver(Some(heir.clone()));
+                    let pin = Ask::HandOver(Some(new_leader.clone()));
                     self.ask::<NodeName>(pin, left()?).await?;
-                    if self.ask::<NodeName>(Ask::Leader(()), left()?).await? == heir {
-                        return Ok(heir);
+                    if self.ask::<NodeName>(Ask::Leader(()), left()?).await? == new_leader {
+                        return Ok(new_leader);
                     }
                 }
-                sleep(LOOK_AGAIN).await;
+                sleep(TRANSFER_POLL_INTERVAL).await;
             }
         }
     }
@@ -334,13 +358,13 @@ impl<M: Machine> Replicated<M> {
         let is_repeatable = !matches!(ask, Ask::Write(_));
         let (service, command) = (self.all.name.to_string(), encode(&ask)?);
         if command.len() > MAX_BODY / 2 {
-            let message = format!("{} bytes are more than a command can have", command.len());
+            let message = format!("the command is too large: {} bytes", command.len());
             return Err(Error::invalid("value_too_large", message));
         }
-        let asked = (service, self.key.clone(), command);
+        let call = (service, self.key.clone(), command);
         let client = &self.all.client;
-        let answered = client.command("machine", asked, is_repeatable, timeout);
-        decode(&answered.await?.0).map_err(|error| match is_repeatable {
+        let reply = client.command("machine", call, is_repeatable, timeout);
+        decode(&reply.await?.0).map_err(|error| match is_repeatable {
             true => error,
             false => error.after_write(),
         })

@@ -1,8 +1,14 @@
-//! Carries out one operation, with retries.
+//! Executes one operation, with failover, hedging and retries.
 //!
-//! Each attempt goes through the candidates until one has taken the request; nodes that cannot be reached, or that send the
-//! client elsewhere, cost no waiting. The retry policy decides what follows. When an answer is slow and the request may be
-//! repeated, a second node is asked too.
+//! ```text
+//! operation -> attempt -> candidate 1 -> candidate 2 -> ... -> reply or error
+//!                 ^                                                    |
+//!                 +------------ retry policy, until the deadline ------+
+//! ```
+//!
+//! An attempt tries the candidate nodes in order until one accepts the request. It moves on
+//! immediately if a node is unreachable or redirects the client. If the attempt fails, the retry
+//! policy decides whether to start another. A slow idempotent request is hedged to a second node.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -18,34 +24,35 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tracing::Instrument;
 
-use crate::calls::{Asked, Heard};
+use crate::calls::{PendingCall, Response};
 use crate::client::Client;
 use crate::error::Error;
 use crate::routing::{First, Routing};
 
-/// After how long a second node is asked what may be asked twice.
+/// Delay after which an idempotent request is also sent to a second node.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
-/// How much sooner than its caller a node gives up, so that its word of what each replica said still arrives.
-const LAST_WORD: Duration = Duration::from_millis(100);
+/// How much earlier than the client a node times out, so that its per-replica results still arrive
+/// in time.
+const REPLY_MARGIN: Duration = Duration::from_millis(100);
 
-/// One thing to be done.
+/// A request and the parameters for executing it.
 pub(crate) struct Operation {
-    /// For people: `put`, `get`, ...
+    /// The name used in tracing: `put`, `get`, ...
     pub(crate) name: &'static str,
     pub(crate) key: Bytes,
     pub(crate) request: Request,
-    /// The keyspace or machine whose leader is asked first.
-    pub(crate) led: Option<Bytes>,
+    /// The keyspace or state machine whose cached leader is tried first.
+    pub(crate) leader_scope: Option<Bytes>,
     pub(crate) value: Bytes,
-    /// Whether a second copy does no harm.
+    /// Whether the request is safe to send twice.
     pub(crate) is_repeatable: bool,
     pub(crate) timeout: Duration,
 }
 
-/// What came of asking one node.
+/// The next step after one node's response.
 enum Verdict {
     Done(Reply, Bytes),
-    /// Nothing was applied there; another node may.
+    /// Nothing was applied; try the next candidate.
     Next(Error),
     End(Error),
 }
@@ -74,22 +81,24 @@ impl Operation {
             .map_err(|message| Error::invalid("value_too_large", message))
     }
 
-    /// Its time is over.
-    fn is_late(&self) -> Error {
+    /// Returns the error for a timeout.
+    fn timeout_error(&self) -> Error {
         match self.is_repeatable {
             true => Error::Timeout(self.timeout),
-            false => Error::Unknown(format!("no answer within {} ms", self.timeout.as_millis())),
+            false => Error::Unknown(format!("no reply within {} ms", self.timeout.as_millis())),
         }
     }
 }
 
-/// Of those asked, who is heard of first; that one is taken out.
-async fn first_heard<'a>(asked: &mut SmallVec<[(&'a Peer, Asked<'_>); 2]>) -> (&'a Peer, Heard) {
+/// Waits for the first of the requests to complete, and removes it from the list.
+async fn first_response<'a>(
+    pending: &mut SmallVec<[(&'a Peer, PendingCall<'_>); 2]>,
+) -> (&'a Peer, Response) {
     poll_fn(|cx| {
-        for at in 0..asked.len() {
-            if let Poll::Ready(heard) = asked[at].1.poll_heard(cx) {
-                let (peer, _) = asked.swap_remove(at);
-                return Poll::Ready((peer, heard));
+        for at in 0..pending.len() {
+            if let Poll::Ready(response) = pending[at].1.poll_response(cx) {
+                let (peer, _) = pending.swap_remove(at);
+                return Poll::Ready((peer, response));
             }
         }
         Poll::Pending
@@ -98,7 +107,7 @@ async fn first_heard<'a>(asked: &mut SmallVec<[(&'a Peer, Asked<'_>); 2]>) -> (&
 }
 
 impl Client {
-    /// Carries `operation` out, within its time.
+    /// Executes `operation` within its timeout.
     pub(crate) async fn run(&self, operation: &Operation) -> Result<(Reply, Bytes), Error> {
         operation.check_size()?;
         let span = tracing::debug_span!(
@@ -131,7 +140,7 @@ impl Client {
         let number = self.shared().calls.number();
         let mut tries = 0;
         loop {
-            let tried = self.one_try(operation, (number, tries), (now, until)).await;
+            let tried = self.attempt(operation, (number, tries), (now, until)).await;
             tries += 1;
             let error = match tried {
                 Ok(done) => {
@@ -147,13 +156,13 @@ impl Client {
                 span.record("error", tracing::field::display(&error));
                 return Err(error);
             };
-            tracing::debug!(%error, tries, "tried again in {} ms", wait.as_millis());
+            tracing::debug!(%error, tries, "attempt failed; retrying in {} ms", wait.as_millis());
             sleep(wait).await;
             now = Instant::now();
         }
     }
 
-    async fn one_try(
+    async fn attempt(
         &self,
         operation: &Operation,
         (number, tries): (usize, u32),
@@ -162,14 +171,15 @@ impl Client {
         let shared = self.shared();
         let routing = shared.routing.load_full();
         let lost = shared.calls.lost();
-        let led = operation.led.clone();
-        let led = led.map(|led| (led, routing.partition_of(&operation.key)));
-        let leader = led.as_ref().filter(|_| tries == 0);
-        let leader = leader.and_then(|led| shared.leaders.find(led));
+        let leader_scope = operation.leader_scope.clone();
+        let leader_scope =
+            leader_scope.map(|leader_scope| (leader_scope, routing.partition_of(&operation.key)));
+        let leader = leader_scope.as_ref().filter(|_| tries == 0);
+        let leader = leader.and_then(|leader_scope| shared.leaders.find(leader_scope));
         let first = match &leader {
             Some(leader) => First::Leader(leader),
             None => First::Any {
-                replicas: Routing::equals(&operation.request),
+                replicas: Routing::eligible_coordinators(&operation.request),
                 number,
             },
         };
@@ -181,42 +191,43 @@ impl Client {
         let mut next = |now| {
             let peer = candidates.next()?;
             let within = until.saturating_duration_since(now);
-            Some((peer, self.ask(peer, &routing, operation, within)))
+            Some((peer, self.send(peer, &routing, operation, within)))
         };
-        let mut asked: SmallVec<[_; 2]> = SmallVec::new();
+        let mut pending: SmallVec<[_; 2]> = SmallVec::new();
         let mut hedge_at = operation
             .is_repeatable
             .then(|| now + HEDGE_AFTER)
             .filter(|at| *at < until);
-        let mut alarm = pin!(sleep_until(hedge_at.unwrap_or(until)));
+        let mut timer = pin!(sleep_until(hedge_at.unwrap_or(until)));
         let mut last = None;
         loop {
-            if asked.is_empty() {
+            if pending.is_empty() {
                 match next(now) {
-                    Some(first) => asked.push(first),
+                    Some(first) => pending.push(first),
                     None => {
-                        shared.calls.want_ring();
-                        let nobody = || Error::Unreachable("the ring names no node".to_owned());
-                        return Err(last.unwrap_or_else(nobody));
+                        shared.calls.request_refresh();
+                        let no_nodes = || Error::Unreachable("the ring lists no nodes".to_owned());
+                        return Err(last.unwrap_or_else(no_nodes));
                     }
                 }
             }
-            let (peer, heard) = tokio::select! {
+            let (peer, response) = tokio::select! {
                 biased;
-                heard = first_heard(&mut asked) => heard,
-                () = &mut alarm => match hedge_at.take() {
+                response = first_response(&mut pending) => response,
+                () = &mut timer => match hedge_at.take() {
                     Some(_) => {
-                        alarm.as_mut().reset(until);
-                        asked.extend(next(Instant::now()));
+                        timer.as_mut().reset(until);
+                        pending.extend(next(Instant::now()));
                         continue;
                     }
-                    None => return Err(operation.is_late()),
+                    None => return Err(operation.timeout_error()),
                 },
             };
-            match self.judge(peer, heard, operation) {
+            match self.classify(peer, response, operation) {
                 Verdict::Done(reply, body) => {
-                    if let (Some(led), Reply::Custom { node, .. }) = (led, &reply) {
-                        shared.leaders.note(led, node);
+                    if let (Some(leader_scope), Reply::Custom { node, .. }) = (leader_scope, &reply)
+                    {
+                        shared.leaders.note(leader_scope, node);
                     }
                     return Ok((reply, body));
                 }
@@ -224,38 +235,38 @@ impl Client {
                     last = Some(error);
                     now = Instant::now();
                 }
-                Verdict::End(error) if asked.is_empty() => return Err(error),
+                Verdict::End(error) if pending.is_empty() => return Err(error),
                 Verdict::End(error) => last = Some(error),
             }
         }
     }
 
-    fn ask(
+    fn send(
         &self,
         peer: &Peer,
         routing: &Routing,
         operation: &Operation,
         remains: Duration,
-    ) -> Asked<'_> {
+    ) -> PendingCall<'_> {
         let shared = self.shared();
-        let within = remains - LAST_WORD.min(remains / 5);
+        let within = remains - REPLY_MARGIN.min(remains / 5);
         let what = (
             routing.cluster(),
             operation.request.clone(),
             operation.value.clone(),
         );
-        shared.calls.ask(&shared.transport, peer, within, what)
+        shared.calls.send(&shared.transport, peer, within, what)
     }
 
-    fn judge(&self, peer: &Peer, heard: Heard, operation: &Operation) -> Verdict {
+    fn classify(&self, peer: &Peer, response: Response, operation: &Operation) -> Verdict {
         let shared = self.shared();
-        let (ring, reply, body) = match heard {
-            Heard::Reply(ring, reply, body) => (ring, *reply, body),
-            Heard::NeverLeft => {
+        let (ring, reply, body) = match response {
+            Response::Reply(ring, reply, body) => (ring, *reply, body),
+            Response::NotSent => {
                 let text = format!("{} at {} cannot be reached", peer.name, peer.address);
                 return Verdict::Next(Error::Unreachable(text));
             }
-            Heard::Lost => {
+            Response::Lost => {
                 let text = format!("the connection to {} was lost", peer.name);
                 return match operation.is_repeatable {
                     true => Verdict::Next(Error::Unreachable(text)),
@@ -264,7 +275,7 @@ impl Client {
             }
         };
         if shared.routing.load().is_behind(&ring) {
-            shared.calls.want_ring();
+            shared.calls.request_refresh();
         }
         match reply {
             Reply::Refused(refused) => {

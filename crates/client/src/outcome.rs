@@ -4,33 +4,33 @@ use std::time::Duration;
 
 use rkv_quorum::outcome::{ReplicaResult, Replicas};
 
-/// What one write asks for; what is left out is the keyspace's.
+/// Options of one write. Unset quorums and TTL default to the keyspace's properties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct WriteOptions {
-    /// Narrows the write to the first n replicas of the key.
+    /// Restricts the write to the first `n` replicas of the key.
     pub n: Option<u32>,
-    /// How many must have stored it.
+    /// The number of replicas that must acknowledge the write.
     pub w: Option<u32>,
-    /// How many of them must be owners of the key, and not stand in for one.
+    /// The number of acknowledgements that must come from owners of the key, not fallbacks.
     pub pw: Option<u32>,
-    /// How long the value is to be there.
+    /// The time to live of the value.
     pub ttl: Option<Duration>,
-    /// How long the write may take; none: as the client says.
+    /// The timeout of the write. `None` uses the client's timeout.
     pub timeout: Option<Duration>,
 }
 
-/// What one read asks for; what is left out is the keyspace's.
+/// Options of one read. Unset quorums default to the keyspace's properties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct ReadOptions {
-    /// Narrows the read to the first n replicas of the key.
+    /// Restricts the read to the first `n` replicas of the key.
     pub n: Option<u32>,
-    /// How many must have answered.
+    /// The number of replicas that must reply.
     pub r: Option<u32>,
-    /// How many of them must be owners of the key.
+    /// The number of replies that must come from owners of the key, not fallbacks.
     pub pr: Option<u32>,
-    /// How long the read may take; none: as the client says.
+    /// The timeout of the read. `None` uses the client's timeout.
     pub timeout: Option<Duration>,
 }
 
@@ -47,45 +47,45 @@ macro_rules! setters {
 }
 
 setters!(WriteOptions:
-    /// Narrows the write to the first n replicas of the key.
+    /// Restricts the write to the first `n` replicas of the key.
     n: u32,
-    /// How many must have stored it.
+    /// Sets the number of replicas that must acknowledge the write.
     w: u32,
-    /// How many of them must be owners.
+    /// Sets the number of acknowledgements that must come from owners.
     pw: u32,
-    /// How long the value is to be there.
+    /// Sets the time to live of the value.
     ttl: Duration,
-    /// How long the write may take.
+    /// Sets the timeout of the write.
     timeout: Duration,
 );
 setters!(ReadOptions:
-    /// Narrows the read to the first n replicas of the key.
+    /// Restricts the read to the first `n` replicas of the key.
     n: u32,
-    /// How many must have answered.
+    /// Sets the number of replicas that must reply.
     r: u32,
-    /// How many of them must be owners.
+    /// Sets the number of replies that must come from owners.
     pr: u32,
-    /// How long the read may take.
+    /// Sets the timeout of the read.
     timeout: Duration,
 );
 
-/// How an operation ended that had its quorum.
+/// The result of an operation that reached its quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Outcome<V = ()> {
-    /// [`Reason::Finished`]; everything else is an [`Error`](crate::Error).
+    /// Always [`Reason::Finished`]; failures are returned as an [`Error`](crate::Error).
     pub reason: Reason,
-    /// What was read.
+    /// The value that was read.
     pub value: V,
-    /// The replicas that had answered when the quorum was met: w (or r) at least, n at most.
+    /// The replicas that had replied when the quorum was met: at least w (or r), at most n.
     pub result: Vec<ReplicaResult>,
 }
 
-/// Why an operation ended.
+/// The reason why an operation completed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Reason {
-    /// Enough replicas answered.
+    /// Enough replicas replied.
     Finished,
 }
 

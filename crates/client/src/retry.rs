@@ -1,18 +1,20 @@
-//! Retry policies: whether an operation is tried again, and when.
+//! Retry policies.
 
 use std::time::Duration;
 
 use crate::error::Error;
 
-/// Decides whether an operation that came to nothing is tried again.
+/// Decides whether and when a failed operation is retried.
 ///
-/// Asked after each failure, until it says no or the operation's time is over. A closure will do:
+/// The client calls the policy after each failure, until it returns `None` or the operation times
+/// out. Closures implement this trait:
 /// `|tries, error: &Error| error.is_retryable().then_some(Duration::from_millis(20))`.
 ///
-/// [`Backoff`] is the default. It never repeats a write that may have been applied; a policy of your own may, if writing
-/// twice does no harm.
+/// The default, [`Backoff`], never repeats a write that may have been applied. A custom policy may
+/// do so if its writes are idempotent.
 pub trait RetryPolicy: Send + Sync + 'static {
-    /// How long to wait before the next try, after `tries` of them (1, 2, ...) and this `error`; `None`: give up.
+    /// Returns the delay before the next attempt, or `None` to give up. `tries` is the number of
+    /// attempts so far, starting at 1, and `error` is the last failure.
     fn after(&self, tries: u32, error: &Error) -> Option<Duration>;
 }
 
@@ -25,17 +27,17 @@ where
     }
 }
 
-/// Twice as long each time: the default policy.
+/// Exponential backoff, the default policy.
 ///
-/// Only what is known not to have been applied is tried again. What a node refused, `tries` times in all; that no node
-/// can be reached is worth waiting for as long as the operation has time.
+/// Retries only operations that are known not to have been applied. A rejected operation is
+/// attempted at most `tries` times. While no node is reachable, retries continue until the timeout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
-    /// How often an operation that was refused is tried in all: 6.
+    /// Maximum number of attempts for a rejected operation. Default: 6.
     pub tries: u32,
-    /// The first wait: 10 ms.
+    /// The initial delay, which doubles after each attempt. Default: 10 ms.
     pub first: Duration,
-    /// The longest: 250 ms.
+    /// The maximum delay. Default: 250 ms.
     pub most: Duration,
 }
 
@@ -60,7 +62,7 @@ impl RetryPolicy for Backoff {
     }
 }
 
-/// Each operation is tried once; only a node that was never reached is passed over for the next.
+/// Disables retries. The single attempt still fails over past unreachable nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Never;
 
@@ -74,9 +76,8 @@ impl RetryPolicy for Never {
 mod tests {
     use super::*;
 
-    /// Lost without it: clients that hammer a cluster in trouble, or repeat what may have been applied.
     #[test]
-    fn waits_grow_and_end() {
+    fn backoff_doubles_up_to_its_limits_and_skips_unknown_writes() {
         let again = Error::Again {
             reason: "busy".to_owned(),
             message: "busy".to_owned(),

@@ -1,10 +1,12 @@
-//! Orders the nodes that a request may be sent to.
+//! Orders the candidate nodes for a request.
 //!
-//! The leader comes first where there is one, else a live replica of the key's partition, since it answers by itself; then the other
-//! replicas, then all other nodes, and last those that cannot be reached.
+//! The leader comes first, if there is one. Otherwise a live replica of the key's partition does,
+//! because it can coordinate without forwarding. Next come the other replicas, then all other
+//! nodes, and finally the unreachable ones.
 //!
-//! Any replica will do for a request that a majority answers. Such requests go to the same node for a while, and then to the next: what
-//! callers ask side by side is one message to one node, and so are the node's own messages to the other replicas.
+//! Any replica can coordinate a request with a majority quorum. Runs of such requests go to the
+//! same node before the client rotates to the next. Concurrent requests are thus batched into one
+//! message, both from the client and from that node to the other replicas.
 
 use rkv_messages::request::{Request, RoutingTable};
 use rkv_ring::{ClusterId, NodeName, Partition, Slot};
@@ -13,25 +15,26 @@ use smallvec::SmallVec;
 
 use crate::error::Error;
 
-/// Most nodes that one try of a request goes through.
+/// Maximum number of nodes that one attempt tries.
 pub(crate) const MAX_CANDIDATES: usize = 8;
 
-/// So many requests of a client begin with the same node, where their keys let them. More would leave other nodes idle.
-const IN_A_ROW: usize = 32;
+/// Number of consecutive requests that prefer the same node, if it replicates their keys. Longer
+/// runs would leave other nodes idle.
+const AFFINITY_RUN: usize = 32;
 
-/// Who is asked first.
+/// Selects the first candidate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum First<'a> {
-    /// The one that leads, if it is up.
+    /// The leader, if it is up.
     Leader(&'a NodeName),
-    /// Any of the first `replicas`: the request has this number.
+    /// One of the first `replicas` replicas, chosen by the request's sequence `number`.
     Any { replicas: usize, number: usize },
 }
 
-/// Places of nodes in the table.
-type Places = SmallVec<[usize; MAX_CANDIDATES]>;
+/// Indexes into the routing table's nodes.
+type NodeIndexes = SmallVec<[usize; MAX_CANDIDATES]>;
 
-/// The ring as some node told it, checked.
+/// A validated routing table.
 #[derive(Debug)]
 pub(crate) struct Routing {
     table: RoutingTable,
@@ -39,12 +42,12 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
-    /// A table that holds together.
+    /// Fails if the preference lists do not match the table's partitions and nodes.
     pub(crate) fn new(table: RoutingTable) -> Result<Routing, Error> {
-        let places = table.nodes.len();
-        let fits = |row: &Vec<u16>| row.iter().all(|place| usize::from(*place) < places);
+        let node_count = table.nodes.len();
+        let fits = |row: &Vec<u16>| row.iter().all(|index| usize::from(*index) < node_count);
         if table.rows.len() != usize::from(table.partitions.get()) || !table.rows.iter().all(fits) {
-            let text = "a ring whose rows do not fit its partitions or members";
+            let text = "the ring's preference lists do not match its partitions or members";
             return Err(Error::Protocol(text.to_owned()));
         }
         let peers = table.nodes.iter().map(|node| Peer {
@@ -57,50 +60,52 @@ impl Routing {
         })
     }
 
-    /// By which ring.
     pub(crate) fn table(&self) -> &RoutingTable {
         &self.table
     }
 
-    /// The cluster that is meant: that of several nodes, which none of them leaves for another without its data. A single
-    /// node may become a member of another one, and its data with it.
+    /// Returns the cluster ID that requests must match, or `None` for a single node.
+    ///
+    /// A member of a multi-node cluster cannot take its data to another cluster. A single node can
+    /// join another cluster and bring its data along.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         (self.peers.len() > 1).then_some(self.table.ring.cluster)
     }
 
-    /// Whether a node that routes by `ring` knows something that this does not.
+    /// Returns whether `ring` is newer than this table or belongs to another cluster.
     pub(crate) fn is_behind(&self, ring: &rkv_ring::RingId) -> bool {
         let mine = &self.table.ring;
         ring.cluster != mine.cluster || ring.supersedes(mine)
     }
 
-    /// All members.
+    /// Returns all members.
     pub(crate) fn peers(&self) -> &[Peer] {
         &self.peers
     }
 
-    /// Where `key` lies.
     pub(crate) fn partition_of(&self, key: &[u8]) -> Partition {
         self.table.partitions.partition_of(Slot::of(key))
     }
 
-    /// So many replicas may each be asked first, as a majority of them answers `request`: whichever is asked, it sees what was
-    /// acknowledged before. Else only the first one.
-    pub(crate) fn equals(request: &Request) -> usize {
+    /// Returns how many of the leading replicas may coordinate `request`.
+    ///
+    /// With a majority quorum all `n` qualify, because every majority sees all acknowledged writes.
+    /// Otherwise only the first replica does.
+    pub(crate) fn eligible_coordinators(request: &Request) -> usize {
         match request {
             Request::Put { n, w: quorum, .. }
             | Request::Delete { n, w: quorum, .. }
             | Request::Get { n, r: quorum, .. } => match (n, quorum) {
                 (Some(n), Some(quorum)) if *quorum > n / 2 => *n as usize,
-                // What the keyspace says of the rest is not known here.
+                // The client does not know the keyspace's defaults.
                 _ => 1,
             },
             Request::Custom { .. } | Request::Ring => 1,
         }
     }
 
-    /// Whom to ask about `key`, best first, at most [`MAX_CANDIDATES`]. The `turn`-th try of a request begins with
-    /// another node than the one before.
+    /// Returns up to [`MAX_CANDIDATES`] nodes for `key`, best first. `turn` rotates the order, so
+    /// that each attempt starts at a different node.
     pub(crate) fn candidates(
         &self,
         key: &[u8],
@@ -111,29 +116,30 @@ impl Routing {
         let slot = Slot::of(key);
         let partition = self.table.partitions.partition_of(slot);
         let row = self.table.rows[partition.index()].iter();
-        let row = row.map(|place| usize::from(*place));
+        let row = row.map(|index| usize::from(*index));
         let nodes = self.peers.len().max(1);
-        // Whoever is in no row of this key is as good as any other: begin somewhere else for each slot.
-        let others = (0..self.peers.len()).map(|place| (place + usize::from(slot.0)) % nodes);
+        // Non-replicas are equivalent, so spread the load by starting at an offset given by the
+        // slot.
+        let others = (0..self.peers.len()).map(|index| (index + usize::from(slot.0)) % nodes);
         let is_up =
-            |place: usize| self.table.nodes[place].up && !is_lost(&self.table.nodes[place].name);
+            |index: usize| self.table.nodes[index].up && !is_lost(&self.table.nodes[index].name);
         let first = match first {
             First::Leader(name) => self.peers.iter().position(|peer| peer.name == *name),
             First::Any { replicas, number } => {
-                let whose = number / IN_A_ROW % nodes;
-                let live = row.clone().take(replicas).filter(|place| is_up(*place));
-                live.min_by_key(|place| (place + nodes - whose) % nodes)
+                let preferred = number / AFFINITY_RUN % nodes;
+                let live = row.clone().take(replicas).filter(|index| is_up(*index));
+                live.min_by_key(|index| (index + nodes - preferred) % nodes)
             }
         };
-        let (mut up, mut down) = (Places::new(), Places::new());
-        for place in first.into_iter().chain(row).chain(others) {
+        let (mut up, mut down) = (NodeIndexes::new(), NodeIndexes::new());
+        for index in first.into_iter().chain(row).chain(others) {
             if up.len() == MAX_CANDIDATES {
                 break;
             }
-            if !up.contains(&place) && !down.contains(&place) {
-                match is_up(place) {
-                    true => up.push(place),
-                    false => down.push(place),
+            if !up.contains(&index) && !down.contains(&index) {
+                match is_up(index) {
+                    true => up.push(index),
+                    false => down.push(index),
                 }
             }
         }
@@ -142,7 +148,7 @@ impl Routing {
             up.rotate_left(turns);
         }
         let order = up.into_iter().chain(down).take(MAX_CANDIDATES);
-        order.map(|place| &self.peers[place]).collect()
+        order.map(|index| &self.peers[index]).collect()
     }
 }
 
@@ -187,9 +193,8 @@ mod tests {
         digits.collect()
     }
 
-    /// Lost without it: two of three requests to a strong keyspace take a detour, or a dead leader is waited for.
     #[test]
-    fn who_leads_comes_before_the_replicas() {
+    fn live_leader_precedes_other_replicas() {
         let (node1, gone) = ("node1".into(), "gone".into());
         assert_eq!(order_with(First::Leader(&node1), [true; 4], 0, ""), "1203");
         assert_eq!(
@@ -199,16 +204,15 @@ mod tests {
         assert_eq!(order_with(First::Leader(&gone), [true; 4], 0, ""), "2013");
     }
 
-    /// Lost without it: requests side by side go to all nodes in small messages, or all to one node, or to one that is no replica.
     #[test]
-    fn requests_side_by_side_go_to_one_replica_and_later_ones_to_the_next() {
+    fn consecutive_requests_share_a_replica_and_then_rotate() {
         let firsts = |replicas, up, lost| -> String {
-            let asked = (0..4 * IN_A_ROW).map(|number| {
+            let asked = (0..4 * AFFINITY_RUN).map(|number| {
                 let first = First::Any { replicas, number };
                 order_with(first, up, 0, lost).remove(0)
             });
             let asked: Vec<char> = asked.collect();
-            let rows = asked.chunks(IN_A_ROW);
+            let rows = asked.chunks(AFFINITY_RUN);
             rows.map(|row| {
                 assert!(row.iter().all(|node| *node == row[0]), "{asked:?}");
                 row[0]
@@ -222,9 +226,9 @@ mod tests {
         assert_eq!(firsts(3, [true; 4], "node0"), "1121");
     }
 
-    /// Lost without it: a read of one replica misses what the same client has written through another.
+    /// Verifies that a read with r=1 goes to the replica that the client's own writes go to.
     #[test]
-    fn only_what_a_majority_answers_may_go_to_any_replica() {
+    fn only_majority_quorums_may_use_any_replica() {
         for (n, quorum, expected) in [
             (Some(3), Some(2), 3),
             (Some(2), Some(2), 2),
@@ -250,14 +254,17 @@ mod tests {
                 pw: None,
             };
             for request in [get, delete] {
-                assert_eq!(Routing::equals(&request), expected, "{request:?}");
+                assert_eq!(
+                    Routing::eligible_coordinators(&request),
+                    expected,
+                    "{request:?}"
+                );
             }
         }
     }
 
-    /// Lost without it: requests go a detour, to the dead first, or never to whoever is left.
     #[test]
-    fn the_first_live_replica_comes_first_and_the_dead_last() {
+    fn first_live_replica_is_first_and_down_nodes_are_last() {
         assert_eq!(order([true; 4], 0, ""), "2013");
         assert_eq!(order([true, true, false, true], 0, ""), "0132");
         assert_eq!(order([true; 4], 0, "node2"), "0132");
@@ -265,10 +272,10 @@ mod tests {
         assert_eq!(order([false; 4], 0, ""), "2013");
     }
 
-    /// Lost without it: a client whose node joins a cluster is turned away for ever, or one of several nodes writes to a node that
-    /// is in another cluster now.
+    /// Verifies that a client can follow a single node into a cluster, but does not write to a
+    /// former member that now belongs to another cluster.
     #[test]
-    fn only_of_several_nodes_is_the_cluster_meant() {
+    fn cluster_id_is_pinned_only_with_several_nodes() {
         let mut one = table([true; 4]);
         assert_eq!(
             Routing::new(one.clone()).unwrap().cluster(),
@@ -279,9 +286,8 @@ mod tests {
         assert_eq!(Routing::new(one).unwrap().cluster(), None);
     }
 
-    /// Lost without it: a node of another version, or a liar, panics the client.
     #[test]
-    fn a_table_that_does_not_hold_together_is_refused() {
+    fn inconsistent_routing_table_is_rejected() {
         let mut few = table([true; 4]);
         few.rows.pop();
         assert!(Routing::new(few).is_err());

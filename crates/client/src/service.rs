@@ -1,4 +1,4 @@
-//! Calls that also return which node and partition answered.
+//! Service calls, and key-value calls that also return the node and partition that replied.
 
 use std::time::Duration;
 
@@ -8,15 +8,15 @@ use rkv_messages::request::{Reply, Request};
 use rkv_quorum::outcome::{ReplicaResult, ResultWord};
 use rkv_ring::{NodeName, Partition};
 
-use crate::client::{Client, another_answer};
+use crate::client::{Client, unexpected_reply};
 use crate::error::{Error, Result};
 use crate::operation::Operation;
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
 
-/// A result, the node of the first replica that gave it, and its partition.
+/// A result, with the node and partition of the first replica that returned it.
 pub type Located<T> = (T, NodeName, Partition);
 
-/// A [`Client`] that tells who answered. Made by [`Client::service`].
+/// A [`Client`] whose calls report the replica that replied. Created by [`Client::service`].
 #[derive(Debug, Clone)]
 pub struct Service {
     client: Client,
@@ -27,7 +27,7 @@ impl Service {
         Service { client }
     }
 
-    /// As [`Client::put`].
+    /// Like [`Client::put`].
     pub async fn put(
         &self,
         key: impl AsRef<[u8]>,
@@ -37,19 +37,19 @@ impl Service {
         located(self.client.put_with(key, value, &options).await?).map_err(Error::after_write)
     }
 
-    /// As [`Client::get`].
+    /// Like [`Client::get`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Located<Option<Bytes>>, Error> {
         located(self.client.get_with(key, &ReadOptions::default()).await?)
     }
 
-    /// As [`Client::delete`].
+    /// Like [`Client::delete`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Located<()>, Error> {
         let options = WriteOptions::default();
         located(self.client.delete_with(key, &options).await?).map_err(Error::after_write)
     }
 
-    /// Has a service of the nodes' own program carry out a command on `key`. What the command means is between the service and its
-    /// callers. What it wrote is on a majority of the key's owners before the answer comes.
+    /// Executes `command` on `key` in a user-defined service, which defines the command's format.
+    /// The reply is sent once a majority of the key's owners have stored the command's writes.
     pub async fn call(
         &self,
         service: &str,
@@ -58,24 +58,26 @@ impl Service {
     ) -> Result<Located<Bytes>> {
         let key = Bytes::copy_from_slice(key.as_ref());
         let command = Bytes::copy_from_slice(command.as_ref());
-        let asked = (service.to_owned(), key, command);
-        self.client.command("call", asked, false, None).await
+        let call = (service.to_owned(), key, command);
+        self.client.command("call", call, false, None).await
     }
 
-    /// As [`Client::ping`].
+    /// Like [`Client::ping`].
     pub async fn ping(&self, value: i64) -> Result<Located<i64>, Error> {
         let key = Bytes::from(format!("ping{value}"));
-        let asked = ("ping".to_owned(), key, Bytes::from(value.to_string()));
-        let (answer, node, partition) = self.client.command("ping", asked, true, None).await?;
+        let call = ("ping".to_owned(), key, Bytes::from(value.to_string()));
+        let (answer, node, partition) = self.client.command("ping", call, true, None).await?;
         let text = std::str::from_utf8(&answer).ok();
         let pong = text.and_then(|text| text.parse().ok());
-        let pong = pong.ok_or_else(|| Error::Protocol(format!("{node} answered no number")))?;
+        let pong =
+            pong.ok_or_else(|| Error::Protocol(format!("{node} did not reply with a number")))?;
         Ok((pong, node, partition))
     }
 }
 
 impl Client {
-    /// Has a service carry out a command: its name, the key that decides where, and the command.
+    /// Executes `command` in `service`. The request is routed by `key`, or by the service name if
+    /// the key is empty.
     pub(crate) async fn command(
         &self,
         name: &'static str,
@@ -92,10 +94,10 @@ impl Client {
             true => (Bytes::new(), command),
             false => (command, Bytes::new()),
         };
-        let led = (name == "machine").then(|| Bytes::copy_from_slice(service.as_bytes()));
+        let leader_scope = (name == "machine").then(|| Bytes::copy_from_slice(service.as_bytes()));
         let operation = Operation {
             name,
-            led,
+            leader_scope,
             key: routed,
             request: Request::Custom {
                 service,
@@ -118,7 +120,7 @@ impl Client {
                 let answer = if answer.is_empty() { body } else { answer };
                 Ok((answer, node, partition))
             }
-            _ => Err(operation.bad_reply(another_answer())),
+            _ => Err(operation.bad_reply(unexpected_reply())),
         }
     }
 }
@@ -128,6 +130,6 @@ fn located<V>(outcome: Outcome<V>) -> Result<Located<V>, Error> {
     let has_answered =
         |replica: &&ReplicaResult| matches!(replica.result, ResultWord::Ok | ResultWord::NotFound);
     let first = result.iter().find(has_answered).or(result.first());
-    let first = first.ok_or_else(|| Error::Protocol("an outcome of no replica".to_owned()))?;
+    let first = first.ok_or_else(|| Error::Protocol("the reply lists no replicas".to_owned()))?;
     Ok((value, first.node.clone(), first.partition))
 }

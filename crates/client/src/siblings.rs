@@ -1,4 +1,4 @@
-//! Values that were written side by side, in keyspaces of rule `siblings`.
+//! Concurrently written values (siblings), in keyspaces with `rule=siblings`.
 
 use std::time::Duration;
 
@@ -6,12 +6,13 @@ use bytes::Bytes;
 use rkv_messages::request::{Reply, Request};
 use rkv_messages::siblings::{Asked, Deed, SIBLINGS_SERVICE, Told};
 
-use crate::client::{Client, another_answer};
+use crate::client::{Client, unexpected_reply};
 use crate::error::{Error, Result};
 use crate::operation::Operation;
 use crate::outcome::{Outcome, ReadOptions, WriteOptions};
 
-/// Which values somebody has seen. Handed back with a write it says what that takes the place of; the default is none.
+/// The causal context of a read: identifies the values that it returned. A write that passes the
+/// context replaces those values. The default context replaces none.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Context(String);
 
@@ -19,14 +20,14 @@ pub struct Context(String);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Siblings {
-    /// The latest first. None: the key is not there.
+    /// The values, newest first. Empty if the key does not exist.
     pub values: Vec<Bytes>,
-    /// For the write that is to take their place.
+    /// Pass this to a write to replace these values.
     pub context: Context,
 }
 
 impl Client {
-    /// Reads all values that were written side by side, in a keyspace of rule `siblings`.
+    /// Reads all concurrent values of a key, in a keyspace with `rule=siblings`.
     ///
     /// ```
     /// # #[tokio::main]
@@ -51,28 +52,34 @@ impl Client {
         got.map(|got| got.value)
     }
 
-    /// The same, with all that can be asked for.
+    /// Like [`get_siblings`](Client::get_siblings), with explicit options.
     pub async fn get_siblings_with(
         &self,
         key: impl AsRef<[u8]>,
         options: &ReadOptions,
     ) -> Result<Outcome<Siblings>> {
-        let asked = Asked {
+        let siblings_request = Asked {
             n: options.n,
             answers: options.r,
             owners: options.pr,
-            ..self.asked(Deed::Get, &Context::default())
+            ..self.siblings_request(Deed::Get, &Context::default())
         };
-        let told = self.ask_siblings(key.as_ref(), asked, Bytes::new(), options.timeout);
-        let told = told.await?;
+        let reply = self.run_siblings(
+            key.as_ref(),
+            siblings_request,
+            Bytes::new(),
+            options.timeout,
+        );
+        let reply = reply.await?;
         let siblings = Siblings {
-            values: told.values,
-            context: Context(told.context),
+            values: reply.values,
+            context: Context(reply.context),
         };
-        Ok(Outcome::finished(siblings, told.replicas))
+        Ok(Outcome::finished(siblings, reply.replicas))
     }
 
-    /// Writes `value` over the values that `context` names, and beside all others. Returns the context of the new value.
+    /// Replaces the values that `context` covers with `value`, and keeps all others as siblings.
+    /// Returns the context of the new value.
     pub async fn put_sibling(
         &self,
         key: impl AsRef<[u8]>,
@@ -84,7 +91,8 @@ impl Client {
         put.map(|put| put.value)
     }
 
-    /// The same, with all that can be asked for. A time to live is that of the key, whatever values it has.
+    /// Like [`put_sibling`](Client::put_sibling), with explicit options. A TTL applies to the key
+    /// with all its values.
     pub async fn put_sibling_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -92,21 +100,26 @@ impl Client {
         context: &Context,
         options: &WriteOptions,
     ) -> Result<Outcome<Context>> {
-        let asked = self.write_of(Deed::Put, context, options);
-        let told = self.ask_siblings(key.as_ref(), asked, value.into(), options.timeout);
-        let told = told.await?;
-        Ok(Outcome::finished(Context(told.context), told.replicas))
+        let siblings_request = self.write_request(Deed::Put, context, options);
+        let reply = self.run_siblings(
+            key.as_ref(),
+            siblings_request,
+            value.into(),
+            options.timeout,
+        );
+        let reply = reply.await?;
+        Ok(Outcome::finished(Context(reply.context), reply.replicas))
     }
 
-    /// Deletes the values that `context` names, and no others.
+    /// Deletes only the values that `context` covers.
     pub async fn delete_siblings(&self, key: impl AsRef<[u8]>, context: &Context) -> Result<()> {
         let options = WriteOptions::default();
-        let asked = self.write_of(Deed::Delete, context, &options);
-        let told = self.ask_siblings(key.as_ref(), asked, Bytes::new(), None);
-        told.await.map(drop)
+        let siblings_request = self.write_request(Deed::Delete, context, &options);
+        let reply = self.run_siblings(key.as_ref(), siblings_request, Bytes::new(), None);
+        reply.await.map(drop)
     }
 
-    fn asked(&self, deed: Deed, context: &Context) -> Asked {
+    fn siblings_request(&self, deed: Deed, context: &Context) -> Asked {
         Asked {
             deed,
             keyspace: self.space(),
@@ -118,28 +131,28 @@ impl Client {
         }
     }
 
-    fn write_of(&self, deed: Deed, context: &Context, options: &WriteOptions) -> Asked {
+    fn write_request(&self, deed: Deed, context: &Context, options: &WriteOptions) -> Asked {
         Asked {
             ttl_ms: options.ttl.map(|ttl| ttl.as_millis() as u64),
             n: options.n,
             answers: options.w,
             owners: options.pw,
-            ..self.asked(deed, context)
+            ..self.siblings_request(deed, context)
         }
     }
 
-    async fn ask_siblings(
+    async fn run_siblings(
         &self,
         key: &[u8],
-        asked: Asked,
+        siblings_request: Asked,
         value: Bytes,
         timeout: Option<Duration>,
     ) -> Result<Told> {
         let key = Bytes::copy_from_slice(key);
-        let command = rmp_serde::to_vec_named(&asked);
+        let command = rmp_serde::to_vec_named(&siblings_request);
         let command = command.map_err(|error| Error::Value(error.to_string()))?;
         let operation = Operation {
-            name: match asked.deed {
+            name: match siblings_request.deed {
                 Deed::Get => "get_siblings",
                 Deed::Put => "put_sibling",
                 Deed::Delete => "delete_siblings",
@@ -151,15 +164,15 @@ impl Client {
                 command: command.into(),
             },
             value,
-            led: None,
-            is_repeatable: asked.deed == Deed::Get,
+            leader_scope: None,
+            is_repeatable: siblings_request.deed == Deed::Get,
             timeout: self.within(timeout)?,
         };
         match self.run(&operation).await? {
-            (Reply::Custom { .. }, told) => {
-                rmp_serde::from_slice(&told).map_err(|_| operation.bad_reply(another_answer()))
+            (Reply::Custom { .. }, reply) => {
+                rmp_serde::from_slice(&reply).map_err(|_| operation.bad_reply(unexpected_reply()))
             }
-            _ => Err(operation.bad_reply(another_answer())),
+            _ => Err(operation.bad_reply(unexpected_reply())),
         }
     }
 }

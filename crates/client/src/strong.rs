@@ -1,4 +1,4 @@
-//! Values of strong keyspaces, which all callers change in one order.
+//! Linearizable values in strong keyspaces.
 
 use std::any::Any;
 use std::fmt;
@@ -14,22 +14,23 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::client::{Client, another_answer};
+use crate::client::{Client, unexpected_reply};
 use crate::error::{Error, Result};
 use crate::operation::Operation;
 use crate::typed;
 
 const GET: &str = "get";
 
-/// Plain data: whatever serde can write and read again.
+/// Any owned, thread-safe type that serde can serialize and deserialize.
 pub trait Data: Serialize + DeserializeOwned + Send + Sync + 'static {}
 
 impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Data for T {}
 
-/// A keyspace of strongly consistent values. Made by [`Client::strong`]; cheap to clone.
+/// A handle to a strongly consistent keyspace. Created by [`Client::strong`]; cheap to clone.
 ///
-/// All callers see one order of changes, and a read sees every change that was acknowledged before it began. Any minority of
-/// the nodes may die.
+/// Operations are linearizable: all callers see the same order of writes, and a read sees every
+/// write that was acknowledged before it began. The keyspace tolerates the failure of any minority
+/// of its replicas.
 ///
 /// ```
 /// # #[tokio::main]
@@ -48,14 +49,16 @@ impl<T: Serialize + DeserializeOwned + Send + Sync + 'static> Data for T {}
 /// # }
 /// ```
 ///
-/// # What is stored
+/// # Encoding
 ///
-/// Redis clients see the same keys: `redis-cli -n 1 get home`. [`String`], `Vec<u8>`, [`Bytes`] and the numbers of Rust are stored
-/// as Redis has them, everything else as MessagePack with named fields.
+/// Redis clients see the same keys: `redis-cli -n 1 get home`. [`String`], `Vec<u8>`, [`Bytes`] and
+/// primitive numbers are stored as Redis stores them. All other types are stored as MessagePack
+/// with named fields.
 ///
 /// # Errors
 ///
-/// [`Error::Unknown`]: the change was sent, and no answer came in time. Everything else is a promise that nothing was changed.
+/// [`Error::Unknown`] means that a write was sent but its outcome is unknown. All other errors
+/// guarantee that nothing was changed.
 pub struct Strong<V> {
     pub(crate) client: Client,
     pub(crate) keyspace: Arc<str>,
@@ -75,7 +78,7 @@ impl<V> Strong<V> {
         }
     }
 
-    /// The same keys, with another time for each call. Default: the client's.
+    /// Returns a handle that uses `timeout` for each call instead of the client's timeout.
     pub fn within(&self, timeout: Duration) -> Strong<V> {
         Strong {
             timeout: Some(timeout),
@@ -83,8 +86,8 @@ impl<V> Strong<V> {
         }
     }
 
-    /// The same keys, whose values [`get`](Strong::get) reads from any replica, leader or not: there also without a majority, and
-    /// perhaps old.
+    /// Returns a handle whose [`get`](Strong::get) reads from any replica. Such reads work without
+    /// a majority, but may return stale data.
     pub fn stale(&self) -> Strong<V> {
         Strong {
             is_stale: true,
@@ -92,12 +95,12 @@ impl<V> Strong<V> {
         }
     }
 
-    /// Has a Redis command carried out; the key is its first argument.
-    async fn ask<const N: usize>(&self, name: &'static str, args: [Bytes; N]) -> Result<Reply> {
+    /// Executes the Redis command `name`. The first argument must be the key.
+    async fn execute<const N: usize>(&self, name: &'static str, args: [Bytes; N]) -> Result<Reply> {
         let key = args[0].clone();
         let bytes: usize = args.iter().map(Bytes::len).sum();
         if bytes > MAX_BODY / 2 {
-            let message = format!("{bytes} bytes are more than a value can have");
+            let message = format!("the value is too large: {bytes} bytes");
             return Err(Error::invalid("value_too_large", message));
         }
         let mut command = vec![Bytes::from_static(name.as_bytes())];
@@ -105,7 +108,7 @@ impl<V> Strong<V> {
         self.run(name, key, command).await
     }
 
-    /// Has a command carried out whose name and arguments are all there.
+    /// Executes `command`, which contains the command name and all arguments.
     pub(crate) async fn run(
         &self,
         name: &'static str,
@@ -116,7 +119,7 @@ impl<V> Strong<V> {
         let keyspace = Bytes::copy_from_slice(self.keyspace.as_bytes());
         let operation = Operation {
             name,
-            led: (name != STALE_GET).then(|| keyspace.clone()),
+            leader_scope: (name != STALE_GET).then(|| keyspace.clone()),
             request: Request::Custom {
                 service: STRONG_SERVICE.to_owned(),
                 key: key.clone(),
@@ -128,13 +131,13 @@ impl<V> Strong<V> {
             timeout: self.client.within(self.timeout)?,
         };
         match self.client.run(&operation).await {
-            Ok((request::Reply::Custom { .. }, reply)) => match read(reply) {
+            Ok((request::Reply::Custom { .. }, reply)) => match parse_reply(reply) {
                 Err(error @ Error::Protocol(_)) => Err(operation.bad_reply(error)),
                 result => result,
             },
-            Ok(_) => Err(operation.bad_reply(another_answer())),
+            Ok(_) => Err(operation.bad_reply(unexpected_reply())),
             Err(Error::Invalid { reason, .. }) if reason == "no_such_service" => {
-                let message = "the node that was asked is of a version without strong keyspaces";
+                let message = "the node runs a version that does not support strong keyspaces";
                 Err(Error::invalid(&reason, message))
             }
             Err(error) => Err(error),
@@ -143,47 +146,47 @@ impl<V> Strong<V> {
 
     async fn bytes(&self, key: &Bytes) -> Result<Option<Bytes>> {
         let get = if self.is_stale { STALE_GET } else { GET };
-        match self.ask(get, [key.clone()]).await? {
+        match self.execute(get, [key.clone()]).await? {
             Reply::Null => Ok(None),
             Reply::Bulk(bytes) => Ok(Some(bytes)),
-            _ => Err(another_answer()),
+            _ => Err(unexpected_reply()),
         }
     }
 
-    /// Whether there was nothing yet, and `value` was written.
-    async fn set_first(&self, key: &Bytes, value: Bytes) -> Result<bool> {
-        number(self.ask("setnx", [key.clone(), value]).await?).map(|set| set == 1)
+    /// Writes `value` if the key does not exist. Returns whether it was written.
+    async fn set_if_absent(&self, key: &Bytes, value: Bytes) -> Result<bool> {
+        number(self.execute("setnx", [key.clone(), value]).await?).map(|set| set == 1)
     }
 }
 
 impl<V: Data> Strong<V> {
-    /// The value; `None`: there is none.
+    /// Returns the value, or `None` if the key does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>> {
         let bytes = self.bytes(&copied(key)).await?;
         bytes.map(|bytes| decode(&bytes)).transpose()
     }
 
-    /// Writes, whatever was there.
+    /// Writes `value`, replacing any existing value.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: &V) -> Result<()> {
-        self.ask("set", [copied(key), encode(value)?]).await?;
+        self.execute("set", [copied(key), encode(value)?]).await?;
         Ok(())
     }
 
-    /// Deletes. That there was nothing is no error.
+    /// Deletes the key. Succeeds if it does not exist.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
-        self.ask("del", [copied(key)]).await?;
+        self.execute("del", [copied(key)]).await?;
         Ok(())
     }
 
-    /// Writes if there is nothing yet; says whether it did.
+    /// Writes `value` if the key does not exist. Returns whether it was written.
     pub async fn insert(&self, key: impl AsRef<[u8]>, value: &V) -> Result<bool> {
-        self.set_first(&copied(key), encode(value)?).await
+        self.set_if_absent(&copied(key), encode(value)?).await
     }
 
-    /// Changes the value in place and returns what `change` returns. No change of anybody else is lost.
+    /// Atomically modifies the value with compare-and-swap, and returns the result of `change`.
     ///
-    /// A key without a value begins with the default. `change` runs in this process, and again when somebody else was quicker: it
-    /// should do nothing but change the value.
+    /// A missing key starts from the default value. `change` runs in this process, and runs again
+    /// if another client wrote first, so it should have no side effects.
     pub async fn update<R>(
         &self,
         key: impl AsRef<[u8]>,
@@ -206,17 +209,19 @@ impl<V: Data> Strong<V> {
             };
             let before = keys.bytes(&key).await?;
             let (result, after) = {
-                let held = before.as_ref().map(decode).transpose()?;
-                let mut value = held.unwrap_or_default();
+                let current = before.as_ref().map(decode).transpose()?;
+                let mut value = current.unwrap_or_default();
                 (change(&mut value), encode(&value)?)
             };
             let is_done = match before {
                 Some(before) if before == after => true,
                 Some(before) => {
-                    let swapped = keys.ask("rkv.swap", [key.clone(), before, after]).await?;
+                    let swapped = keys
+                        .execute("rkv.swap", [key.clone(), before, after])
+                        .await?;
                     number(swapped)? == 1
                 }
-                None => keys.set_first(&key, after).await?,
+                None => keys.set_if_absent(&key, after).await?,
             };
             if is_done {
                 return Ok(result);
@@ -226,10 +231,10 @@ impl<V: Data> Strong<V> {
 }
 
 impl Strong<i64> {
-    /// Adds `by`, of which nothing is lost and nothing counted twice, and returns the sum. A key without a value begins at 0.
+    /// Atomically adds `by` and returns the new value. A missing key starts at 0.
     pub async fn add(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64> {
         let by = Bytes::from(by.to_string());
-        number(self.ask("incrby", [copied(key), by]).await?)
+        number(self.execute("incrby", [copied(key), by]).await?)
     }
 }
 
@@ -261,12 +266,12 @@ fn copied(key: impl AsRef<[u8]>) -> Bytes {
 fn number(reply: Reply) -> Result<i64> {
     match reply {
         Reply::Integer(number) => Ok(number),
-        _ => Err(another_answer().after_write()),
+        _ => Err(unexpected_reply().after_write()),
     }
 }
 
-/// What the keyspace replied. An error is about the value: it is of another type, say.
-fn read(reply: Bytes) -> Result<Reply> {
+/// Parses a RESP reply. An error reply, such as a type mismatch, becomes [`Error::Value`].
+fn parse_reply(reply: Bytes) -> Result<Reply> {
     let mut parser = ReplyParser::new(ReplyLimits::default());
     match parser.next(&mut BytesMut::from(reply)) {
         Ok(Some(Reply::Error(text))) => {
@@ -274,12 +279,12 @@ fn read(reply: Bytes) -> Result<Reply> {
             Err(Error::Value(text.to_owned()))
         }
         Ok(Some(reply)) => Ok(reply),
-        Ok(None) => Err(another_answer()),
+        Ok(None) => Err(unexpected_reply()),
         Err(error) => Err(Error::Protocol(error.to_string())),
     }
 }
 
-/// Does the same for each of these types, if `$any` is one of them.
+/// Invokes the macro `$with` with all primitive number types.
 macro_rules! for_numbers {
     ($with:ident) => {
         $with!(i8 i16 i32 i64 i128 isize u8 u16 u32 u64 u128 usize f32 f64)
@@ -315,27 +320,27 @@ fn decode<V: Data>(bytes: &Bytes) -> Result<V> {
         ($($number:ty)*) => {
             $(if let Some(slot) = any.downcast_mut::<Option<$number>>() {
                 *slot = text().and_then(|text| text.parse().ok());
-                return value.ok_or_else(|| is_no(stringify!($number)));
+                return value.ok_or_else(|| type_mismatch(stringify!($number)));
             })*
         };
     }
     for_numbers!(from_text);
     if let Some(slot) = any.downcast_mut::<Option<String>>() {
         *slot = text().map(str::to_owned);
-        value.ok_or_else(|| is_no("text"))
+        value.ok_or_else(|| type_mismatch("text"))
     } else if let Some(slot) = any.downcast_mut::<Option<Vec<u8>>>() {
         *slot = Some(bytes.to_vec());
-        value.ok_or_else(|| is_no("bytes"))
+        value.ok_or_else(|| type_mismatch("bytes"))
     } else if let Some(slot) = any.downcast_mut::<Option<Bytes>>() {
         *slot = Some(bytes.clone());
-        value.ok_or_else(|| is_no("bytes"))
+        value.ok_or_else(|| type_mismatch("bytes"))
     } else {
         typed::decode(bytes)
     }
 }
 
-fn is_no(wanted: &str) -> Error {
-    Error::Value(format!("what is stored is no {wanted}"))
+fn type_mismatch(wanted: &str) -> Error {
+    Error::Value(format!("the stored value is not valid {wanted}"))
 }
 
 #[cfg(test)]
@@ -350,9 +355,8 @@ mod tests {
         bytes
     }
 
-    /// Lost without it: a Redis client reads something else than what a program has written, or the reverse.
     #[test]
-    fn numbers_and_text_are_stored_as_redis_has_them() {
+    fn numbers_and_strings_use_the_redis_encoding() {
         assert_eq!(stored(-7_i64), "-7");
         assert_eq!(stored(u128::MAX), u128::MAX.to_string());
         assert_eq!(stored(0.5_f64), "0.5");
@@ -366,13 +370,12 @@ mod tests {
         assert!(matches!(decode::<String>(&latin), Err(Error::Value(_))));
     }
 
-    /// Lost without it: calls cannot be spawned, or a handle cannot be kept in a `static`.
     #[test]
-    fn what_callers_hold_is_send_and_sync() {
-        fn is_fit<T: Send + Sync + Clone + 'static>() {}
+    fn handles_are_send_and_sync() {
+        fn is_shareable<T: Send + Sync + Clone + 'static>() {}
         fn is_send<T: Send>(_: T) {}
-        is_fit::<Client>();
-        is_fit::<Strong<Vec<u8>>>();
+        is_shareable::<Client>();
+        is_shareable::<Strong<Vec<u8>>>();
         let _ = |values: &'static Strong<u64>| is_send(values.update("k", |n| *n += 1));
     }
 }

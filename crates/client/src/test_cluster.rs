@@ -1,8 +1,9 @@
-//! A cluster for tests.
+//! An in-process cluster for tests.
 //!
-//! Real nodes in this process that talk over loopback sockets; they have joined and settled before the test begins. Their
-//! data is in memory, so a node that was killed comes back empty and fills itself from the others; only nodes with services of one's
-//! own have it on disk. Each has a runtime of its own: a test that blocks its own runtime does not make them look dead.
+//! The nodes are real and communicate over loopback sockets. They have joined and converged before
+//! the test begins. Data is kept in memory, so a killed node restarts empty and rebuilds its
+//! replicas from the others; only clusters with user-defined services store data on disk. Each node
+//! has its own runtime, so a test that blocks its runtime does not make the nodes appear down.
 
 use std::net::UdpSocket;
 use std::ops::Range;
@@ -22,20 +23,20 @@ use tokio::time::{Instant, sleep};
 use crate::client::Client;
 use crate::error::Error;
 
-/// How long the cluster may take to come to rest.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// How long the death of a node may go unnoticed.
-const NOTICED_WITHIN: Duration = Duration::from_secs(5);
-/// How often it is looked at meanwhile.
-const LOOK: Duration = Duration::from_millis(20);
-/// How often a port is looked for that is free for TCP and for UDP.
-const PORTS_TRIED: usize = 50;
-/// Of each partition, and of each group.
+/// Timeout for convergence, admin requests and graceful stops.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum wait for the other nodes to detect a killed node.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Polling interval during those waits.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Maximum number of attempts to find a port that is free for both TCP and UDP.
+const MAX_PORT_ATTEMPTS: usize = 50;
+/// Replicas per partition and per Raft group.
 const REPLICAS: usize = 3;
-/// Threads of each node, besides those of its keeper and of gossip.
+/// Worker threads per node, not counting the ring driver and gossip threads.
 const THREADS: usize = 2;
 
-/// A test cluster could not do what it was told.
+/// An operation on a test cluster failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("test cluster: {0}")]
 pub struct TestClusterError(String);
@@ -46,9 +47,9 @@ fn error(error: impl std::fmt::Display) -> TestClusterError {
     TestClusterError(format!("{error:#}"))
 }
 
-/// Names a node of a [`TestCluster`]: its number from 0 on, or its name.
+/// Selects a node of a [`TestCluster`], by zero-based index or by name.
 pub trait Which {
-    /// Its place among these.
+    /// Returns the node's index in `names`.
     #[doc(hidden)]
     fn place(&self, names: &[&str]) -> Option<usize>;
 }
@@ -71,18 +72,18 @@ impl Which for &NodeName {
     }
 }
 
-/// A cluster in this process. Ends when dropped.
+/// An in-process cluster. Dropping it kills all nodes.
 pub struct TestCluster {
-    nodes: Vec<Place>,
+    nodes: Vec<TestNode>,
     secret: Option<String>,
     services: Services,
     /// Where the nodes keep their data.
     backend: BackendKind,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-/// Where one node lives, running or not.
-struct Place {
+/// A node of the cluster, running or not.
+struct TestNode {
     name: NodeName,
     address: String,
     running: Option<Running>,
@@ -94,24 +95,25 @@ struct Running {
 }
 
 impl TestCluster {
-    /// A cluster of `nodes` nodes (`node1`, `node2`, ...), 16 partitions and three replicas.
+    /// Starts `nodes` nodes (`node1`, `node2`, ...) with 16 partitions and three replicas.
     pub async fn start(nodes: usize) -> Result<TestCluster> {
-        TestCluster::begin(nodes, None, Services::default(), BackendKind::Memory).await
+        TestCluster::start_with(nodes, None, Services::default(), BackendKind::Memory).await
     }
 
-    /// The same with a `cluster.client_secret`.
+    /// Like [`start`](TestCluster::start), with a `cluster.client_secret`.
     pub async fn start_with_secret(nodes: usize, secret: &str) -> Result<TestCluster> {
         let secret = Some(secret.to_owned());
-        TestCluster::begin(nodes, secret, Services::default(), BackendKind::Memory).await
+        TestCluster::start_with(nodes, secret, Services::default(), BackendKind::Memory).await
     }
 
-    /// The same with services of one's own, and data on disk that stays when a node is killed: see `rkv_node::Node::test_cluster`.
+    /// Like `start`, with user-defined services and on-disk data that survives a kill. See
+    /// `rkv_node::Node::test_cluster`.
     #[doc(hidden)]
     pub async fn start_serving(nodes: usize, services: Services) -> Result<TestCluster> {
-        TestCluster::begin(nodes, None, services, BackendKind::Fjall).await
+        TestCluster::start_with(nodes, None, services, BackendKind::Fjall).await
     }
 
-    async fn begin(
+    async fn start_with(
         nodes: usize,
         secret: Option<String>,
         services: Services,
@@ -122,10 +124,10 @@ impl TestCluster {
             secret,
             services,
             backend,
-            folder: tempfile::tempdir().map_err(error)?,
+            dir: tempfile::tempdir().map_err(error)?,
         };
         for _ in 0..nodes {
-            cluster.begin_one().await?;
+            cluster.start_standalone().await?;
         }
         if nodes > 1 {
             cluster.join(1..nodes, 0).await?;
@@ -142,18 +144,18 @@ impl TestCluster {
 
     /// Returns the alarms of a running node, as `rkv status` words them.
     pub fn alarms(&self, node: impl Which) -> Result<Vec<String>> {
-        let place = &self.nodes[self.number(node)?];
-        let Some(running) = &place.running else {
-            return Err(error(format!("{} is not running", place.name)));
+        let entry = &self.nodes[self.number(node)?];
+        let Some(running) = &entry.running else {
+            return Err(error(format!("{} is not running", entry.name)));
         };
         let alarms = running.node.engine().host().troubles();
         Ok(alarms.into_iter().map(|alarm| alarm.what).collect())
     }
 
-    /// One more node joins. Returns its name when all is settled.
+    /// Adds a node, waits for the cluster to converge, and returns the node's name.
     pub async fn add(&mut self) -> Result<NodeName> {
-        let member = self.nodes.iter().position(|place| place.running.is_some());
-        let i = self.begin_one().await?;
+        let member = self.nodes.iter().position(|entry| entry.running.is_some());
+        let i = self.start_standalone().await?;
         if let Some(member) = member {
             self.join(i..i + 1, member).await?;
         }
@@ -167,10 +169,10 @@ impl TestCluster {
         Ok(self.nodes[i].name.clone())
     }
 
-    /// Starts a node that is alone.
-    async fn begin_one(&mut self) -> Result<usize> {
+    /// Starts a standalone node and returns its index.
+    async fn start_standalone(&mut self) -> Result<usize> {
         let i = self.nodes.len();
-        self.nodes.push(Place {
+        self.nodes.push(TestNode {
             name: format!("node{}", i + 1).into(),
             address: free_address()?,
             running: None,
@@ -179,7 +181,7 @@ impl TestCluster {
         Ok(i)
     }
 
-    /// These nodes join the cluster of `member`.
+    /// Joins `nodes` to the cluster of `member`.
     async fn join(&self, nodes: Range<usize>, member: usize) -> Result<()> {
         for node in nodes {
             let peer = self.nodes[member].address.clone();
@@ -196,19 +198,19 @@ impl TestCluster {
             name: name.to_owned(),
             settings: keyspace::Settings::of(properties),
         };
-        let running = self.nodes.iter().position(|place| place.running.is_some());
-        let running = running.ok_or_else(|| error("no node runs"))?;
+        let running = self.nodes.iter().position(|entry| entry.running.is_some());
+        let running = running.ok_or_else(|| error("no node is running"))?;
         self.admin(running, AdminRequest::Keyspace(change)).await?;
         self.settled().await
     }
 
-    /// The nodes' peer addresses, for [`Builder::seeds`](crate::Builder::seeds).
+    /// Returns the nodes' peer addresses, for [`Builder::seeds`](crate::Builder::seeds).
     pub fn seeds(&self) -> Vec<String> {
-        let addresses = self.nodes.iter().map(|place| place.address.clone());
+        let addresses = self.nodes.iter().map(|entry| entry.address.clone());
         addresses.collect()
     }
 
-    /// A client of this cluster, with the secret if there is one.
+    /// Connects a client to this cluster, using the secret if there is one.
     pub async fn client(&self) -> std::result::Result<Client, Error> {
         let builder = Client::builder().seeds(self.seeds());
         match &self.secret {
@@ -217,54 +219,55 @@ impl TestCluster {
         }
     }
 
-    /// Ends a node at once, as kill -9 would: `kill(0)`, `kill("node1")`. Returns when the others have noticed. Does nothing to one
-    /// that does not run.
+    /// Kills a node as `kill -9` would: `kill(0)`, `kill("node1")`. Waits up to 5 s for the other
+    /// nodes to detect the failure. Does nothing if the node is not running.
     pub async fn kill(&mut self, node: impl Which) -> Result<()> {
         let i = self.number(node)?;
-        let Some(running) = self.place(i)?.running.take() else {
+        let Some(running) = self.member_mut(i)?.running.take() else {
             return Ok(());
         };
         running.end(|node| node.kill()).await?;
-        let until = Instant::now() + NOTICED_WITHIN;
+        let until = Instant::now() + DETECTION_TIMEOUT;
         while self.is_up(i) && Instant::now() < until {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Whether any of the others takes this node for up.
+    /// Returns whether any running node considers node `i` up.
     fn is_up(&self, i: usize) -> bool {
-        let running = self.nodes.iter().filter_map(|place| place.running.as_ref());
+        let running = self.nodes.iter().filter_map(|entry| entry.running.as_ref());
         let mut views = running.map(|running| running.node.engine().view());
         let name = NodeName::from(self.nodes[i].name.as_str());
         views.any(|view| view.is_up(&name))
     }
 
-    /// Ends a node as SIGTERM would: it sends its clients elsewhere and finishes what it has begun.
+    /// Stops a node as SIGTERM would: it redirects its clients and completes in-flight requests.
     pub async fn stop(&mut self, node: impl Which) -> Result<()> {
         let i = self.number(node)?;
-        let Some(running) = self.place(i)?.running.take() else {
+        let Some(running) = self.member_mut(i)?.running.take() else {
             return Ok(());
         };
         let finish = |node: Node| async move {
             node.say_goodbye();
-            let _ = tokio::time::timeout(PATIENCE, node.finished()).await;
+            let _ = tokio::time::timeout(TIMEOUT, node.finished()).await;
             node.close().await
         };
         running.end(finish).await
     }
 
-    /// Starts a node again, under its name and at its address. [`settled`](TestCluster::settled) waits until it has
-    /// filled itself.
+    /// Restarts a node with the same name and address, killing it first if it is running. Call
+    /// [`settled`](TestCluster::settled) to wait until it has caught up.
     pub async fn restart(&mut self, node: impl Which) -> Result<()> {
         let i = self.number(node)?;
         self.kill(i).await?;
         self.run(i).await
     }
 
-    /// Until all that runs agrees on the ring, sees each other, and has what it should have.
+    /// Waits until all running nodes agree on the ring and on liveness, and all replicas have
+    /// caught up. Fails after 60 s.
     pub async fn settled(&self) -> Result<()> {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let Some(unsettled) = self.unsettled() else {
                 return Ok(());
@@ -272,69 +275,75 @@ impl TestCluster {
             if Instant::now() > until {
                 return Err(TestClusterError(format!("not settled: {unsettled}")));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     fn number(&self, node: impl Which) -> Result<usize> {
-        let names: Vec<&str> = self.nodes.iter().map(|place| place.name.as_str()).collect();
+        let names: Vec<&str> = self.nodes.iter().map(|entry| entry.name.as_str()).collect();
         let found = node.place(&names);
         found.ok_or_else(|| TestClusterError(format!("there is no such node among {names:?}")))
     }
 
-    fn place(&mut self, i: usize) -> Result<&mut Place> {
+    fn member_mut(&mut self, i: usize) -> Result<&mut TestNode> {
         let nodes = self.nodes.len();
-        let place = self.nodes.get_mut(i);
-        place.ok_or_else(|| TestClusterError(format!("there is no node {i} of {nodes}")))
+        let entry = self.nodes.get_mut(i);
+        entry.ok_or_else(|| TestClusterError(format!("there is no node {i} of {nodes}")))
     }
 
-    /// What keeps the cluster from rest.
+    /// Returns the reason why the cluster has not converged, or `None` if it has.
     fn unsettled(&self) -> Option<String> {
         let running = || {
             let all = self.nodes.iter();
-            all.filter_map(|place| Some((place, place.running.as_ref()?.node.engine())))
+            all.filter_map(|entry| Some((entry, entry.running.as_ref()?.node.engine())))
         };
         let mut first = None;
-        for (place, engine) in running() {
-            let (name, view) = (&place.name, engine.view());
+        for (entry, engine) in running() {
+            let (name, view) = (&entry.name, engine.view());
             let ring = view.ring();
             if *first.get_or_insert(view.id()) != view.id() {
-                return Some(format!("{name} has another ring"));
+                return Some(format!("{name} has a different ring"));
             }
             let is_member = |member: &NodeName| {
                 let member = ring.members.get(member);
                 member.is_some_and(|member| member.status == Status::Valid)
             };
-            if !self.nodes.iter().all(|place| is_member(&place.name)) {
-                return Some(format!("{name} does not have all as members"));
+            if !self.nodes.iter().all(|entry| is_member(&entry.name)) {
+                return Some(format!("{name} does not list all nodes as members"));
             }
             if !ring.moves.is_empty() || !ring.next.is_empty() || !ring.staged.is_empty() {
-                return Some(format!("copies move by the ring of {name}"));
+                return Some(format!(
+                    "the ring of {name} has pending handoffs or changes"
+                ));
             }
             for other in &self.nodes {
                 if view.is_up(&other.name) != other.running.is_some() {
-                    return Some(format!("{name} is wrong about {}", other.name));
+                    return Some(format!(
+                        "{name} has an outdated liveness state for {}",
+                        other.name
+                    ));
                 }
             }
             let report = engine.host().report();
-            let is_filling = |state| matches!(state, CopyState::CatchingUp | CopyState::Receiving);
-            if report.copies.iter().any(|copy| is_filling(copy.state)) {
-                return Some(format!("copies of {name} are filling"));
+            let is_catching_up =
+                |state| matches!(state, CopyState::CatchingUp | CopyState::Receiving);
+            if report.copies.iter().any(|copy| is_catching_up(copy.state)) {
+                return Some(format!("replicas on {name} are catching up"));
             }
             if report.transfers.iter().any(|transfer| {
-                let to = self.nodes.iter().find(|place| place.name == transfer.to);
-                !transfer.settled && to.is_some_and(|place| place.running.is_some())
+                let to = self.nodes.iter().find(|entry| entry.name == transfer.to);
+                !transfer.settled && to.is_some_and(|entry| entry.running.is_some())
             }) {
-                return Some(format!("{name} has transfers to do"));
+                return Some(format!("{name} has pending transfers"));
             }
         }
-        let moves = self.moves_groups();
-        moves.then(|| "replicas of strong keyspaces move".to_owned())
+        let moves = self.has_unsettled_groups();
+        moves.then(|| "Raft groups have not converged".to_owned())
     }
 
-    /// Whether a group of a strong keyspace has no leader, or lacks a replica that it could have.
-    fn moves_groups(&self) -> bool {
-        let running = self.nodes.iter().filter_map(|place| place.running.as_ref());
+    /// Returns whether a Raft group has no leader, or lacks a replica that it could have.
+    fn has_unsettled_groups(&self) -> bool {
+        let running = self.nodes.iter().filter_map(|entry| entry.running.as_ref());
         let listed = running.clone().map(|running| {
             let groups = seen_by_groups(&running.node.engine().view()).groups;
             groups.iter().filter(|group| !group.is_expected).count()
@@ -346,30 +355,31 @@ impl TestCluster {
         let voters: usize = figures.iter().map(|it| it.voters).sum();
         let leaders: usize = figures.iter().map(|it| it.leaders).sum();
         let wanted = leaders * REPLICAS.min(self.nodes.len());
-        // Figures are up to a quarter of a second old: only the ring knows of a group that has just begun.
+        // The statistics are up to 250 ms old, so only the ring lists a group that was just
+        // created.
         let is_whole = replicas >= wanted && Some(leaders) >= listed.max();
         let all_run = figures.len() == self.nodes.len();
         all_run && !is_whole || replicas > 0 && (leaders == 0 || voters < replicas)
     }
 
     async fn run(&mut self, i: usize) -> Result<()> {
-        let (secret, folder) = (self.secret.clone(), self.folder.path().to_owned());
+        let (secret, dir) = (self.secret.clone(), self.dir.path().to_owned());
         let (services, backend) = (self.services.clone(), self.backend);
-        let place = self.place(i)?;
-        let data_dir = folder.join(place.name.as_str());
+        let entry = self.member_mut(i)?;
+        let data_dir = dir.join(entry.name.as_str());
         let settings = Settings {
             client_secret: secret,
             services,
             backend,
-            ..Settings::in_memory(place.name.clone(), data_dir, place.address.clone())
+            ..Settings::in_memory(entry.name.clone(), data_dir, entry.address.clone())
         };
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(THREADS)
-            .thread_name(place.name.as_str())
+            .thread_name(entry.name.as_str())
             .enable_all()
             .build()
             .map_err(error)?;
-        let address = place.address.clone();
+        let address = entry.address.clone();
         let started = runtime.spawn(async move {
             let listener = TcpListener::bind(address).await.map_err(error)?;
             let started = Node::start(&settings, listener, Switches::default());
@@ -377,7 +387,7 @@ impl TestCluster {
         });
         let node = started.await.map_err(error)?;
         match node {
-            Ok(node) => place.running = Some(Running { node, runtime }),
+            Ok(node) => entry.running = Some(Running { node, runtime }),
             Err(error) => {
                 runtime.shutdown_background();
                 return Err(error);
@@ -386,27 +396,29 @@ impl TestCluster {
         Ok(())
     }
 
-    /// Asks the ring's machine of node `i`.
+    /// Sends an admin request to the ring state machine of node `i`.
     async fn admin(&self, i: usize, request: AdminRequest) -> Result<()> {
         let Some(running) = &self.nodes[i].running else {
-            return Err(TestClusterError(format!("node {i} does not run")));
+            return Err(TestClusterError(format!("node {i} is not running")));
         };
-        let (tell, told) = oneshot::channel::<std::result::Result<AdminReply, Refusal>>();
-        let done = Box::new(move |result| drop(tell.send(result)));
+        let (sender, receiver) = oneshot::channel::<std::result::Result<AdminReply, Refusal>>();
+        let done = Box::new(move |result| drop(sender.send(result)));
         running.node.engine().admin(request, done);
-        match tokio::time::timeout(PATIENCE, told).await {
+        match tokio::time::timeout(TIMEOUT, receiver).await {
             Ok(Ok(Ok(_))) => Ok(()),
             Ok(Ok(Err(refusal))) => Err(TestClusterError(refusal.message())),
-            Ok(Err(_)) | Err(_) => Err(TestClusterError("no answer about the ring".to_owned())),
+            Ok(Err(_)) | Err(_) => {
+                Err(TestClusterError("no reply to the admin request".to_owned()))
+            }
         }
     }
 }
 
 impl Running {
-    /// Ends it on its own runtime, and then that.
+    /// Shuts the node down on its own runtime, then shuts down the runtime.
     async fn end<F>(self, how: impl FnOnce(Node) -> F) -> Result<()>
     where
-        F: Future<Output: Send + 'static + Into<Ended>> + Send + 'static,
+        F: Future<Output: Send + 'static + Into<ShutdownResult>> + Send + 'static,
     {
         let ended = self.runtime.spawn(how(self.node)).await;
         self.runtime.shutdown_background();
@@ -414,21 +426,21 @@ impl Running {
     }
 }
 
-/// How the end of a node went.
-struct Ended(Result<()>);
+/// The result of shutting a node down.
+struct ShutdownResult(Result<()>);
 
-impl<E: std::fmt::Display> From<std::result::Result<(), E>> for Ended {
-    fn from(result: std::result::Result<(), E>) -> Ended {
-        Ended(result.map_err(error))
+impl<E: std::fmt::Display> From<std::result::Result<(), E>> for ShutdownResult {
+    fn from(result: std::result::Result<(), E>) -> ShutdownResult {
+        ShutdownResult(result.map_err(error))
     }
 }
 
 impl Drop for TestCluster {
     fn drop(&mut self) {
         std::thread::scope(|scope| {
-            for place in &mut self.nodes {
-                if let Some(Running { node, runtime }) = place.running.take() {
-                    // A runtime may be waited for only where none runs.
+            for entry in &mut self.nodes {
+                if let Some(Running { node, runtime }) = entry.running.take() {
+                    // `block_on` panics on a thread that is already inside a runtime.
                     scope.spawn(move || runtime.block_on(node.kill()));
                 }
             }
@@ -444,9 +456,9 @@ impl std::fmt::Debug for TestCluster {
     }
 }
 
-/// An address whose port is free for TCP and for UDP.
+/// Returns an address whose port is free for both TCP and UDP.
 fn free_address() -> Result<String> {
-    for _ in 0..PORTS_TRIED {
+    for _ in 0..MAX_PORT_ATTEMPTS {
         let tcp = std::net::TcpListener::bind("127.0.0.1:0").map_err(error)?;
         let address = tcp.local_addr().map_err(error)?;
         if UdpSocket::bind(address).is_ok() {

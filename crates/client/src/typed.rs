@@ -1,7 +1,7 @@
-//! Encodes values of Rust types.
+//! Stores values of Rust types.
 //!
-//! MessagePack with named fields: a field that was added with `#[serde(default)]` reads what was written before it was
-//! there.
+//! Values are encoded as MessagePack with named fields, so a type that gains a field with
+//! `#[serde(default)]` can still read older values.
 
 use std::marker::PhantomData;
 
@@ -15,7 +15,7 @@ use crate::error::Error;
 /// The MessagePack marker of an unsigned integer in the following byte.
 const UINT8_MARKER: u8 = 0xcc;
 
-/// A [`Client`] whose values are of type `V`. Made by [`Client::typed`].
+/// A [`Client`] whose values are of type `V`. Created by [`Client::typed`].
 ///
 /// Values are MessagePack. [`Strong`](crate::Strong) and Redis clients store numbers and strings as
 /// text, so use one kind of handle for a key. Reading text here fails with [`Error::Value`], except
@@ -42,7 +42,7 @@ impl<V> Clone for Typed<V> {
 }
 
 impl<V: Serialize + DeserializeOwned> Typed<V> {
-    /// As [`Client::put`].
+    /// Like [`Client::put`].
     pub async fn put(&self, key: impl AsRef<[u8]>, value: &V) -> Result<(), Error> {
         let mut bytes = encode(value)?;
         // The numbers 48 to 57 encode as one ASCII digit, which text readers would take for 0 to 9.
@@ -52,19 +52,19 @@ impl<V: Serialize + DeserializeOwned> Typed<V> {
         self.client.put(key, bytes).await
     }
 
-    /// As [`Client::get`]; bytes that are no `V` are an [`Error::Value`].
+    /// Like [`Client::get`]. Fails with [`Error::Value`] if the stored bytes are not a `V`.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<V>, Error> {
         let got = self.client.get(key).await?;
         got.map(|bytes| decode(&bytes)).transpose()
     }
 
-    /// As [`Client::delete`].
+    /// Like [`Client::delete`].
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<(), Error> {
         self.client.delete(key).await
     }
 }
 
-/// The bytes of a value, for the calls that take options.
+/// Encodes a value, for use with calls that take options, such as [`Client::put_with`].
 pub fn encode<V: Serialize>(value: &V) -> Result<Bytes, Error> {
     let bytes = rmp_serde::to_vec_named(value).map_err(|error| Error::Value(error.to_string()))?;
     Ok(bytes.into())

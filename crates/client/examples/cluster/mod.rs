@@ -1,8 +1,9 @@
-//! A client for the examples: of the cluster named by the arguments, or of one that is started here.
+//! Connects the examples to the cluster given on the command line, or to a new in-process one.
 
 use rkv_client::{Builder, Client, TestCluster};
 
-/// Keep the cluster as long as the client is used. `RKV_SECRET` is the nodes' `cluster.client_secret`.
+/// Returns a client builder and, if no seeds were given, the test cluster, which must outlive the
+/// client. `RKV_SECRET` supplies the nodes' `cluster.client_secret`.
 pub(crate) async fn builder() -> anyhow::Result<(Option<TestCluster>, Builder)> {
     let mut seeds: Vec<String> = std::env::args().skip(1).collect();
     let mut cluster = None;

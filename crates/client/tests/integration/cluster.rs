@@ -1,4 +1,4 @@
-//! A client and a real cluster whose nodes come and go.
+//! Tests the client against a real cluster whose nodes fail and restart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,19 +9,19 @@ use rkv_client::{Client, Error, ResultWord, TestCluster, WriteOptions};
 use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Waits until `holds`, looking again and again.
+/// Polls until `holds` returns true. Panics on timeout.
 async fn until(what: &str, holds: impl Fn() -> bool) {
-    let waited = timeout(PATIENCE, async {
+    let waited = timeout(TIMEOUT, async {
         while !holds() {
             sleep(Duration::from_millis(5)).await;
         }
     });
-    assert!(waited.await.is_ok(), "in vain: {what}");
+    assert!(waited.await.is_ok(), "timed out waiting until {what}");
 }
 
-/// Writes new keys one after the other, and reads each back, until told to stop.
+/// Writes new keys in sequence and reads each back, until `stop` is set.
 struct Worker {
     client: Client,
     number: usize,
@@ -29,16 +29,16 @@ struct Worker {
     done: Arc<AtomicU64>,
 }
 
-/// What one worker knows at its end.
+/// The writes of one worker, by outcome.
 #[derive(Default)]
-struct Known {
+struct Writes {
     acknowledged: BTreeMap<String, String>,
     unknown: usize,
 }
 
 impl Worker {
-    async fn run(self) -> Known {
-        let mut known = Known::default();
+    async fn run(self) -> Writes {
+        let mut writes = Writes::default();
         for round in 0.. {
             if self.stop.load(Ordering::Relaxed) {
                 break;
@@ -49,20 +49,19 @@ impl Worker {
                 Ok(()) => {
                     let got = self.client.get(&key).await;
                     assert_eq!(got.unwrap().as_deref(), Some(value.as_bytes()), "{key}");
-                    known.acknowledged.insert(key, value);
+                    writes.acknowledged.insert(key, value);
                     self.done.fetch_add(1, Ordering::Relaxed);
                 }
-                Err(error) if error.was_maybe_applied() => known.unknown += 1,
+                Err(error) if error.was_maybe_applied() => writes.unknown += 1,
                 Err(error) => panic!("{key}: {error:?}"),
             }
         }
-        known
+        writes
     }
 }
 
-/// Lost without it: the death of a node is its clients' business, or costs a write that was acknowledged.
 #[tokio::test]
-async fn nodes_die_and_come_back_and_the_client_needs_no_help() {
+async fn client_fails_over_without_losing_acknowledged_writes() {
     const WORKERS: usize = 8;
     let mut cluster = TestCluster::start(3).await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -84,7 +83,7 @@ async fn nodes_die_and_come_back_and_the_client_needs_no_help() {
     let more = async || {
         let before = done.load(Ordering::Relaxed);
         let enough = || done.load(Ordering::Relaxed) >= before + 200;
-        until("writes go on", enough).await;
+        until("more writes succeed", enough).await;
     };
     more().await;
     for node in 0..3 {
@@ -100,22 +99,21 @@ async fn nodes_die_and_come_back_and_the_client_needs_no_help() {
     stop.store(true, Ordering::Relaxed);
     let mut unknown = 0;
     for worker in workers {
-        let known = worker.await.unwrap();
-        unknown += known.unknown;
-        for (key, value) in known.acknowledged {
+        let writes = worker.await.unwrap();
+        unknown += writes.unknown;
+        for (key, value) in writes.acknowledged {
             let got = client.get(&key).await.unwrap();
             assert_eq!(got.as_deref(), Some(value.as_bytes()), "{key}");
         }
     }
-    // Only what was under way on a node when it died can be unknown: at most one write a worker.
+    // Only writes in flight on a failing node can be unknown: at most one per worker and failure.
     assert!(unknown <= 3 * WORKERS, "{unknown} unknown writes");
 }
 
-/// Lost without it: the calls of the documents, each with what it tells.
 #[tokio::test]
-async fn everything_that_can_be_asked_for() {
+async fn documented_operations_return_expected_results() {
     let mut cluster = TestCluster::start(3).await.unwrap();
-    // Named like a member: that must change nothing.
+    // Sharing a member's name must have no effect.
     let client = Client::builder()
         .seeds(cluster.seeds())
         .name("node2")
@@ -157,7 +155,7 @@ async fn everything_that_can_be_asked_for() {
     let soon = WriteOptions::default().ttl(Duration::from_millis(1));
     client.put_with("brief", "v", &soon).await.unwrap();
     let gone = async || client.get("brief").await.unwrap().is_none();
-    let ended = timeout(PATIENCE, async { while !gone().await {} });
+    let ended = timeout(TIMEOUT, async { while !gone().await {} });
     ended.await.unwrap();
 
     let numbers = client.typed::<Vec<u32>>();
@@ -184,7 +182,7 @@ async fn everything_that_can_be_asked_for() {
 
     cluster.kill(2).await.unwrap();
     let error = client.put_quorum("k", "w", 3, 3, second).await.unwrap_err();
-    // Missed already, it is named and nobody is asked; otherwise all are.
+    // If the node is already detected as down, only it is listed. Otherwise all three are.
     assert!(matches!(error.replicas().len(), 1 | 3), "{error:?}");
     assert!(
         error
@@ -196,9 +194,8 @@ async fn everything_that_can_be_asked_for() {
     client.put_quorum("k", "x", 3, 2, second).await.unwrap();
 }
 
-/// Lost without it: whoever gives a client a Redis port hears that nobody answers, and not where or why.
 #[tokio::test]
-async fn a_seed_that_is_no_peer_address_is_named() {
+async fn error_names_a_seed_that_is_not_a_peer_address() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let seed = listener.local_addr().unwrap().to_string();
     let refusal = async || {
@@ -219,9 +216,9 @@ async fn a_seed_that_is_no_peer_address_is_named() {
     redis.abort();
 }
 
-/// Lost without it: a second copy of a client's secret opens the cluster, or a dead seed closes it.
+/// Also verifies that an unreachable seed does not prevent connecting through another.
 #[tokio::test]
-async fn only_who_holds_the_secret_is_let_in() {
+async fn connecting_requires_the_client_secret() {
     let cluster = TestCluster::start_with_secret(1, "open sesame")
         .await
         .unwrap();
@@ -247,14 +244,14 @@ async fn only_who_holds_the_secret_is_let_in() {
         .await
         .unwrap();
     client.put("k", "v").await.unwrap();
-    let nobody = Client::builder()
+    let failure = Client::builder()
         .seeds([dead.clone()])
         .timeout(Duration::from_millis(300))
         .build()
         .await
         .unwrap_err();
     assert!(
-        nobody.is_retryable() && nobody.to_string().contains(&dead),
-        "{nobody}"
+        failure.is_retryable() && failure.to_string().contains(&dead),
+        "{failure}"
     );
 }

@@ -1,4 +1,4 @@
-//! Strongly consistent values, on three nodes that die and come back.
+//! Tests strong keyspaces on clusters whose nodes fail and restart.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use rkv_client::{Error, Policy, TestCluster, WriteOptions};
 
-/// Lost without it: an increment is lost or counted twice while others count, or while a node dies.
 #[tokio::test]
-async fn what_many_change_at_once_loses_nothing() {
+async fn concurrent_increments_apply_exactly_once_across_restarts() {
     const TASKS: i64 = 32;
     let mut cluster = TestCluster::start(3).await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -33,9 +32,8 @@ async fn what_many_change_at_once_loses_nothing() {
     }
 }
 
-/// Lost without it: a call does something else than its name says, or what it refuses is not told.
 #[tokio::test]
-async fn values_of_any_type() {
+async fn strong_operations_support_any_value_type() {
     let cluster = TestCluster::start(1).await.unwrap();
     let client = cluster.client().await.unwrap();
     let names = client.strong::<String>("strong");
@@ -73,9 +71,8 @@ async fn values_of_any_type() {
     assert_eq!(reason(too_long.unwrap_err()), "bad_key");
 }
 
-/// Lost without it: a keyspace with many keys stays on three nodes, or its callers notice that it is split and merged again.
 #[tokio::test]
-async fn a_keyspace_splits_and_merges_by_itself() {
+async fn keyspace_splits_and_merges_without_stalling_requests() {
     let cluster = TestCluster::start(3).await.unwrap();
     let client = cluster.client().await.unwrap();
     let policy = || Policy::default().shards(1..=16).keys_per_shard(100);
@@ -89,7 +86,7 @@ async fn a_keyspace_splits_and_merges_by_itself() {
     for key in 1..=200 {
         let begin = Instant::now();
         kv.put(key.to_string(), &key).await.unwrap();
-        // The first request begins the keyspace.
+        // The first request waits for the keyspace to start.
         if key > 1 {
             slowest = slowest.max(begin.elapsed());
         }
@@ -122,9 +119,8 @@ async fn a_keyspace_splits_and_merges_by_itself() {
     assert!(slowest < Duration::from_secs(1), "{slowest:?}");
 }
 
-/// Lost without it: who asks as of any other keyspace is told that `strong` is not there, or reads something else than Redis clients.
 #[tokio::test]
-async fn strong_values_are_asked_for_as_any_others() {
+async fn plain_client_operations_work_on_strong_keyspaces() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let client = cluster.client().await.unwrap();
     let plain = client.keyspace("strong");
@@ -149,7 +145,7 @@ async fn strong_values_are_asked_for_as_any_others() {
     assert_eq!(numbers.get("k").await, Ok(None));
     numbers.put("k", &8).await.unwrap();
 
-    // Without a majority only those are answered who do not mind an old answer.
+    // Without a majority, only stale reads succeed.
     cluster.settled().await.unwrap();
     while numbers.stale().get("k").await != Ok(Some(8)) {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -157,18 +153,17 @@ async fn strong_values_are_asked_for_as_any_others() {
     cluster.kill(0).await.unwrap();
     cluster.kill(1).await.unwrap();
     let short = numbers.within(Duration::from_millis(500));
-    let nobody = short.get("k").await;
+    let failure = short.get("k").await;
     assert!(
-        matches!(nobody, Err(Error::NoLeader | Error::Timeout(_))),
-        "{nobody:?}"
+        matches!(failure, Err(Error::NoLeader | Error::Timeout(_))),
+        "{failure:?}"
     );
     let old = numbers.stale().get("k").await;
     assert!(matches!(old, Ok(None | Some(8))), "{old:?}");
 }
 
-/// Lost without it: a keyspace whose owner wants no old answers gives them, or is silent.
 #[tokio::test]
-async fn stale_reads_can_be_switched_off() {
+async fn stale_reads_can_be_disabled() {
     let cluster = TestCluster::start(1).await.unwrap();
     let client = cluster.client().await.unwrap();
     let policy = Policy::default().stale_reads(false);

@@ -1,4 +1,4 @@
-//! Tests of the client's promises against a server that misbehaves.
+//! Tests the client's guarantees against a misbehaving server, and the reverse.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -15,7 +15,7 @@ use rkv_wire::{FaultSwitch, Handler, Peer};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn transport(name: &str, role: Role, address: &str) -> TcpTransport {
     TcpTransport::new(TcpConfig {
@@ -35,12 +35,12 @@ fn transport(name: &str, role: Role, address: &str) -> TcpTransport {
     })
 }
 
-/// A node that tells a ring of itself alone, and answers nothing else.
+/// A node that serves a single-node ring and ignores all other requests.
 struct Silent {
     address: String,
     transport: OnceLock<Arc<TcpTransport>>,
     puts: AtomicUsize,
-    /// Whether a put ends its connections.
+    /// Whether a put makes the node close its connections.
     hangs_up: bool,
 }
 
@@ -121,9 +121,8 @@ async fn client_of(node: &Silent, timeout_ms: u64) -> Client {
     builder.build().await.unwrap()
 }
 
-/// Lost without it: a write that may have been applied is sent again, and undoes what came between.
 #[tokio::test]
-async fn an_unknown_write_is_not_sent_again() {
+async fn write_with_unknown_outcome_is_not_resent() {
     for hangs_up in [true, false] {
         let node = Silent::start(hangs_up).await;
         let client = client_of(&node, 1500).await;
@@ -146,7 +145,7 @@ async fn an_unknown_write_is_not_sent_again() {
         .unwrap();
     let brief = Duration::from_millis(100);
     client.put_quorum("k", "v", 1, 1, brief).await.unwrap_err();
-    assert_eq!(node.puts(), 1, "its time is over after one");
+    assert_eq!(node.puts(), 1, "the first attempt uses up the timeout");
 }
 
 struct Recorder(UnboundedSender<Option<Envelope>>);
@@ -161,9 +160,9 @@ impl Handler for Recorder {
     }
 }
 
-/// Lost without it: a client writes past every quorum, or takes a member's place by calling itself like it.
+/// Verifies that a client can neither bypass quorums nor impersonate a member.
 #[tokio::test]
-async fn a_client_that_speaks_as_a_node_is_cut_off() {
+async fn client_that_sends_node_messages_is_disconnected() {
     let cluster = TestCluster::start(2).await.unwrap();
     let client = cluster.client().await.unwrap();
     client.put("k", "v").await.unwrap();
@@ -171,10 +170,10 @@ async fn a_client_that_speaks_as_a_node_is_cut_off() {
         name: "node1".into(),
         address: cluster.seeds()[0].clone(),
     };
-    // It bears a member's name, and an address that leads nowhere.
+    // Uses a member's name and an unreachable address.
     let impostor = transport("node2", Role::Client, "127.0.0.1:1");
-    let (tell, mut told) = unbounded_channel();
-    impostor.start(None, Arc::new(Recorder(tell)));
+    let (sender, mut receiver) = unbounded_channel();
+    impostor.start(None, Arc::new(Recorder(sender)));
     let ask = |message| {
         impostor.send(
             &node1,
@@ -191,7 +190,9 @@ async fn a_client_that_speaks_as_a_node_is_cut_off() {
         request: Request::Ring,
         body: Bytes::new(),
     });
-    let answer = tokio::time::timeout(PATIENCE, told.recv()).await.unwrap();
+    let answer = tokio::time::timeout(TIMEOUT, receiver.recv())
+        .await
+        .unwrap();
     let table = match answer.unwrap().map(|envelope| envelope.message) {
         Some(Message::Reply { reply, .. }) => match *reply {
             Reply::Ring(table) => table,
@@ -211,12 +212,14 @@ async fn a_client_that_speaks_as_a_node_is_cut_off() {
         },
         body: Bytes::new(),
     });
-    let cut = tokio::time::timeout(PATIENCE, told.recv()).await.unwrap();
-    assert_eq!(cut, Some(None), "no answer but the end of the connection");
-    // node1 still reaches the real node2: both places must store this.
+    let cut = tokio::time::timeout(TIMEOUT, receiver.recv())
+        .await
+        .unwrap();
+    assert_eq!(cut, Some(None), "the connection must close without a reply");
+    // node1 must still reach the real node2, because w=3 needs both nodes.
     for number in 0..20 {
         let key = format!("after:{number}");
-        let put = client.put_quorum(key, "v", 3, 3, PATIENCE).await.unwrap();
+        let put = client.put_quorum(key, "v", 3, 3, TIMEOUT).await.unwrap();
         assert!(
             put.result
                 .iter()
