@@ -1,8 +1,8 @@
-//! Compares the Redis listener with a server that stores nothing: `cargo bench -p rkv-node --bench front_door`
+//! Compares the Redis listener with a no-op server: `cargo bench -p rkv-node --bench front_door`
 //!
-//! That server answers SET with OK and GET with 100 bytes, on the same runtime with the same parser, replies and allocator,
-//! and knows no key. It and a node in memory are asked in turns by the loops of `rkv bench`; the result is the node's share
-//! of the other's throughput.
+//! The baseline server stores nothing. It replies to SET with OK and to GET with 100 bytes, using
+//! the same runtime, parser, reply encoder and allocator. `rkv bench` alternates between it and an
+//! in-memory node, and reports the node's throughput as a fraction of the baseline's.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -19,34 +19,35 @@ use tokio::net::{TcpListener, TcpStream};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Rounds of each side.
+/// Rounds per server.
 const ROUNDS: u32 = 5;
-/// Of all rounds together.
+/// Total measured time of all rounds.
 const RECORDED: Duration = Duration::from_secs(10);
 const VALUE: [u8; 100] = [b'x'; 100];
 
 fn main() {
-    let yardstick = start_yardstick();
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut node = Node::start(folder.path());
+    let baseline = start_baseline();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut node = Node::start(dir.path());
     for pipeline in [1, 16] {
         let plan = Plan {
             driver: Driver::Redis,
             targets: vec![node.redis.to_string()],
-            against: Some(yardstick.to_string()),
+            against: Some(baseline.to_string()),
             rounds: ROUNDS,
             workers: 50,
             extent: Extent::Duration(RECORDED),
             warmup: Duration::from_millis(500),
             mix: "put:1,get:1".parse().expect("a mix"),
             pipeline,
-            test_dir: folder.path().join("results"),
+            test_dir: dir.path().join("results"),
             ..Plan::default()
         };
-        let finished = rkv_bench::run(&plan).expect("both sides answer");
+        let finished = rkv_bench::run(&plan).expect("both servers reply");
         for (operation, ratio) in finished.summary.ratios.unwrap_or_default() {
             println!(
-                "{operation}, {pipeline} together: {:.2} of the yardstick ({:.2} to {:.2} in {ROUNDS} rounds)",
+                "{operation}, pipeline {pipeline}: {:.2} of the baseline ({:.2} to {:.2} in \
+                 {ROUNDS} rounds)",
                 ratio.median, ratio.lowest, ratio.highest
             );
         }
@@ -54,20 +55,20 @@ fn main() {
     node.stop();
 }
 
-/// A node of the program, on ports of its own.
+/// An `rkv` process on free ports.
 struct Node {
     process: Child,
     redis: SocketAddr,
 }
 
 impl Node {
-    fn start(folder: &Path) -> Node {
+    fn start(dir: &Path) -> Node {
         let [redis, peer, http] = [free_port(), free_port(), free_port()];
         let settings = [
             format!("listen.redis={redis}"),
             format!("listen.peer={peer}"),
             format!("listen.http={http}"),
-            format!("node.data_dir={}", folder.join("data").display()),
+            format!("node.data_dir={}", dir.join("data").display()),
             "storage.backend=memory".to_owned(),
             "default.n=1".to_owned(),
             "log.level=error".to_owned(),
@@ -89,7 +90,7 @@ impl Node {
     }
 
     fn stop(&mut self) {
-        // Nothing of it is to be kept.
+        // The data is disposable, so no graceful stop is needed.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -106,8 +107,8 @@ fn free_port() -> SocketAddr {
     listener.local_addr().expect("its address")
 }
 
-fn start_yardstick() -> SocketAddr {
-    let (tell, told) = std::sync::mpsc::channel();
+fn start_baseline() -> SocketAddr {
+    let (sender, receiver) = std::sync::mpsc::channel();
     thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
@@ -116,16 +117,16 @@ fn start_yardstick() -> SocketAddr {
         runtime.block_on(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
             let address = listener.local_addr().expect("its address");
-            tell.send(address).expect("somebody waits");
+            sender.send(address).expect("the receiver is waiting");
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(answer(stream));
             }
         });
     });
-    told.recv().expect("the yardstick listens")
+    receiver.recv().expect("the baseline server listens")
 }
 
-/// Answers one connection until it ends.
+/// Serves one connection until it closes.
 async fn answer(mut stream: TcpStream) -> std::io::Result<()> {
     stream.set_nodelay(true)?;
     let mut parser = RequestParser::new(Limits::default());

@@ -1,4 +1,4 @@
-//! A store that refuses commands before they are logged, and can be read without its leader.
+//! A store that validates commands before they are logged, and serves stale reads without a leader.
 //!
 //!     cargo run -p rkv-node --example checked
 
@@ -26,7 +26,7 @@ impl Machine for Store {
     fn check(&self, command: &Command) -> Result<(), String> {
         match command {
             Command::Put(..) => Ok(()),
-            Command::Clear => Err("nothing is ever cleared here".into()),
+            Command::Clear => Err("clearing is not allowed".into()),
         }
     }
 
@@ -55,17 +55,17 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let refused = store.write(Command::Clear).await;
     assert_eq!(
         refused,
-        Err(Error::Refused("nothing is ever cleared here".into()))
+        Err(Error::Refused("clearing is not allowed".into()))
     );
 
-    // Two of three are gone: nobody can lead, and what the third one has can still be read.
+    // With two of three nodes down no leader can be elected, but stale reads still work.
     cluster.settled().await?;
     for _ in 0..2 {
         let leader = store.leader().await?;
         cluster.kill(&leader).await?;
     }
-    let near = store.stale().read("key".into()).await?;
-    assert_eq!(near.as_deref(), Some("value"));
-    println!("without a leader, key is {near:?}");
+    let stale = store.stale().read("key".into()).await?;
+    assert_eq!(stale.as_deref(), Some("value"));
+    println!("without a leader, key is {stale:?}");
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! A store that is the same on three nodes. Its leader dies, and the next one knows all that was acknowledged.
+//! A store replicated on three nodes. When its leader fails, the next leader has every acknowledged
+//! write.
 //!
 //!     cargo run -p rkv-node --example leader
 
@@ -35,15 +36,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let store = cluster.client().await?.machine::<Store>("store");
     store.write(Put("foo".into(), "bar".into())).await?;
     assert_eq!(store.read("baz".into()).await?, None);
-    // A new state has its three replicas a moment after the first command.
+    // A new state machine gets its three replicas shortly after the first command.
     cluster.settled().await?;
 
     let leader = store.leader().await?;
     cluster.kill(&leader).await?;
-    // The handle finds the next one by itself.
+    // The handle finds the new leader automatically.
     assert_eq!(store.read("foo".into()).await?.as_deref(), Some("bar"));
     let next = store.leader().await?;
     assert_ne!(next, leader);
-    println!("{leader} led, then {next}");
+    println!("leadership moved from {leader} to {next}");
     Ok(())
 }

@@ -1,9 +1,11 @@
-//! A rate limiter on the ring: a program of one's own that is a node, with all of `rkv`'s commands.
+//! A rate limiter as a merging state machine. The program is a full node with all `rkv`
+//! subcommands.
 //!
 //!     cargo run -p rkv-node --example limiter -- start
 //!
-//! Callers ask `client.machines::<Limiter>("limiter").at("ada").write((100, 60_000))`: may `ada` call once more, at most 100 times
-//! a minute? Whichever owner of the key is asked counts for itself, and the sum is what counts.
+//! `client.machines::<Limiter>("limiter").at("ada").write((100, 60_000))` checks whether `ada` may
+//! make another call, with a limit of 100 per minute. Each owner of the key counts the calls that
+//! it admits, and the limit applies to the sum.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -14,14 +16,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Limiter {
     began_ms: u64,
-    /// How many calls each node has let through since.
+    /// The number of calls that each node has admitted in the current window.
     calls: BTreeMap<String, u64>,
 }
 
 impl Machine for Limiter {
-    /// How many calls in how many milliseconds.
+    /// The call limit and the window length in milliseconds.
     type Command = (u64, u64);
-    /// How many are left after this one; `None`: it is refused.
+    /// The number of calls that remain in the window, or `None` if this call is rejected.
     type Reply = Option<u64>;
     type Query = ();
     type Answer = u64;

@@ -1,4 +1,4 @@
-//! A replicated list that gets a third node, loses its leader, and is led by a node of one's choice.
+//! A replicated list that gains a third node, transfers leadership to it, and survives its failure.
 //!
 //!     cargo run -p rkv-node --example members
 
@@ -10,7 +10,7 @@ struct Words(Vec<String>);
 
 impl Machine for Words {
     type Command = String;
-    /// How many there are.
+    /// The new length of the list.
     type Reply = usize;
     type Query = ();
     type Answer = Vec<String>;
@@ -32,20 +32,20 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let words = cluster.client().await?.machine::<Words>("words");
     assert_eq!(words.write("hello".into()).await?, 1);
 
-    // The third one gets a replica, and votes once it has all of the state.
+    // The third node gets a replica, which becomes a voter once it has caught up.
     let third = cluster.add().await?;
     assert_eq!(words.write("again".into()).await?, 2);
 
-    // Before maintenance somebody else leads. Calls go on, whichever node they reach.
+    // Transfer leadership, as before maintenance. Calls keep working through any node.
     let first = words.leader().await?;
-    let heir = words.hand_over(Some(&third)).await?;
-    assert_eq!(heir, third);
+    let new_leader = words.hand_over(Some(&third)).await?;
+    assert_eq!(new_leader, third);
 
-    // Of three any one may die.
+    // Three replicas tolerate one failure.
     cluster.kill(&third).await?;
     assert_eq!(words.read(()).await?, ["hello", "again"]);
     let last = words.leader().await?;
     assert_ne!(last, third);
-    println!("{first} led, then {third}, then {last}");
+    println!("leadership moved from {first} to {third} to {last}");
     Ok(())
 }

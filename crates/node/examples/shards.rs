@@ -1,4 +1,4 @@
-//! Many keys, each with a value of one's own type, in shards that split and merge by themselves.
+//! A per-key state machine whose shards split and merge automatically.
 //!
 //!     cargo run -p rkv-node --example shards
 
@@ -65,14 +65,15 @@ async fn main() -> Result<()> {
         kv.at(i.to_string()).write(Change::Unset).await?;
     }
     until(&kv, |shards| shards == 1).await?;
-    println!("and in one again when they are gone");
+    println!("merged into one shard after deleting 200 of them");
     assert_eq!(value.read(()).await?.as_deref(), Some("bar"));
     Ok(())
 }
 
-/// Waits until there are as many shards. One that was split rests for ten seconds before it is merged.
+/// Waits until the shard count satisfies `is_enough`, and returns it. A shard is not merged within
+/// ten seconds of a split.
 async fn until(kv: &Machines<Value>, is_enough: fn(usize) -> bool) -> Result<usize> {
-    let look = async {
+    let poll = async {
         loop {
             let shards = kv.shards().await?.len();
             if is_enough(shards) {
@@ -81,5 +82,5 @@ async fn until(kv: &Machines<Value>, is_enough: fn(usize) -> bool) -> Result<usi
             sleep(Duration::from_millis(100)).await;
         }
     };
-    timeout(Duration::from_secs(120), look).await?
+    timeout(Duration::from_secs(120), poll).await?
 }

@@ -1,9 +1,9 @@
-//! A replicated state machine: one store for all, which outlives the death of any one of three nodes.
+//! A replicated state machine: a single store that survives the failure of any one of three nodes.
 //!
 //!     cargo run -p rkv-node --example store -- start
 //!
-//! Callers ask `client.machine::<Store>("store").write(Put("foo".into(), "bar".into()))`, and read with
-//! `.read("foo".into())` what was acknowledged before, whichever node they ask.
+//! Write with `client.machine::<Store>("store").write(Put("foo".into(), "bar".into()))`.
+//! `.read("foo".into())` sees every acknowledged write, through any node.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -19,14 +19,14 @@ pub(crate) struct Put(String, String);
 
 impl Machine for Store {
     type Command = Put;
-    /// What was there before.
+    /// The previous value.
     type Reply = Option<String>;
     type Query = String;
     type Answer = Option<String>;
 
     fn apply(&mut self, cx: &mut Cx<'_>, Put(key, value): Put) -> Option<String> {
-        let told = format!("{key} is {value}");
-        cx.on_leader(async move { println!("{told}") });
+        let message = format!("{key} is {value}");
+        cx.on_leader(async move { println!("{message}") });
         self.0.insert(key, value)
     }
 
@@ -36,7 +36,9 @@ impl Machine for Store {
 
     fn check(&self, Put(key, _): &Put) -> Result<(), String> {
         let is_named = !key.is_empty();
-        is_named.then_some(()).ok_or("a key has a name".into())
+        is_named
+            .then_some(())
+            .ok_or("the key must not be empty".into())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Keeps the failures of user-defined services from ending the node.
+//! Prevents failures in user-defined services from crashing the node.
 //!
 //! A panic in the middle of a vnode's step ends the process, because the framework's own state
 //! may be half updated. User code only returns decisions and changes none of that state, so its
@@ -72,7 +72,7 @@ struct Defaults;
 
 impl Vnode for Defaults {
     fn handle_command(&mut self, _: &Context<'_>, _: Command, _: Bytes) -> Decision {
-        reject("the service takes no commands".to_owned())
+        reject("the service accepts no commands".to_owned())
     }
 
     fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged {

@@ -1,7 +1,8 @@
-//! The program `rkv`, and programs of one's own that are nodes.
+//! The `rkv` binary, and a library for building custom node programs.
 //!
-//! Such a program has all of `rkv`'s commands, flags and configuration, and services of its own on the ring beside the key-value
-//! store. `rkv_client::Client::service` calls them. `crates/vnode/README.md` says how to write one.
+//! A custom program has all subcommands, flags and configuration of `rkv`, and runs user-defined
+//! state machines and services next to the key-value store. Clients call them through
+//! `rkv_client::Client`. `crates/vnode/README.md` explains how to write one.
 //!
 //! ```no_run
 //! # fn start(limiter: impl rkv_node::Service + 'static) -> std::process::ExitCode {
@@ -9,24 +10,24 @@
 //! # }
 //! ```
 //!
-//! ## Inside
+//! ## Internals
 //!
 //! This crate assembles a node from `rkv-server`, `rkv-redis` and `rkv-http`, and runs the command
-//! line of `rkv-cli`. In reading order:
+//! line of `rkv-cli`. A panic in user code must not crash the node. Modules in reading order:
 //!
 //! - `start`: starts and stops the node and its listeners; `log`, `signals` and `tls` support it
-//! - `led`, `machine`: host user-defined state machines, with Raft and with merging; `codec`
-//!   encodes their types
+//! - `raft_machine`, `merging_machine`: host user-defined state machines; `codec` encodes their
+//!   types
 //! - `isolated`: contains the panics of user-defined services
 
 mod codec;
 mod isolated;
-mod led;
 mod log;
-mod machine;
 #[cfg(test)]
 #[path = "../../tls/tests/made/mod.rs"]
 mod made;
+mod merging_machine;
+mod raft_machine;
 mod signals;
 mod start;
 mod tls;
@@ -53,12 +54,12 @@ pub use rkv_storage::{Space, StoreKey};
 pub use rkv_vnode::{Context, Decision, Merged, Nature, Service, Vnode};
 
 use isolated::Isolated;
-use machine::Hosted;
+use merging_machine::MergingMachine;
 
-/// A program that is a node.
+/// A builder for a custom node program.
 ///
-/// This one is tried in a test's process. With [`main`](Node::main) in place of [`test_cluster`](Node::test_cluster) it is a program like
-/// `rkv`.
+/// This example runs in an in-process test cluster. Call [`main`](Node::main) instead of
+/// [`test_cluster`](Node::test_cluster) to get a standalone program like `rkv`.
 ///
 #[doc = concat!("```\n", include_str!("../examples/checked.rs"), "```")]
 #[derive(Debug, Default)]
@@ -67,48 +68,60 @@ pub struct Node {
 }
 
 impl Node {
-    /// Runs this service on the ring too. Its number, from 7 on, and its name are the same in all programs of the cluster. A member
-    /// whose program lacks it gets no copies of its data. A panic in [`Vnode::handle_command`] fails that command only.
+    /// Registers a vnode service.
+    ///
+    /// Its ID, which must be 7 or higher, and its name must be the same in all programs of the
+    /// cluster. A member whose program lacks the service gets no replicas of its data. A panic in
+    /// [`Vnode::handle_command`] fails only that command.
     pub fn service(mut self, service: impl Service) -> Node {
         self.services.on_ring.push(Arc::new(Isolated(service)));
         self
     }
 
-    /// Runs a machine of this name: one state for all, in memory, with a leader. Any minority of its nodes may die. A member whose
-    /// program lacks it gets no copy of it; `rkv cluster plan` names such members.
+    /// Registers a single-instance state machine, kept in memory and replicated with Raft.
+    ///
+    /// It tolerates the failure of any minority of its replicas. A member whose program lacks it
+    /// gets no replica; `rkv cluster plan` lists such members.
     ///
     #[doc = concat!("```\n", include_str!("../examples/leader.rs"), "```")]
     pub fn machine<M: Machine>(self, name: &'static str) -> Node {
-        self.led::<M>(name, None)
+        self.add_raft_machine::<M>(name, None)
     }
 
-    /// Runs a machine of this name, one for each key, with a leader: what must be decided where the value is. States lie in the store, so
-    /// there may be more than fit into memory. `policy` says into how many shards they may be split, each with a leader of its own; it
-    /// holds from the first command on, and `rkv keyspace set` changes it.
+    /// Registers a state machine with one instance per key, replicated with Raft. Use it for logic
+    /// that must run atomically on a key's value.
+    ///
+    /// States are kept in the storage engine, so they need not fit in memory. `policy` controls the
+    /// splitting into shards, each with its own leader. It takes effect with the first command;
+    /// change it later with `rkv keyspace set`.
     ///
     #[doc = concat!("```\n", include_str!("../examples/shards.rs"), "```")]
     pub fn machines<M: Machine>(self, name: &'static str, policy: Policy) -> Node {
-        self.led::<M>(name, Some(policy))
+        self.add_raft_machine::<M>(name, Some(policy))
     }
 
-    fn led<M: Machine>(mut self, name: &'static str, policy: Option<Policy>) -> Node {
-        self.services.unnumbered.push(led::Known::unnumbered(name));
-        let machine = Arc::new(led::Led::<M>::new(policy));
+    fn add_raft_machine<M: Machine>(mut self, name: &'static str, policy: Option<Policy>) -> Node {
+        self.services
+            .unnumbered
+            .push(raft_machine::Advertisement::unnumbered(name));
+        let machine = Arc::new(raft_machine::RaftMachine::<M>::new(policy));
         self.services.machines.add(name, machine);
         self
     }
 
-    /// Runs a machine of this name, one for each key, without leaders. A member whose program lacks it gets no copies of its data.
+    /// Registers a leaderless state machine with one instance per key. A member whose program lacks
+    /// it gets no replicas of its data.
     pub fn merging<M: Merging>(mut self, name: &'static str) -> Node {
         self.services.unnumbered.push(Unnumbered {
             name,
             has_entries: true,
-            build: Arc::new(move |id| Arc::new(Isolated(Hosted::<M>::new(name, id)))),
+            build: Arc::new(move |id| Arc::new(Isolated(MergingMachine::<M>::new(name, id)))),
         });
         self
     }
 
-    /// Nodes like this one in a test's process. Their data is on disk, and there again when one was killed and is restarted.
+    /// Starts an in-process cluster of `nodes` nodes that run this program. Their data is on disk
+    /// and survives a kill and restart.
     ///
     #[doc = concat!("```\n", include_str!("../examples/members.rs"), "```")]
     pub async fn test_cluster(self, nodes: usize) -> Result<TestCluster, TestClusterError> {
@@ -121,7 +134,7 @@ impl Node {
         cluster.set_services(self.services);
     }
 
-    /// Carries out the command line, as `rkv` does: `start` runs the node until it is told to stop.
+    /// Runs the `rkv` command line. The `start` subcommand runs the node until it is stopped.
     pub fn main(self) -> ExitCode {
         self.run(|| {})
     }

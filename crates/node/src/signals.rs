@@ -1,31 +1,33 @@
-//! What signals do to a node.
+//! Signal handling.
 //!
-//! SIGTERM and SIGINT stop it in order; a SIGINT while it stops ends it at once, as a crash would. SIGHUP changes nothing: the
-//! configuration is read at the start only, and a node outlives the terminal that it was started from.
+//! SIGTERM and SIGINT start a graceful shutdown. A SIGINT during the shutdown exits immediately,
+//! like a crash. SIGHUP is ignored: the configuration is read only at startup, and a node must
+//! outlive the terminal that started it.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// From now on SIGHUP does not end the process.
-pub(crate) fn outlive_the_terminal() -> std::io::Result<()> {
+/// Installs a handler that logs SIGHUP instead of exiting.
+pub(crate) fn ignore_sighup() -> std::io::Result<()> {
     let mut hangup = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
             tracing::info!(
-                "SIGHUP: nothing changes, for the configuration is read at the start only; restart the node to change it"
+                "ignoring SIGHUP: the configuration is read only at startup; restart the node to \
+                 change it"
             );
         }
     });
     Ok(())
 }
 
-/// The signals that ask a node to stop.
+/// The signals that request a shutdown.
 pub(crate) struct Signals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl Signals {
-    /// From now on they are heard here. Before, while the node starts, they end it at once.
+    /// Installs the handlers. Until then, during startup, these signals kill the process.
     pub(crate) fn listen() -> std::io::Result<Signals> {
         Ok(Signals {
             terminate: signal(SignalKind::terminate())?,
@@ -33,7 +35,7 @@ impl Signals {
         })
     }
 
-    /// Until one asks the node to stop: its name.
+    /// Waits for a shutdown signal and returns its name.
     pub(crate) async fn stop(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
@@ -41,11 +43,13 @@ impl Signals {
         }
     }
 
-    /// The node stops; who presses Ctrl-C now does not want to wait for that.
+    /// Makes a further Ctrl-C exit immediately. Call this when the shutdown begins.
     pub(crate) fn stopping(mut self) {
         tokio::spawn(async move {
             if self.interrupt.recv().await.is_some() {
-                tracing::warn!("SIGINT while stopping: ends at once, as by a crash");
+                tracing::warn!(
+                    "SIGINT while stopping: exiting immediately, without a clean shutdown"
+                );
                 std::process::exit(1);
             }
         });

@@ -1,7 +1,7 @@
-//! Starts the program's listeners and its node, and stops them.
+//! Starts and stops the node and its listeners.
 //!
-//! Up: the listeners' sockets, the node ([`rkv_server`]), and last the listeners for clients. Down: the reverse, each part
-//! finishing what it has begun.
+//! Startup binds the sockets, starts the node ([`rkv_server`]), and finally serves clients.
+//! Shutdown runs in reverse order, and each part completes its in-flight work.
 
 use std::io::Write as _;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;
 
-use crate::signals::{Signals, outlive_the_terminal};
+use crate::signals::{Signals, ignore_sighup};
 use crate::tls;
 use rkv_config::{Config, Secret, Speaks};
 use rkv_http::{AllowedHosts, FaultsHandle, Http, NodeState, Patience, Watched};
@@ -25,22 +25,22 @@ use rkv_redis::{RedisConfig, Threads};
 use rkv_server::process;
 use rkv_server::users::Users;
 
-/// How long a node that is told to stop serves on: `/health/ready` says 503 and the other nodes have heard of it, so that whoever
-/// has a choice goes elsewhere before connections close.
-const LAST_CALL: Duration = Duration::from_secs(1);
-/// How long a stop waits for requests under way.
-const FINISH: Duration = Duration::from_secs(6);
-/// How long a node that the cluster let go still answers, so that its clients hear of it.
-const FAREWELL: Duration = Duration::from_secs(1);
-/// How long a stop waits for the epoch that lets this node go, where one is on its way out: until then it has a vote, which the others
-/// would miss.
-const LAST_EPOCH: Duration = Duration::from_secs(3);
+/// How long a stopping node keeps serving after `/health/ready` turns 503 and its peers are
+/// notified. This lets clients and load balancers move away before connections close.
+const DRAIN_DELAY: Duration = Duration::from_secs(1);
+/// Maximum wait for in-flight requests during shutdown.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(6);
+/// How long a node keeps serving after its removal from the cluster, so that clients learn of it.
+const REMOVAL_DELAY: Duration = Duration::from_secs(1);
+/// Maximum wait of a leaving node for the ring epoch that removes it. Until that epoch the other
+/// members may need its vote.
+const REMOVAL_EPOCH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Runs one node until it is told to stop.
+/// Runs one node until it is stopped.
 pub(crate) fn run(config: Config, faults: bool, services: Services) -> anyhow::Result<()> {
     process::raise_open_files(u64::from(config.limits.connections));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    // Half of the cores for what comes one by one, the clients' and the peers' own work taking the rest.
+    // Unpipelined requests get half of the cores, which leaves the rest for client and peer work.
     let node = runtime("rkv", cores.div_ceil(2))?;
     let pipelines = (0..cores).map(|_| runtime("rkv-pipelines", 1));
     let pipelines: Vec<Runtime> = pipelines.collect::<anyhow::Result<_>>()?;
@@ -53,10 +53,11 @@ pub(crate) fn run(config: Config, faults: bool, services: Services) -> anyhow::R
     loop {
         let served = serve(&mut config, &services, threads.clone(), faults, is_first);
         match node.block_on(served) {
-            Ok(Then::End) => return Ok(()),
-            Ok(Then::Return) => is_first = false,
+            Ok(AfterShutdown::Exit) => return Ok(()),
+            Ok(AfterShutdown::Restart) => is_first = false,
             Err(error) => {
-                // Else a thread that a dead disk holds would keep the process from ending.
+                // Dropping the runtime would wait forever for a thread that is blocked on a failed
+                // disk.
                 node.shutdown_background();
                 return Err(error);
             }
@@ -64,13 +65,13 @@ pub(crate) fn run(config: Config, faults: bool, services: Services) -> anyhow::R
     }
 }
 
-/// What follows when a node has ended in order.
+/// The action after a graceful shutdown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Then {
-    /// The process ends.
-    End,
-    /// The node starts again on its folder, to take its place back.
-    Return,
+enum AfterShutdown {
+    /// Exit the process.
+    Exit,
+    /// Restart the node on the same data directory and rejoin the cluster.
+    Restart,
 }
 
 fn runtime(name: &str, threads: usize) -> anyhow::Result<Runtime> {
@@ -90,8 +91,8 @@ async fn serve(
     threads: Threads,
     faults: bool,
     is_first: bool,
-) -> anyhow::Result<Then> {
-    outlive_the_terminal()?;
+) -> anyhow::Result<AfterShutdown> {
+    ignore_sighup()?;
     let hosts = config.http_hosts();
     let certificates = config.certificates()?.map(Arc::new);
     let Listeners {
@@ -100,22 +101,22 @@ async fn serve(
         http: http_listener,
         addresses,
     } = Listeners::bind(config).await?;
-    // Where it starts again, its clients look for it at the same ports.
+    // An in-process restart must reuse the ports that clients know.
     config.listen.redis = redis_listener.local_addr()?.to_string();
     config.listen.peer = peer.local_addr()?.to_string();
     config.listen.http = http_listener.local_addr()?.to_string();
     let switches = Switches::default();
     let settings = Settings {
         services: services.clone(),
-        tls: tls::of_peers(
+        tls: tls::peer_tls(
             certificates.as_ref(),
             config.tls.peer.unwrap_or(Speaks::Off),
         ),
         ..settings(config, addresses.clone())?
     };
     let node = Node::start(&settings, peer, switches.clone()).await?;
-    let folder = settings.data_dir.clone();
-    let space = move || process::disk_space(&folder);
+    let dir = settings.data_dir.clone();
+    let space = move || process::disk_space(&dir);
     node.engine().host().knows_disk(Box::new(space));
     for warning in config.security_warnings() {
         tracing::warn!("{warning}");
@@ -127,7 +128,7 @@ async fn serve(
     let handle = faults.then(|| FaultsHandle::new(switches.links, switches.disk));
     let token = config.http.token.as_ref().map(|t| t.expose().to_owned());
     let door = |speaks| tls::gate(certificates.as_ref(), config.tls.speaks(speaks));
-    let http_door = door(config.tls.http);
+    let http_gate = door(config.tls.http);
     let mut redis_config = redis_config(config, &addresses);
     redis_config.door = door(config.tls.redis);
     redis_config.strong = Some(node.strong().clone());
@@ -149,7 +150,7 @@ async fn serve(
     let mut http_stop = stopped.clone();
     let http = tokio::spawn(rkv_http::serve(
         http_listener,
-        http_door,
+        http_gate,
         router,
         Patience::default(),
         async move {
@@ -167,28 +168,29 @@ async fn serve(
         let engine = Arc::downgrade(node.engine());
         tokio::spawn(tls::renew(certificates, engine));
     }
-    // Before anybody is told: who waits for the line may send a signal at once.
+    // Install the handlers first: a script may send a signal as soon as it reads the ready line.
     let mut signals = Signals::listen()?;
     state.set_ready();
     if is_first {
         announce(&addresses)?;
     }
 
-    let mut then = Then::End;
-    let go_on = tokio::select! {
+    let mut then = AfterShutdown::Exit;
+    let drain_delay = tokio::select! {
         signal = signals.stop() => {
             tracing::info!("stopping: {signal}");
-            LAST_CALL
+            DRAIN_DELAY
         }
         why = node.let_go() => match why {
             Ending::LetGo => {
-                tracing::info!("stopping: the cluster let this node go");
+                tracing::info!("stopping: this node was removed from the cluster");
                 state.set_let_go();
-                FAREWELL
+                REMOVAL_DELAY
             }
             Ending::Superseded { may_return: true } => {
-                tracing::warn!("starting again with a new incarnation, to take this node's place back with the data that it holds");
-                then = Then::Return;
+                tracing::warn!("restarting with a new incarnation to rejoin the cluster with this \
+                    node's data");
+                then = AfterShutdown::Restart;
                 Duration::ZERO
             }
             Ending::IsCopy(twin) => {
@@ -198,59 +200,65 @@ async fn serve(
             Ending::Superseded { may_return: false } => {
                 node.close().await?;
                 anyhow::bail!(
-                    "this data folder is older than the membership of {} in its cluster, so what it holds is out of date: set the folder aside, start on an empty one, and `rkv cluster join` under the same name",
+                    "this data directory is older than the membership of {} in its cluster, so \
+                     its data is out of date: move the directory away, start on an empty one, and \
+                     `rkv cluster join` under the same name",
                     config.node.name
                 );
             }
         },
         () = node.services_renumbered() => {
             tracing::warn!("restarting to use the service numbers of the cluster");
-            then = Then::Return;
+            then = AfterShutdown::Restart;
             Duration::ZERO
         }
         part = node.broken() => {
-            // Who half lives answers some and keeps others waiting; whoever is dead is missed, and waited for by nobody.
-            let _ = tokio::time::timeout(FINISH, node.kill()).await;
+            // A partly working node leaves requests hanging. Peers detect a dead one and route
+            // around it.
+            let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.kill()).await;
             if part == DISK {
                 anyhow::bail!(
-                    "the disk of node.data_dir has not let the storage close and open again for a minute, so this node ends; look at the disk, then start it again"
+                    "storage could not be reopened for a minute because the disk of node.data_dir \
+                     does not respond; exiting. Check the disk, then restart the node"
                 );
             }
             anyhow::bail!(
-                "{part} has ended by a fault of ours, so this node ends as by a crash; start it again, and report what the log says"
+                "{part} stopped because of an internal error; exiting without a clean shutdown. \
+                 Restart the node and report the error with its log"
             );
         }
     };
     signals.stopping();
     if node.is_leaving_ring()
-        && tokio::time::timeout(LAST_EPOCH, node.let_go())
+        && tokio::time::timeout(REMOVAL_EPOCH_TIMEOUT, node.let_go())
             .await
             .is_err()
     {
         tracing::warn!(
-            "this node stops before the cluster has let it go; when it still had copies to hand off, start it again"
+            "stopping before this node has been removed from the cluster; restart it if it still \
+             had replicas to hand off"
         );
     }
     state.set_draining();
     node.leave_groups().await;
     node.say_goodbye();
     if node.engine().view().peers_up().next().is_some() {
-        tokio::time::sleep(go_on).await;
+        tokio::time::sleep(drain_delay).await;
     }
     stop.send_replace(true);
-    let finished = tokio::time::timeout(FINISH, async {
+    let finished = tokio::time::timeout(SHUTDOWN_TIMEOUT, async {
         let _ = redis.await;
         let _ = http.await;
         node.finished().await;
     });
     if finished.await.is_err() {
-        tracing::warn!("requests were still under way after {FINISH:?}");
+        tracing::warn!("requests were still in flight after {SHUTDOWN_TIMEOUT:?}");
     }
     node.close().await?;
     Ok(then)
 }
 
-/// What the node itself is told.
+/// Converts the configuration to the settings of [`Node`].
 fn settings(config: &Config, addresses: Addresses) -> anyhow::Result<Settings> {
     let expose = |secret: &Secret| secret.expose().to_owned();
     Ok(Settings {
@@ -315,7 +323,7 @@ fn redis_config(config: &Config, addresses: &Addresses) -> RedisConfig {
     }
 }
 
-/// The one line that scripts wait for.
+/// Prints the ready line that scripts wait for.
 fn announce(addresses: &Addresses) -> anyhow::Result<()> {
     let Addresses { redis, peer, http } = addresses;
     let mut stdout = std::io::stdout();
@@ -323,12 +331,13 @@ fn announce(addresses: &Addresses) -> anyhow::Result<()> {
     Ok(stdout.flush()?)
 }
 
-/// The three listeners, bound before anything is opened: a port in use must cost nothing.
+/// The three listeners. They are bound before storage is opened, so that a port conflict has no
+/// side effects.
 struct Listeners {
     redis: TcpListener,
     peer: TcpListener,
     http: TcpListener,
-    /// What others are told.
+    /// The advertised addresses.
     addresses: Addresses,
 }
 
@@ -338,7 +347,7 @@ impl Listeners {
         let redis = bind("listen.redis", &listen.redis).await?;
         let peer = bind("listen.peer", &listen.peer).await?;
         let http = bind("listen.http", &listen.http).await?;
-        let told = |advertised: &Option<String>, listener: &TcpListener| {
+        let advertised_or_local = |advertised: &Option<String>, listener: &TcpListener| {
             let local = listener.local_addr();
             match advertised {
                 Some(address) => Ok(address.clone()),
@@ -346,9 +355,9 @@ impl Listeners {
             }
         };
         let addresses = Addresses {
-            redis: told(&config.advertise.redis, &redis)?,
-            peer: told(&config.advertise.peer, &peer)?,
-            http: told(&config.advertise.http, &http)?,
+            redis: advertised_or_local(&config.advertise.redis, &redis)?,
+            peer: advertised_or_local(&config.advertise.peer, &peer)?,
+            http: advertised_or_local(&config.advertise.http, &http)?,
         };
         Ok(Listeners {
             redis,

@@ -13,8 +13,8 @@ use rkv_tls::gate::TlsGate;
 use rkv_tls::server::{Certificates, Look};
 use rkv_wire::tcp::Tls as PeerTls;
 
-/// How often the files are looked at.
-const LOOK: Duration = Duration::from_secs(2);
+/// Interval between checks of the certificate files.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns the gate of a Redis or HTTP listener, or `None` if the listener does not use TLS.
 pub(crate) fn gate(certificates: Option<&Arc<Certificates>>, speaks: Speaks) -> Option<TlsGate> {
@@ -25,8 +25,8 @@ pub(crate) fn gate(certificates: Option<&Arc<Certificates>>, speaks: Speaks) -> 
     ))
 }
 
-/// How the peers' listener speaks, and how other nodes are dialled.
-pub(crate) fn of_peers(
+/// Returns the TLS settings for incoming and outgoing peer connections, or `None` if TLS is off.
+pub(crate) fn peer_tls(
     certificates: Option<&Arc<Certificates>>,
     speaks: Speaks,
 ) -> Option<PeerTls> {
@@ -37,10 +37,11 @@ pub(crate) fn of_peers(
     })
 }
 
-/// Uses new certificates as soon as their files are there, and tells what is wrong with them. Ends with the node.
+/// Reloads the certificates when their files change, and raises an alarm if they are invalid or
+/// about to expire. Returns when the node is dropped.
 pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<Engine>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(RELOAD_INTERVAL).await;
         let looking = certificates.clone();
         let Ok(look) = tokio::task::spawn_blocking(move || looking.look()).await else {
             return;
@@ -50,16 +51,20 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<Engine>)
         };
         let trouble = match look {
             Look::Refused(why) => Some((
-                format!("{why}; the certificate before it stays in use"),
-                "put it right: it is used within seconds, without a restart",
+                format!("{why}; the previous certificate stays in use"),
+                "fix the files: they are reloaded within seconds, without a restart",
             )),
             Look::Renewed => {
-                tracing::info!("new connections get the new certificate");
+                tracing::info!("reloaded the TLS certificate; new connections use it");
                 None
             }
             Look::Same => None,
         };
-        let ends = || certificates.ends_soon().map(|end| (end.to_string(), RENEW));
+        let ends = || {
+            certificates
+                .ends_soon()
+                .map(|end| (end.to_string(), RENEW_REMEDY))
+        };
         match trouble.or_else(ends) {
             Some((what, remedy)) => {
                 if engine
@@ -74,5 +79,5 @@ pub(crate) async fn renew(certificates: Arc<Certificates>, engine: Weak<Engine>)
     }
 }
 
-const RENEW: &str =
-    "put a new certificate and key into their files: they are used without a restart";
+const RENEW_REMEDY: &str =
+    "replace the certificate and key files: they are reloaded without a restart";

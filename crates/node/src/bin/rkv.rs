@@ -1,8 +1,8 @@
-//! The program `rkv`.
+//! The `rkv` binary.
 
 use std::process::ExitCode;
 
-/// Twice the rate of the system's allocator on small objects.
+/// Twice as fast as the system allocator for small objects.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,8 +1,8 @@
 //! Tests user-defined state machines and services on in-process clusters.
 
+mod custom_services;
 mod errors;
 mod leadership;
 mod names;
-mod own_services;
 mod support;
 mod upgrades;

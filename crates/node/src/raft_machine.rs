@@ -1,11 +1,11 @@
-//! Runs a machine that has a leader: converts between its types and the bytes that groups carry.
+//! Adapts a typed [`Machine`] to the byte-oriented state machine interface of the Raft groups.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
 
 use rkv_client::machine::{Cx, Role};
 use rkv_client::{Machine, Policy};
-use rkv_groups::machine::{self, Applied, Context as Told, State};
+use rkv_groups::machine::{self, Applied, Context as ApplyContext, State};
 use rkv_ring::keyspace::Settings;
 use rkv_server::{Unnumbered, led};
 
@@ -15,28 +15,28 @@ use crate::{
     Bytes, Command, Context, Decision, Merged, NodeName, Partition, Service, ServiceId, Vnode,
 };
 
-/// A machine of a program.
-pub(crate) struct Led<M> {
-    /// None: there is one state for all.
+/// A user-defined state machine that is replicated with Raft.
+pub(crate) struct RaftMachine<M> {
+    /// The sharding policy, or `None` for a single-instance state machine.
     policy: Option<Policy>,
     machine: PhantomData<fn() -> M>,
 }
 
-impl<M> Led<M> {
-    pub(crate) fn new(policy: Option<Policy>) -> Led<M> {
-        Led {
+impl<M> RaftMachine<M> {
+    pub(crate) fn new(policy: Option<Policy>) -> RaftMachine<M> {
+        RaftMachine {
             policy,
             machine: PhantomData,
         }
     }
 }
 
-/// A state, or a key's.
-struct Held<M>(M);
+/// One instance: the single state, or the state of one key.
+struct Instance<M>(M);
 
 const COMMAND: &str = "the command";
 
-impl<M: Machine> machine::Machine for Led<M> {
+impl<M: Machine> machine::Machine for RaftMachine<M> {
     fn version(&self) -> u32 {
         M::VERSION
     }
@@ -52,7 +52,7 @@ impl<M: Machine> machine::Machine for Led<M> {
 
     fn state(&self, written: Option<&[u8]>) -> Result<Box<dyn State>, String> {
         let state = written.map(|written| decode::<M>(written, "its saved state"));
-        Ok(Box::new(Held(state.transpose()?.unwrap_or_default())))
+        Ok(Box::new(Instance(state.transpose()?.unwrap_or_default())))
     }
 
     fn decode_command(&self, command: &[u8]) -> Result<u32, String> {
@@ -60,18 +60,18 @@ impl<M: Machine> machine::Machine for Led<M> {
     }
 }
 
-impl<M: Machine> State for Held<M> {
+impl<M: Machine> State for Instance<M> {
     fn check(&self, command: &[u8]) -> Result<(), String> {
         self.0.check(&decode(command, COMMAND)?)
     }
 
-    fn apply(&mut self, told: Told<'_>, command: &[u8]) -> Result<Applied, String> {
+    fn apply(&mut self, context: ApplyContext<'_>, command: &[u8]) -> Result<Applied, String> {
         let command = decode(command, COMMAND)?;
         let mut cx = Cx::new(
-            told.node,
-            told.key,
-            told.unix_ms,
-            (told.index, told.version),
+            context.node,
+            context.key,
+            context.unix_ms,
+            (context.index, context.version),
         );
         let reply = self.0.apply(&mut cx, command);
         Ok(Applied {
@@ -106,26 +106,27 @@ impl<M: Machine> State for Held<M> {
     }
 }
 
-/// Tells the other members that this program has a machine. It has no entries, and nobody calls it.
+/// A placeholder service that advertises a state machine to the other members. It stores no entries
+/// and receives no calls.
 #[derive(Clone, Copy)]
-pub(crate) struct Known {
+pub(crate) struct Advertisement {
     name: &'static str,
     id: ServiceId,
 }
 
-impl Known {
-    /// Once for each machine of a program.
+impl Advertisement {
+    /// Call once per state machine: the name is leaked.
     pub(crate) fn unnumbered(name: &str) -> Unnumbered {
         let name: &'static str = String::leak(led(name));
         Unnumbered {
             name,
             has_entries: false,
-            build: Arc::new(move |id| Arc::new(Known { name, id })),
+            build: Arc::new(move |id| Arc::new(Advertisement { name, id })),
         }
     }
 }
 
-impl Service for Known {
+impl Service for Advertisement {
     fn id(&self) -> ServiceId {
         self.id
     }
@@ -143,10 +144,10 @@ impl Service for Known {
     }
 }
 
-impl Vnode for Known {
+impl Vnode for Advertisement {
     fn handle_command(&mut self, _: &Context<'_>, _: Command, _: Bytes) -> Decision {
         reject(format!(
-            "{} has a leader, who takes its commands",
+            "{} is replicated with Raft; only its leader accepts commands",
             self.name
         ))
     }

@@ -1,4 +1,4 @@
-//! Programs of one's own, as a test runs them: three nodes in this process.
+//! Tests user-defined services and state machines on in-process clusters.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -11,7 +11,7 @@ use rkv_node::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Words that were said, by whom does not matter.
+/// A set of words, each with the time at which it was first written.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Words(BTreeMap<String, u64>);
 
@@ -46,27 +46,26 @@ impl Merging for Words {
     }
 }
 
-/// Lost without it: the call of a machine does something else than its documentation says, or its state dies with a node.
 #[tokio::test]
-async fn a_machine_for_each_key() {
+async fn merging_machine_survives_node_failures() {
     let node = Node::default().merging::<Words>("words");
     let mut cluster = node.test_cluster(3).await.unwrap();
     let client = Client::connect(cluster.seeds()).await.unwrap();
     let words = client.machines::<Words>("words");
-    let said_ms = words.at("ada").write("yes".into()).await.unwrap();
+    let written_ms = words.at("ada").write("yes".into()).await.unwrap();
     for killed in 0..3 {
         cluster.kill(killed).await.unwrap();
-        let heard = words.at("ada").read("yes".into()).await;
-        assert_eq!(heard, Ok(Some(said_ms)), "without node {killed}");
+        let read = words.at("ada").read("yes".into()).await;
+        assert_eq!(read, Ok(Some(written_ms)), "without node {killed}");
         assert_eq!(words.at("eva").read("yes".into()).await, Ok(None));
         let again = loop {
             match words.at("ada").write("yes".into()).await {
-                // Sent to the dead node before its end was noticed. Said twice is said once.
+                // Sent to the killed node before its failure was detected. The write is idempotent.
                 Err(error) if error.was_maybe_applied() => {}
-                said => break said,
+                result => break result,
             }
         };
-        assert_eq!(again, Ok(said_ms));
+        assert_eq!(again, Ok(written_ms));
         cluster.restart(killed).await.unwrap();
         cluster.settled().await.unwrap();
     }
@@ -127,9 +126,8 @@ impl Vnode for Counter {
     }
 }
 
-/// Lost without it: whoever is asked next does not know what another owner has acknowledged just before it died.
 #[tokio::test]
-async fn every_owner_knows_what_was_acknowledged() {
+async fn every_owner_has_acknowledged_service_writes() {
     let node = Node::default().service(Counter);
     let mut cluster = node.test_cluster(3).await.unwrap();
     let client = Client::connect(cluster.seeds()).await.unwrap();
@@ -144,9 +142,12 @@ async fn every_owner_knows_what_was_acknowledged() {
                     count += 1;
                     let sum: u64 = String::from_utf8_lossy(&sum).parse().unwrap();
                     let range = count..=count + unknown;
-                    assert!(range.contains(&sum), "{node} says {sum}, not in {range:?}");
+                    assert!(
+                        range.contains(&sum),
+                        "{node} returned {sum}, not in {range:?}"
+                    );
                 }
-                // Sent to the dead node before its end was noticed.
+                // Sent to the killed node before its failure was detected.
                 Err(error) if error.was_maybe_applied() => unknown += 1,
                 Err(error) => panic!("{error:?}"),
             }
@@ -157,9 +158,8 @@ async fn every_owner_knows_what_was_acknowledged() {
     assert!(unknown <= 3, "{unknown} calls are unknown");
 }
 
-/// Lost without it: two services read and drop each other's entries.
 #[tokio::test]
-async fn two_services_of_one_number_are_refused() {
+async fn duplicate_service_ids_are_rejected() {
     let refused = Node::default()
         .service(Counter)
         .service(Counter)
@@ -168,7 +168,7 @@ async fn two_services_of_one_number_are_refused() {
     assert!(text.contains("the same number, 7"), "{text}");
 }
 
-/// One state for all.
+/// A single-instance state machine.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Store(BTreeMap<String, String>);
 
@@ -191,20 +191,21 @@ impl Machine for Store {
     }
 
     fn check(&self, Put(key, _): &Put) -> Result<(), String> {
-        let is_fit = !key.is_empty();
-        is_fit.then_some(()).ok_or("a key has a name".into())
+        let is_valid = !key.is_empty();
+        is_valid
+            .then_some(())
+            .ok_or("the key must not be empty".into())
     }
 }
 
-/// Lost without it: a machine's acknowledged state dies with its leader, or nobody leads afterwards.
 #[tokio::test]
-async fn a_leader_that_stops() {
+async fn raft_machine_survives_leader_failure() {
     let node = Node::default().machine::<Store>("store");
     let mut cluster = node.test_cluster(3).await.unwrap();
     let store = cluster.client().await.unwrap().machine::<Store>("store");
     let put = |value: &str| Put("foo".into(), value.into());
     assert_eq!(store.write(put("bar")).await, Ok(None));
-    // With two of its three replicas it could not go on without one of them.
+    // Wait for the third replica: a group of two tolerates no failure.
     cluster.settled().await.unwrap();
     let leader = store.leader().await.unwrap();
     cluster.kill(leader.as_str()).await.unwrap();
@@ -213,9 +214,12 @@ async fn a_leader_that_stops() {
     assert_ne!(next, leader);
 
     let refused = store.write(Put("".into(), "bar".into())).await;
-    assert_eq!(refused, Err(Error::Refused("a key has a name".into())));
+    assert_eq!(
+        refused,
+        Err(Error::Refused("the key must not be empty".into()))
+    );
 
-    // Two of three are gone: writes say so in time, and what is near can still be read.
+    // With two of three nodes down, writes fail within their timeout and stale reads still work.
     cluster.kill(next.as_str()).await.unwrap();
     let short = store.within(Duration::from_millis(500));
     let lost = short.write(put("baz")).await.unwrap_err();
@@ -223,8 +227,8 @@ async fn a_leader_that_stops() {
         lost == Error::NoLeader || lost.was_maybe_applied(),
         "{lost:?}"
     );
-    let near = store.stale().read("foo".into()).await;
-    assert_eq!(near, Ok(Some("bar".into())));
+    let stale = store.stale().read("foo".into()).await;
+    assert_eq!(stale, Ok(Some("bar".into())));
 
     cluster.restart(leader.as_str()).await.unwrap();
     cluster.restart(next.as_str()).await.unwrap();
@@ -232,12 +236,12 @@ async fn a_leader_that_stops() {
     assert_eq!(store.leader().await, Ok(leader));
 }
 
-/// What is left of each thing, and who was told outside.
+/// The stock level of one item. Each command also schedules a side effect.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Stock(u32);
 
-static TOLD: AtomicU32 = AtomicU32::new(0);
-static LED: AtomicU32 = AtomicU32::new(0);
+static EFFECTS: AtomicU32 = AtomicU32::new(0);
+static ELECTIONS: AtomicU32 = AtomicU32::new(0);
 static MEMBERS: AtomicUsize = AtomicUsize::new(0);
 
 impl Machine for Stock {
@@ -249,7 +253,7 @@ impl Machine for Stock {
     fn apply(&mut self, cx: &mut Cx<'_>, by: i64) -> Result<u32, String> {
         assert!(by != 13, "this panic belongs to the test");
         cx.on_leader(async {
-            TOLD.fetch_add(1, Ordering::SeqCst);
+            EFFECTS.fetch_add(1, Ordering::SeqCst);
         });
         let left = i64::from(self.0) + by;
         self.0 = u32::try_from(left).map_err(|_| format!("only {} left", self.0))?;
@@ -265,7 +269,7 @@ impl Machine for Stock {
     }
 
     fn on_role(&self, role: Role) {
-        LED.fetch_add(u32::from(role == Role::Leader), Ordering::SeqCst);
+        ELECTIONS.fetch_add(u32::from(role == Role::Leader), Ordering::SeqCst);
     }
 
     fn on_members(&self, members: &[NodeName]) {
@@ -273,9 +277,10 @@ impl Machine for Stock {
     }
 }
 
-/// Lost without it: a key has another's state, an effect happens on each replica, or one bad command ends a node.
+/// Verifies that keys have separate states, that effects run on one replica only, and that a
+/// panicking command does not crash a node.
 #[tokio::test]
-async fn a_machine_for_each_key_with_a_leader() {
+async fn per_key_raft_machine_isolates_keys_effects_and_panics() {
     let node = Node::default().machines::<Stock>("stock", Policy::default());
     let cluster = node.test_cluster(3).await.unwrap();
     let client = cluster.client().await.unwrap();
@@ -292,9 +297,12 @@ async fn a_machine_for_each_key_with_a_leader() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     cluster.settled().await.unwrap();
-    let told = TOLD.load(Ordering::SeqCst);
-    assert!((1..=3).contains(&told), "{told} effects of three commands");
-    assert!(LED.load(Ordering::SeqCst) > 0);
+    let effects = EFFECTS.load(Ordering::SeqCst);
+    assert!(
+        (1..=3).contains(&effects),
+        "{effects} effects of three commands"
+    );
+    assert!(ELECTIONS.load(Ordering::SeqCst) > 0);
 
     let only = client.machine::<Stock>("stock").read(()).await;
     assert!(
@@ -308,11 +316,13 @@ async fn a_machine_for_each_key_with_a_leader() {
     assert!(matches!(&values, Err(Error::Invalid { .. })), "{values:?}");
 }
 
-/// Lost without it: what makes no sense is taken, or changes something before it is refused.
 #[tokio::test]
 async fn bad_input_changes_nothing() {
     let backwards = || {
-        #[expect(clippy::reversed_empty_ranges, reason = "that is what is refused")]
+        #[expect(
+            clippy::reversed_empty_ranges,
+            reason = "the test expects this range to be rejected"
+        )]
         Policy::default().shards(3..=2)
     };
     let node = Node::default().machines::<Stock>("stock", backwards());

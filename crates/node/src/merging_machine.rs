@@ -15,18 +15,18 @@ use crate::{
 
 const STATE: &str = "the state";
 
-/// A machine's service and its vnodes.
-pub(crate) struct Hosted<M> {
+/// The service of a merging state machine; also serves as its vnode.
+pub(crate) struct MergingMachine<M> {
     name: &'static str,
     id: ServiceId,
-    /// Where commands have something done outside; there once the node runs.
+    /// Runs the side effects of commands. `None` outside a runtime.
     runtime: Option<Handle>,
     machine: PhantomData<fn() -> M>,
 }
 
-impl<M> Hosted<M> {
-    pub(crate) fn new(name: &'static str, id: ServiceId) -> Hosted<M> {
-        Hosted {
+impl<M> MergingMachine<M> {
+    pub(crate) fn new(name: &'static str, id: ServiceId) -> MergingMachine<M> {
+        MergingMachine {
             name,
             id,
             runtime: Handle::try_current().ok(),
@@ -35,7 +35,7 @@ impl<M> Hosted<M> {
     }
 }
 
-impl<M: Merging> Service for Hosted<M> {
+impl<M: Merging> Service for MergingMachine<M> {
     fn id(&self) -> ServiceId {
         self.id
     }
@@ -45,37 +45,41 @@ impl<M: Merging> Service for Hosted<M> {
     }
 
     fn vnode(&self, _: Partition) -> Box<dyn Vnode> {
-        Box::new(Hosted::<M>::new(self.name, self.id))
+        Box::new(MergingMachine::<M>::new(self.name, self.id))
     }
 }
 
-/// Stands behind a state that can go, before the time since when that is so. It goes once all copies have it so for `delete.grace_s`.
-const GONE: &[u8] = b"gone";
+/// Marks a deletable state, which is stored as the state, this marker and the time at which it
+/// became deletable. It is reaped once all replicas have had it for `delete.grace_s`.
+const DELETION_MARKER: &[u8] = b"gone";
 
-/// Since when a state can go, in unix milliseconds; `None`: it is to stay.
+/// Returns the Unix time in milliseconds at which a state became deletable, or `None` if it is
+/// live.
 fn gone_ms<M: Data>(entry: &[u8]) -> Option<u64> {
-    let behind = entry.len().checked_sub(GONE.len() + 8)?;
-    let (state, end) = entry.split_at(behind);
-    let ms = end.strip_prefix(GONE)?.try_into().ok()?;
-    // A state may end so by itself, and is none without that end.
+    let state_len = entry.len().checked_sub(DELETION_MARKER.len() + 8)?;
+    let (state, end) = entry.split_at(state_len);
+    let ms = end.strip_prefix(DELETION_MARKER)?.try_into().ok()?;
+    // A live state may happen to end in the same bytes, but then it does not decode without them.
     decode::<M>(state, STATE).ok()?;
     Some(u64::from_be_bytes(ms))
 }
 
-/// A state as it is stored.
+/// Encodes a state for storage, with the deletion marker if it is deletable.
 fn stored<M: Machine>(state: &M, gone_ms: Option<u64>) -> Result<Bytes, String> {
     let written = encode(state)?;
     Ok(match gone_ms.filter(|_| state.is_gone()) {
-        Some(ms) => [&written, GONE, &ms.to_be_bytes()].concat().into(),
+        Some(ms) => [&written, DELETION_MARKER, &ms.to_be_bytes()]
+            .concat()
+            .into(),
         None => written,
     })
 }
 
-impl<M: Merging> Hosted<M> {
-    fn ask(&self, cx: &Context<'_>, asked: &Bytes, key: &Bytes) -> Result<Decision, String> {
-        let ask = decode::<Ask<M::Command, M::Query>>(asked, "the request")?;
-        let place = StoreKey::entry(Space::Data, self.id.0, Slot::of(key).0, 0, key);
-        let held = (cx.held)(&place).map_err(|error| error.to_string())?;
+impl<M: Merging> MergingMachine<M> {
+    fn ask(&self, cx: &Context<'_>, request: &Bytes, key: &Bytes) -> Result<Decision, String> {
+        let ask = decode::<Ask<M::Command, M::Query>>(request, "the request")?;
+        let store_key = StoreKey::entry(Space::Data, self.id.0, Slot::of(key).0, 0, key);
+        let held = (cx.held)(&store_key).map_err(|error| error.to_string())?;
         let state = held.as_ref().map(|held| decode::<M>(held, STATE));
         let mut state = state.transpose()?.unwrap_or_default();
         let command = match ask {
@@ -86,15 +90,15 @@ impl<M: Merging> Hosted<M> {
             }
             Ask::Leader(()) | Ask::HandOver(_) => {
                 return Err(format!(
-                    "machine {} has no leader: any owner of a key takes commands",
+                    "machine {} has no leader: any owner of a key accepts commands",
                     self.name
                 ));
             }
         };
         state.check(&command)?;
-        let mut told = Cx::new(cx.node.as_str(), key, cx.wall_ms, (0, M::VERSION));
-        let reply = state.apply(&mut told, command);
-        // One that could go before can go since then.
+        let mut machine_cx = Cx::new(cx.node.as_str(), key, cx.wall_ms, (0, M::VERSION));
+        let reply = state.apply(&mut machine_cx, command);
+        // A state that was already deletable keeps its original time.
         let gone_ms = held.as_ref().and_then(|held| gone_ms::<M>(held));
         let gone_ms = gone_ms.unwrap_or(cx.wall_ms);
         let value = stored(&state, Some(gone_ms))?;
@@ -102,7 +106,7 @@ impl<M: Merging> Hosted<M> {
         let decision = match held.as_ref() == Some(&value) {
             true => Decision::Answer(answer, Bytes::new()),
             false => Decision::Write {
-                key: place,
+                key: store_key,
                 value,
                 answer,
                 known: None,
@@ -111,7 +115,8 @@ impl<M: Merging> Hosted<M> {
         // A command that is rejected must not start its effects.
         check_sizes(&decision)?;
         if let Some(runtime) = &self.runtime {
-            told.into_later()
+            machine_cx
+                .into_later()
                 .into_iter()
                 .for_each(|later| drop(runtime.spawn(later)));
         }
@@ -119,11 +124,11 @@ impl<M: Merging> Hosted<M> {
     }
 }
 
-impl<M: Merging> Vnode for Hosted<M> {
+impl<M: Merging> Vnode for MergingMachine<M> {
     fn handle_command(&mut self, cx: &Context<'_>, command: Command, key: Bytes) -> Decision {
         let decided = match command {
-            Command::Custom(asked) => self.ask(cx, &asked, &key),
-            _ => Err("a machine has commands and queries".to_owned()),
+            Command::Custom(request) => self.ask(cx, &request, &key),
+            _ => Err("a state machine accepts only its own commands and queries".to_owned()),
         };
         decided.unwrap_or_else(reject)
     }
@@ -169,7 +174,7 @@ mod tests {
 
     use super::*;
 
-    /// The highest number that somebody has seen; 0 is nothing to remember.
+    /// The highest number seen. A state of 0 is deletable.
     #[derive(Default, Serialize, Deserialize)]
     struct Highest(u64, String);
 
@@ -198,10 +203,9 @@ mod tests {
         }
     }
 
-    /// Lost without it: states that nobody needs fill the disks for ever, or one goes that is needed.
     #[test]
-    fn a_state_that_can_go_says_since_when() {
-        let vnode = Hosted::<Highest>::new("highest", ServiceId(200));
+    fn deletable_state_records_its_deletion_time() {
+        let vnode = MergingMachine::<Highest>::new("highest", ServiceId(200));
         let entry = |number, ms| stored(&Highest(number, "a".into()), Some(ms)).unwrap();
         let trace = |entry: &Bytes| vnode.nature(entry).trace_ms;
         assert_eq!((trace(&entry(0, 7)), trace(&entry(3, 7))), (Some(7), None));
@@ -213,7 +217,7 @@ mod tests {
         assert_eq!(vnode.merge(Some(&entry(0, 5)), &entry(0, 7)), later);
         let stays = Merged::Changed(entry(3, 0));
         assert_eq!(vnode.merge(Some(&entry(0, 7)), &entry(3, 0)), stays);
-        let text = String::from_utf8([GONE, &[0; 8]].concat()).unwrap();
+        let text = String::from_utf8([DELETION_MARKER, &[0; 8]].concat()).unwrap();
         let ends_so = encode(&Highest(3, text)).unwrap();
         assert_eq!(trace(&ends_so), None);
     }
