@@ -1,7 +1,8 @@
-//! Lets a handler wait for the engine's callback.
+//! Adapts the node core's callbacks to async handlers.
 //!
-//! The engine calls back once, perhaps at once and perhaps from another thread. Store requests and reports end at their own
-//! deadlines; requests to the ring's keeper end here, since a keeper whose disk failed does not answer.
+//! The node core calls back exactly once, either inline or from another thread. Data requests and
+//! reports have their own timeouts. Admin requests time out here, because a ring driver whose disk
+//! has failed never replies.
 
 use std::time::Duration;
 
@@ -12,46 +13,53 @@ use tokio::sync::oneshot;
 
 use super::error::ApiError;
 
-/// Well above what the ring's machine takes until it says `no_majority`.
-const KEEPER_WITHIN: Duration = Duration::from_secs(15);
+/// Timeout of admin requests. Well above the time after which the ring state machine reports
+/// `no_majority`.
+const ADMIN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Hands `ask` a callback and waits for it.
-pub(crate) async fn answer_to<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> Result<T, ApiError> {
-    let (tell, told) = oneshot::channel();
-    // A caller that went away meanwhile hears nothing: nothing is wrong with that.
-    ask(Box::new(move |answer| drop(tell.send(answer))));
-    told.await
-        .map_err(|_| ApiError::internal("stopping", "the node stopped before it answered"))
+/// Calls `ask` with a callback and waits for the result. Fails if the callback is dropped.
+pub(crate) async fn await_callback<T: Send + 'static>(
+    start: impl FnOnce(Done<T>),
+) -> Result<T, ApiError> {
+    let (sender, receiver) = oneshot::channel();
+    // The handler may have been cancelled, which is harmless.
+    start(Box::new(move |answer| drop(sender.send(answer))));
+    receiver
+        .await
+        .map_err(|_| ApiError::internal("stopping", "the node stopped before it replied"))
 }
 
-/// What a commit would do; `None` when nothing is staged.
+/// Returns the plan that a commit would apply, or `None` if nothing is staged.
 pub(crate) async fn staged(engine: &Engine) -> Result<Option<Plan>, ApiError> {
     match admin(engine, AdminRequest::Plan).await? {
         AdminReply::Plan(plan) => Ok(plan.map(|plan| *plan)),
-        AdminReply::Done { .. } => Err(another_answer()),
+        AdminReply::Done { .. } => Err(unexpected_reply()),
     }
 }
 
-/// Changes something; returns the epoch in which it shows.
+/// Executes an admin request and returns the ring epoch that contains the change.
 pub(crate) async fn change(engine: &Engine, request: AdminRequest) -> Result<Epoch, ApiError> {
     match admin(engine, request).await? {
         AdminReply::Done { ring } => Ok(ring.epoch),
-        AdminReply::Plan(_) => Err(another_answer()),
+        AdminReply::Plan(_) => Err(unexpected_reply()),
     }
 }
 
-fn another_answer() -> ApiError {
-    ApiError::internal("bad_answer", "the ring's keeper answered another question")
+fn unexpected_reply() -> ApiError {
+    ApiError::internal(
+        "bad_answer",
+        "the ring driver's reply does not match the request",
+    )
 }
 
-/// Asks the ring's machine.
+/// Sends a request to the ring state machine and waits for its reply.
 async fn admin(engine: &Engine, request: AdminRequest) -> Result<AdminReply, ApiError> {
     let changes = request != AdminRequest::Plan;
-    let answer = answer_to::<Result<AdminReply, Refusal>>(|done| engine.admin(request, done));
-    match tokio::time::timeout(KEEPER_WITHIN, answer).await {
+    let answer = await_callback::<Result<AdminReply, Refusal>>(|done| engine.admin(request, done));
+    match tokio::time::timeout(ADMIN_TIMEOUT, answer).await {
         Ok(answer) => Ok(answer??),
         Err(_) => Err(ApiError::timeout(
-            "the ring's keeper does not answer; the log of this node says why",
+            "the ring driver did not reply; see this node's log for the cause",
             changes,
         )),
     }

@@ -1,7 +1,7 @@
-//! Which partitions are asked the most.
+//! Finds the partitions with the highest request rates.
 //!
-//! Members count the commands that their copies have carried out. What came between two looks, a second apart at least, is a rate; so
-//! the first look knows none.
+//! Members count the commands that each replica executes. A rate is the difference between two
+//! samples at least a second apart, so the first sample yields none.
 
 use std::collections::BTreeMap;
 
@@ -10,81 +10,81 @@ use rkv_kv::replica::KV;
 use rkv_ring::{NodeName, Partition};
 use serde::Serialize;
 
-use super::survey::Survey;
+use super::cluster_report::ClusterReport;
 
-const APART_MS: u64 = 1_000;
-/// So many are told.
-const MOST: usize = 8;
+const MIN_SAMPLE_INTERVAL_MS: u64 = 1_000;
+/// Maximum number of partitions to report.
+const MAX_PARTITIONS: usize = 8;
 
-/// One of them.
+/// The request rate of one partition.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Busy {
+pub(crate) struct PartitionRate {
     partition: Partition,
-    /// Its owners.
+    /// The partition's owners.
     nodes: Vec<NodeName>,
-    /// Commands a second of all its copies together.
+    /// Commands per second, summed over all replicas.
     per_s: f64,
 }
 
-/// What was seen last.
+/// Holds the previous sample and the rates computed from it.
 #[derive(Debug, Default)]
-pub(crate) struct Busiest(Mutex<Seen>);
+pub(crate) struct Busiest(Mutex<Sample>);
 
 #[derive(Debug, Default)]
-struct Seen {
+struct Sample {
     at_ms: u64,
-    /// What each copy had carried out.
+    /// The command count of each replica.
     asked: BTreeMap<(NodeName, Partition), u64>,
-    busiest: Vec<Busy>,
+    busiest: Vec<PartitionRate>,
 }
 
 impl Busiest {
-    /// Those of now, the busiest first.
-    pub(crate) fn look(&self, survey: &Survey, now_ms: u64) -> Vec<Busy> {
-        let mut seen = self.0.lock();
-        let passed_ms = now_ms.saturating_sub(seen.at_ms);
-        if passed_ms < APART_MS {
-            return seen.busiest.clone();
+    /// Takes a sample and returns the busiest partitions in descending order. Returns the previous
+    /// result if the last sample is too recent.
+    pub(crate) fn sample(&self, cluster_report: &ClusterReport, now_ms: u64) -> Vec<PartitionRate> {
+        let mut last = self.0.lock();
+        let elapsed_ms = now_ms.saturating_sub(last.at_ms);
+        if elapsed_ms < MIN_SAMPLE_INTERVAL_MS {
+            return last.busiest.clone();
         }
-        let copies = survey.reports.iter().flat_map(|(node, report)| {
+        let copies = cluster_report.reports.iter().flat_map(|(node, report)| {
             let copies = report.copies.iter().filter(|it| it.copy.service == KV);
             copies.map(move |it| ((node.clone(), it.copy.partition), it.asked))
         });
         let asked: BTreeMap<(NodeName, Partition), u64> = copies.collect();
-        let mut grown: BTreeMap<Partition, u64> = BTreeMap::new();
+        let mut deltas: BTreeMap<Partition, u64> = BTreeMap::new();
         for (copy, count) in &asked {
-            // One that is new here, or whose node was started again, has begun to count anew.
-            let before = seen.asked.get(copy).copied().unwrap_or(*count);
-            *grown.entry(copy.1).or_default() += count.saturating_sub(before);
+            // A new replica has no previous count, and a restarted node counts from zero.
+            let before = last.asked.get(copy).copied().unwrap_or(*count);
+            *deltas.entry(copy.1).or_default() += count.saturating_sub(before);
         }
-        let mut busiest: Vec<(Partition, u64)> = grown.into_iter().collect();
+        let mut busiest: Vec<(Partition, u64)> = deltas.into_iter().collect();
         busiest.retain(|(_, count)| *count > 0);
         busiest.sort_by_key(|(partition, count)| (std::cmp::Reverse(*count), *partition));
-        busiest.truncate(MOST);
-        let busiest = busiest.into_iter().map(|(partition, count)| Busy {
+        busiest.truncate(MAX_PARTITIONS);
+        let busiest = busiest.into_iter().map(|(partition, count)| PartitionRate {
             partition,
-            nodes: survey.ring().row(partition).to_vec(),
-            per_s: count as f64 * 1_000.0 / passed_ms as f64,
+            nodes: cluster_report.ring().row(partition).to_vec(),
+            per_s: count as f64 * 1_000.0 / elapsed_ms as f64,
         });
-        *seen = Seen {
+        *last = Sample {
             at_ms: now_ms,
             asked,
             busiest: busiest.collect(),
         };
-        seen.busiest.clone()
+        last.busiest.clone()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::survey::fixture::{founded, reporting, survey};
+    use super::super::cluster_report::fixture::{bootstrapped, healthy_report, with_report};
     use super::*;
 
-    /// Lost without it: one key that everybody asks for slows three nodes, and nobody finds out which partition it is in.
     #[test]
-    fn the_busiest_come_first_from_the_second_look_on() {
+    fn ranks_partitions_by_rate_from_the_second_sample() {
         let asked = |counts: &'static [(u16, u64)]| {
-            reporting(survey(founded(), &[]), "node1", |report| {
+            with_report(healthy_report(bootstrapped(), &[]), "node1", |report| {
                 for copy in &mut report.copies {
                     let found = counts.iter().find(|(it, _)| *it == copy.copy.partition.0);
                     copy.asked = found.map_or(0, |(_, count)| *count);
@@ -94,17 +94,17 @@ mod tests {
         let busiest = Busiest::default();
         assert!(
             busiest
-                .look(&asked(&[(3, 100), (5, 100)]), 10_000)
+                .sample(&asked(&[(3, 100), (5, 100)]), 10_000)
                 .is_empty()
         );
-        let now = busiest.look(&asked(&[(3, 300), (5, 1100), (7, 0)]), 12_000);
-        let told: Vec<_> = now.iter().map(|it| (it.partition.0, it.per_s)).collect();
-        assert_eq!(told, [(5, 500.0), (3, 100.0)]);
-        let soon = busiest.look(&asked(&[]), 12_500);
-        assert_eq!(soon, now, "half a second tells no rate");
+        let now = busiest.sample(&asked(&[(3, 300), (5, 1100), (7, 0)]), 12_000);
+        let rates: Vec<_> = now.iter().map(|it| (it.partition.0, it.per_s)).collect();
+        assert_eq!(rates, [(5, 500.0), (3, 100.0)]);
+        let soon = busiest.sample(&asked(&[]), 12_500);
+        assert_eq!(soon, now, "samples must be a second apart");
         assert!(
-            busiest.look(&asked(&[]), 14_000).is_empty(),
-            "all were started again"
+            busiest.sample(&asked(&[]), 14_000).is_empty(),
+            "a restart resets the counters"
         );
     }
 }

@@ -1,8 +1,8 @@
-//! Says whether a node can be stopped without taking a quorum away.
+//! Determines whether a node can be stopped without losing a quorum.
 //!
-//! It counts distinct nodes, not places: a node that holds two places of a row has one copy. A copy that catches up counts
-//! as absent, and so do a member that does not report, one whose disk or clock fails what a quorum needs, and one behind a
-//! cut link.
+//! Counts distinct nodes, not replica positions: a node with two positions in a preference list has
+//! one replica. A replica does not count if it is catching up, if its node has not reported, if the
+//! node has a disk or clock alarm that affects quorums, or if it is behind a broken link.
 
 use std::sync::Arc;
 
@@ -13,36 +13,41 @@ use rkv_ring::{NodeName, Partition, Refusal};
 use serde::{Deserialize, Serialize};
 
 use super::Http;
+use super::alarms::alarms;
+use super::cluster_report::ClusterReport;
 use super::error::ApiError;
 use super::input::Params;
-use super::survey::Survey;
-use super::troubles::troubles;
 
-/// What `rkv cluster can-stop` shows.
+/// The response of `rkv cluster can-stop`.
 #[derive(Debug, Serialize)]
 pub(crate) struct CanStop {
     can_stop: bool,
     node: NodeName,
-    /// Those without a majority of their owners if the node stops.
+    /// Partitions that have no majority of their owners if the node stops.
     partitions: Vec<Partition>,
     /// Strong keyspaces that would have no majority.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     keyspaces: Vec<String>,
-    /// Why not; null when it may.
+    /// Why the node must not stop; null if it may.
     reason: Option<String>,
 }
 
-pub(crate) fn document(survey: &Survey, node: NodeName) -> CanStop {
-    let all = survey.ring().partitions;
+pub(crate) fn document(cluster_report: &ClusterReport, node: NodeName) -> CanStop {
+    let all = cluster_report.ring().partitions;
     let loses = |partition: &Partition| {
-        let owners = survey.view.owners(*partition);
-        let is_left = |owner: &&NodeName| **owner != node && counts(survey, owner, *partition);
+        let owners = cluster_report.view.owners(*partition);
+        let is_left =
+            |owner: &&NodeName| **owner != node && counts(cluster_report, owner, *partition);
         let left: Vec<&NodeName> = owners.iter().filter(is_left).collect();
-        let reached = |from: &&NodeName| left.iter().filter(|to| survey.reaches(from, to)).count();
+        let reached = |from: &&NodeName| {
+            left.iter()
+                .filter(|to| cluster_report.reaches(from, to))
+                .count()
+        };
         left.iter().map(reached).max().unwrap_or(0) <= owners.len() / 2
     };
     let partitions: Vec<Partition> = all.partitions().filter(loses).collect();
-    let strong = survey.strong().filter(|strong| strong.needs(&node));
+    let strong = cluster_report.strong().filter(|strong| strong.needs(&node));
     let mut keyspaces: Vec<String> = strong.map(|strong| strong.name.to_owned()).collect();
     keyspaces.dedup();
     let lacking = (!keyspaces.is_empty()).then(|| {
@@ -52,9 +57,9 @@ pub(crate) fn document(survey: &Survey, node: NodeName) -> CanStop {
         )
     });
     let reason = (!partitions.is_empty()).then(|| {
-        let troubles = troubles(survey).into_iter();
-        let others = troubles.filter(|told| told.node != node);
-        let others: Vec<String> = others.map(|told| format!("; {told}")).collect();
+        let troubles = alarms(cluster_report).into_iter();
+        let others = troubles.filter(|alarm| alarm.node != node);
+        let others: Vec<String> = others.map(|alarm| format!("; {alarm}")).collect();
         format!(
             "without {node} {} of {} partitions have no majority of their owners up and caught up{}",
             partitions.len(),
@@ -71,31 +76,34 @@ pub(crate) fn document(survey: &Survey, node: NodeName) -> CanStop {
     }
 }
 
-/// Whether a quorum can count on the copy that `owner` has.
-fn counts(survey: &Survey, owner: &NodeName, partition: Partition) -> bool {
-    // Two that disagree about the time both refuse to stamp writes, and a quorum with a slow disk waits for it.
-    let spoils = |cause| matches!(cause, Cause::ClockOff | Cause::DiskSlow);
-    survey.is_storing(owner, partition) && !survey.troubles_of(owner).any(|t| spoils(t.cause))
+/// Returns whether the replica on `owner` can contribute to a quorum.
+fn counts(cluster_report: &ClusterReport, owner: &NodeName, partition: Partition) -> bool {
+    // A node with clock skew rejects writes, and a slow disk delays every quorum that needs it.
+    let impairs_quorum = |cause| matches!(cause, Cause::ClockOff | Cause::DiskSlow);
+    cluster_report.is_storing(owner, partition)
+        && !cluster_report
+            .alarms_of(owner)
+            .any(|t| impairs_quorum(t.cause))
 }
 
-/// About whom; this node unless said.
+/// Query parameters. `node` defaults to this node.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Which {
+pub(crate) struct CanStopParams {
     node: Option<NodeName>,
 }
 
-/// `GET /v1/cluster/can-stop`, with `?node=` of another one
+/// `GET /v1/cluster/can-stop`, with an optional `?node=`.
 pub(crate) async fn show(
     State(http): State<Arc<Http>>,
-    Params(which): Params<Which>,
+    Params(params): Params<CanStopParams>,
 ) -> Result<Json<CanStop>, ApiError> {
-    let node = which.node.unwrap_or_else(|| http.engine.me().clone());
-    let survey = Survey::take(&http).await?;
-    if !survey.ring().members.contains_key(&node) {
+    let node = params.node.unwrap_or_else(|| http.engine.me().clone());
+    let cluster_report = ClusterReport::take(&http).await?;
+    if !cluster_report.ring().members.contains_key(&node) {
         return Err(Refusal::NotMember { node }.into());
     }
-    Ok(Json(document(&survey, node)))
+    Ok(Json(document(&cluster_report, node)))
 }
 
 #[cfg(test)]
@@ -103,21 +111,22 @@ mod tests {
     use rkv_messages::message::CopyState;
     use serde_json::json;
 
-    use super::super::survey::fixture::*;
+    use super::super::cluster_report::fixture::*;
     use super::*;
 
-    /// Lost without it: a rolling restart would stop the node that holds a partition's quorum together.
     #[test]
-    fn a_node_may_stop_when_the_others_are_enough() {
-        let lost = |survey: &Survey, node: &str| document(survey, node.into()).partitions.len();
-        assert_eq!(lost(&survey(founded(), &[]), "node1"), 16);
-        assert_eq!(lost(&survey(cluster(2), &[]), "node2"), 16);
-        let three = || survey(cluster(3), &[]);
+    fn node_can_stop_only_if_every_partition_keeps_a_majority() {
+        let lost = |cluster_report: &ClusterReport, node: &str| {
+            document(cluster_report, node.into()).partitions.len()
+        };
+        assert_eq!(lost(&healthy_report(bootstrapped(), &[]), "node1"), 16);
+        assert_eq!(lost(&healthy_report(cluster(2), &[]), "node2"), 16);
+        let three = || healthy_report(cluster(3), &[]);
         assert_eq!(lost(&three(), "node2"), 0);
-        assert_eq!(lost(&survey(cluster(3), &["node3"]), "node2"), 16);
-        assert_eq!(lost(&survey(cluster(3), &["node3"]), "node3"), 0);
+        assert_eq!(lost(&healthy_report(cluster(3), &["node3"]), "node2"), 16);
+        assert_eq!(lost(&healthy_report(cluster(3), &["node3"]), "node3"), 0);
 
-        let catching_up = reporting(three(), "node3", |report| {
+        let catching_up = with_report(three(), "node3", |report| {
             report.copies[3].state = CopyState::CatchingUp;
         });
         let shown = json(&document(&catching_up, "node2".into()));
@@ -130,10 +139,11 @@ mod tests {
         assert_eq!(lost(&catching_up, "node3"), 0);
     }
 
-    /// Lost without it: the answer is yes, the node is stopped, and all writes fail for want of the one whose disk is full.
     #[test]
-    fn a_node_in_trouble_holds_no_quorum_together() {
-        let lost = |survey: &Survey, node: &str| document(survey, node.into()).partitions.len();
+    fn impaired_node_does_not_count_towards_a_quorum() {
+        let lost = |cluster_report: &ClusterReport, node: &str| {
+            document(cluster_report, node.into()).partitions.len()
+        };
         for (cause, partitions) in [
             (Cause::DiskFull, 16),
             (Cause::DiskFailing, 16),
@@ -142,16 +152,16 @@ mod tests {
             (Cause::ClockOff, 16),
             (Cause::RingNotSaved, 0),
         ] {
-            let ill = troubled(survey(cluster(3), &[]), "node3", cause);
-            assert_eq!(lost(&ill, "node2"), partitions, "{cause:?}");
-            assert_eq!(lost(&ill, "node3"), 0, "{cause:?}");
+            let impaired = with_alarm(healthy_report(cluster(3), &[]), "node3", cause);
+            assert_eq!(lost(&impaired, "node2"), partitions, "{cause:?}");
+            assert_eq!(lost(&impaired, "node3"), 0, "{cause:?}");
         }
-        let full = troubled(survey(cluster(3), &[]), "node3", Cause::DiskFull);
+        let full = with_alarm(healthy_report(cluster(3), &[]), "node3", Cause::DiskFull);
         let reason = document(&full, "node2".into()).reason.unwrap();
         assert!(reason.ends_with("; node3: it has disk_full"), "{reason}");
 
-        let parted = cut(survey(cluster(3), &[]), "node1", "node3");
-        assert_eq!(lost(&parted, "node2"), 16);
-        assert_eq!(lost(&parted, "node3"), 0);
+        let partitioned = cut(healthy_report(cluster(3), &[]), "node1", "node3");
+        assert_eq!(lost(&partitioned, "node2"), 16);
+        assert_eq!(lost(&partitioned, "node3"), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! The requests by which an operator changes the cluster.
+//! Handlers that change the cluster's membership and ring.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,19 +13,19 @@ use rkv_server::GroupId;
 
 use super::Http;
 use super::awaited::{change, staged};
+use super::cluster_report::ClusterReport;
 use super::error::ApiError;
 use super::input::Body;
-use super::survey::Survey;
 use rkv_api::documents::{
-    AboutNode, Cancelled, Change as Shown, Cleared, CommitRequest, Committed, JoinRequest,
+    AboutNode, Cancelled, Change as ChangeDocument, Cleared, CommitRequest, Committed, JoinRequest,
     LeaveRequest, MarkedDown, RecoverRequest, Recovered, ReplaceRequest, ResizeRequest, Staged,
     WeightRequest, ZoneRequest,
 };
 use rkv_config::keys;
 
-/// A change as people and scripts read it.
-fn shown_one(change: &Change) -> Shown {
-    let mut shown = Shown {
+/// Converts a change to its API representation.
+fn shown_one(change: &Change) -> ChangeDocument {
+    let mut shown = ChangeDocument {
         action: String::new(),
         node: change.node().map_or_else(String::new, NodeName::to_string),
         with: change.replacement().map(NodeName::to_string),
@@ -57,12 +57,12 @@ fn shown_one(change: &Change) -> Shown {
     shown
 }
 
-/// All of `changes`.
-pub(crate) fn shown(changes: &[Change]) -> Vec<Shown> {
+/// Converts changes to their API representation.
+pub(crate) fn shown(changes: &[Change]) -> Vec<ChangeDocument> {
     changes.iter().map(shown_one).collect()
 }
 
-/// Has `request` stage `change`.
+/// Executes `request`, which stages the change `staged`.
 async fn stage(
     http: &Http,
     request: AdminRequest,
@@ -81,7 +81,8 @@ pub(crate) async fn join(
     Body(JoinRequest { peer }): Body<JoinRequest>,
 ) -> Result<Json<Staged>, ApiError> {
     if !is_address(&peer) {
-        let message = format!("a peer address is host:port of a peer listener, not {peer:?}");
+        let message =
+            format!("the peer address must be the host:port of a peer listener, not {peer:?}");
         return Err(ApiError::usage("bad_peer", message));
     }
     let node = http.engine.me().clone();
@@ -141,7 +142,7 @@ pub(crate) async fn weight(
     Body(WeightRequest { node, weight }): Body<WeightRequest>,
 ) -> Result<Json<Staged>, ApiError> {
     if !is_weight(weight) {
-        let message = format!("a weight is above 0 and at most {MOST_WEIGHT}, not {weight}");
+        let message = format!("the weight must be above 0 and at most {MOST_WEIGHT}, not {weight}");
         return Err(ApiError::usage("bad_weight", message));
     }
     let node = NodeName::from(node);
@@ -174,8 +175,9 @@ pub(crate) async fn resize(
     Body(ResizeRequest { partitions }): Body<ResizeRequest>,
 ) -> Result<Json<Staged>, ApiError> {
     let Ok(partitions) = PartitionCount::new(partitions) else {
-        let message =
-            format!("the number of partitions is a power of two from 8 to 16384, not {partitions}");
+        let message = format!(
+            "the number of partitions must be a power of two from 8 to 16384, not {partitions}"
+        );
         return Err(ApiError::usage("bad_partitions", message));
     };
     let request = AdminRequest::Resize { partitions };
@@ -200,40 +202,47 @@ pub(crate) async fn down(
 /// `POST /v1/cluster/recover`
 pub(crate) async fn recover(
     State(http): State<Arc<Http>>,
-    Body(asked): Body<RecoverRequest>,
+    Body(body): Body<RecoverRequest>,
 ) -> Result<Json<Recovered>, ApiError> {
-    if asked.without.is_empty() {
-        return recover_strong(&http, asked.accept_data_loss).await;
+    if body.without.is_empty() {
+        return recover_strong(&http, body.accept_data_loss).await;
     }
     let request = AdminRequest::Recover {
-        without: asked.without.iter().map(|it| it.as_str().into()).collect(),
-        accepted: asked.accept_data_loss,
+        without: body.without.iter().map(|it| it.as_str().into()).collect(),
+        accepted: body.accept_data_loss,
         wall_ms: unix_ms(),
     };
     Ok(Json(Recovered {
         ok: true,
         epoch: change(&http.engine, request).await?.0,
-        without: asked.without,
+        without: body.without,
     }))
 }
 
-/// All nodes are there, but strong keyspaces have lost most of their copies: these go on from what is left.
+/// Recovers the strong keyspaces that have lost a majority of their replicas although no member is
+/// missing. They continue from the remaining replicas.
 async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered>, ApiError> {
-    let survey = Survey::take(http).await?;
-    let reports = survey.reports.values().flat_map(|report| &report.groups);
+    let cluster_report = ClusterReport::take(http).await?;
+    let reports = cluster_report
+        .reports
+        .values()
+        .flat_map(|report| &report.groups);
     let lost: BTreeSet<GroupId> = reports.filter(|it| it.is_lost).map(|it| it.group).collect();
     let Some(strong) = http.watched.strong.as_ref().filter(|_| !lost.is_empty()) else {
-        let message = "`without` names the nodes that are gone for good; no strong keyspace has lost most of its copies";
+        let message = "`without` must name the permanently lost nodes; no strong keyspace has \
+            lost a majority of its replicas";
         return Err(ApiError::usage("missing_field", message.to_owned()));
     };
     if !is_accepted {
         let is_lost = |number: u64| lost.iter().any(|group| group.number == number);
-        let named = survey.strong().filter(|strong| is_lost(strong.group));
+        let named = cluster_report
+            .strong()
+            .filter(|strong| is_lost(strong.group));
         let losses = named.map(|strong| {
             let what = strong.what.trim_end_matches(',');
             format!(
-                "strong keyspace {what} has lost most of its copies and goes on from the one that has most; what was acknowledged \
-                 last may be missing there"
+                "strong keyspace {what} has lost a majority of its replicas and will continue \
+                 from the most up-to-date one; the latest acknowledged writes may be lost"
             )
         });
         let losses = losses.collect();
@@ -242,7 +251,7 @@ async fn recover_strong(http: &Http, is_accepted: bool) -> Result<Json<Recovered
     strong.accept_loss(lost);
     Ok(Json(Recovered {
         ok: true,
-        epoch: survey.ring().epoch.0,
+        epoch: cluster_report.ring().epoch.0,
         without: Vec::new(),
     }))
 }
@@ -264,7 +273,8 @@ fn unix_ms() -> u64 {
 
 /// `POST /v1/cluster/commit`
 ///
-/// Without a plan's id it commits what is staged now, by that plan's id: so the answer tells what was committed.
+/// Without a plan ID, looks up the staged plan and commits it by ID, so that the response describes
+/// exactly what was committed.
 pub(crate) async fn commit(
     State(http): State<Arc<Http>>,
     Body(CommitRequest { plan }): Body<CommitRequest>,
@@ -299,9 +309,8 @@ pub(crate) async fn clear(State(http): State<Arc<Http>>) -> Result<Json<Cleared>
 mod tests {
     use super::*;
 
-    /// Lost without it: a misspelt address is looked for until the join times out.
     #[test]
-    fn peers_are_host_and_port() {
+    fn peer_address_requires_host_and_port() {
         for good in ["127.0.0.1:8199", "node1.example:7379", "[::1]:7379"] {
             assert!(is_address(good), "{good}");
         }

@@ -1,6 +1,6 @@
-//! The error document of HTTP requests.
+//! The JSON error response.
 //!
-//! Its kind decides the HTTP status here and the exit code on the command line.
+//! An error's `kind` determines the HTTP status and the exit code of the command line.
 
 use std::borrow::Cow;
 
@@ -14,7 +14,7 @@ use rkv_quorum::outcome::Replicas;
 use rkv_ring::Refusal;
 use serde::Serialize;
 
-/// An error on its way out.
+/// An error response.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct ApiError {
     status: StatusCode,
@@ -33,7 +33,7 @@ struct Inner {
     message: String,
     maybe_applied: bool,
     replicas: Replicas,
-    /// Of the body, from 1 on.
+    /// The line of the request body that caused the error, starting at 1.
     #[serde(skip_serializing_if = "Option::is_none")]
     line: Option<usize>,
 }
@@ -67,13 +67,13 @@ impl ApiError {
         }
     }
 
-    /// The same of a line of the body.
+    /// Attributes the error to a line of the request body.
     pub(crate) fn at_line(mut self, line: usize) -> ApiError {
         self.document.line = Some(line);
         self
     }
 
-    /// The document as a line, for an answer that has begun.
+    /// Encodes the error as one JSON line, for a streaming response that has already started.
     pub(crate) fn into_line(self) -> Bytes {
         let error = &self.document;
         let mut line = serde_json::to_vec(&Document { error }).unwrap_or_default();
@@ -81,46 +81,48 @@ impl ApiError {
         line.into()
     }
 
-    /// The request makes no sense, whatever the cluster's state.
+    /// The request is invalid in any state of the cluster.
     pub(crate) fn usage(reason: &'static str, message: impl Into<String>) -> ApiError {
         ApiError::new("usage", reason, message)
     }
 
-    /// Not in this state.
+    /// The request is not allowed in the current state.
     pub(crate) fn refused(reason: &'static str, message: impl Into<String>) -> ApiError {
         ApiError::new("refused", reason, message)
     }
 
-    /// Nothing was done; to be tried again as it is.
-    pub(crate) fn again(reason: &'static str, message: impl Into<String>) -> ApiError {
+    /// Nothing was applied, and the request can be retried unchanged.
+    pub(crate) fn busy(reason: &'static str, message: impl Into<String>) -> ApiError {
         ApiError::new("busy", reason, message)
     }
 
-    /// Nobody who could answer is up.
+    /// No replica that could serve the request is up.
     pub(crate) fn no_replicas(reason: &'static str, message: impl Into<String>) -> ApiError {
         ApiError::new("no_replicas", reason, message)
     }
 
-    /// No answer in time.
+    /// The request timed out.
     pub(crate) fn timeout(message: impl Into<String>, maybe_applied: bool) -> ApiError {
         let mut error = ApiError::new("timeout", "timeout", message);
         error.document.maybe_applied = maybe_applied;
         error
     }
 
-    /// Nobody's fault but this program's.
+    /// An internal error of the node.
     pub(crate) fn internal(reason: &'static str, message: impl Into<String>) -> ApiError {
         ApiError::new("internal", reason, message)
     }
 
-    /// No token, or another one (`is_given`).
+    /// The token is wrong (if `is_given`) or missing.
     pub(crate) fn unauthorized(is_given: bool) -> ApiError {
         let message = match is_given {
             true => {
-                "the token that was given is not this node's `http.token`: see the file in `--token-file`, or RKV_TOKEN"
+                "the token does not match this node's `http.token`: check the file in \
+                 `--token-file`, or RKV_TOKEN"
             }
             false => {
-                "this node asks for a token: give its `http.token` as `--token-file` or RKV_TOKEN"
+                "this node requires a token: pass its `http.token` with `--token-file` or \
+                 RKV_TOKEN"
             }
         };
         ApiError {
@@ -129,9 +131,9 @@ impl ApiError {
         }
     }
 
-    /// A browser came from somebody else's page.
+    /// A browser sent a cross-origin request.
     pub(crate) fn foreign_origin() -> ApiError {
-        let message = "pages of other origins may not call this node";
+        let message = "cross-origin requests are not allowed";
         ApiError {
             status: StatusCode::FORBIDDEN,
             ..ApiError::refused("foreign_origin", message)
@@ -150,18 +152,19 @@ impl ApiError {
         }
     }
 
-    /// There is nothing there.
+    /// No route matches the path.
     pub(crate) fn unknown_path() -> ApiError {
-        let message = "there is no such path: /health/live, /health/ready, /health/cluster and /v1 are served";
+        let message = "there is no such path: /health/live, /health/ready, /health/cluster and \
+            /v1 are served";
         ApiError {
             status: StatusCode::NOT_FOUND,
             ..ApiError::usage("unknown_path", message)
         }
     }
 
-    /// There is something, to be asked otherwise.
+    /// The path exists, but not for this method.
     pub(crate) fn wrong_method() -> ApiError {
-        let message = "this path wants another method: GET to look, POST to act";
+        let message = "method not allowed for this path: use GET for queries and POST for actions";
         ApiError {
             status: StatusCode::METHOD_NOT_ALLOWED,
             ..ApiError::usage("wrong_method", message)
@@ -172,7 +175,7 @@ impl ApiError {
 impl From<KvError> for ApiError {
     fn from(error: KvError) -> ApiError {
         let message = match &error {
-            // Its text begins with a word for Redis clients; the kind says the same here.
+            // Omit the Redis error code that starts the display text; `kind` replaces it.
             KvError::Quorum(error) => error.message.clone(),
             other => other.to_string(),
         };
@@ -183,7 +186,7 @@ impl From<KvError> for ApiError {
     }
 }
 
-/// What a strong keyspace has refused.
+/// Converts a rejection by a strong keyspace.
 impl From<Refused> for ApiError {
     fn from(refused: Refused) -> ApiError {
         let kind = match (refused.remedy, &*refused.kind) {
@@ -206,7 +209,7 @@ impl From<Refusal> for ApiError {
             _ => "refused",
         };
         let mut error = ApiError::new(kind, refusal.word(), refusal.message());
-        // The one refusal after which something may yet come of it.
+        // The only rejection after which the change may still take effect.
         error.document.maybe_applied = refusal == Refusal::NoMajority;
         error
     }
@@ -245,9 +248,8 @@ mod tests {
         }))
     }
 
-    /// Lost without it: a script would take "may have been applied" for a failure, or a refusal for a breakdown.
     #[test]
-    fn kinds_decide_the_status() {
+    fn errors_map_to_status_kind_reason_and_maybe_applied() {
         let node = rkv_ring::NodeName::from("node2");
         for (error, code, kind, reason, maybe) in [
             (

@@ -1,7 +1,7 @@
-//! `GET /v1/export`: all keys of a keyspace as lines of JSON, for as long as that takes.
+//! `GET /v1/export`: streams all keys of a keyspace as JSON lines, with no overall timeout.
 //!
-//! The answer begins before it is known whether all can be read. So an error is its last line, and what ends without `{"next": null}` is not
-//! whole.
+//! The response starts before all keys have been read, so an error is sent as its last line. A
+//! response that does not end with `{"next": null}` is incomplete.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,19 +19,19 @@ use tokio::sync::mpsc;
 use super::Http;
 use super::error::ApiError;
 use super::input::Params;
-use crate::records::keyspace::{Keyspace, Trouble};
+use crate::records::keyspace::{Keyspace, RecordError};
 
-/// Chunks that wait for a slow client.
-const AHEAD: usize = 16;
-/// How often it is looked whether the node is to stop.
-const LOOK: Duration = Duration::from_millis(100);
+/// Maximum number of chunks buffered for a slow client.
+const MAX_BUFFERED_CHUNKS: usize = 16;
+/// Interval between checks whether the node is shutting down.
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Of which keyspace, and from where on.
+/// Query parameters of an export.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct ExportParams {
     keyspace: Option<String>,
-    /// What an earlier answer gave as `next`.
+    /// The position to resume from: a `next` value of an earlier response.
     #[serde(default)]
     from: u64,
 }
@@ -39,47 +39,48 @@ pub(crate) struct Wanted {
 /// `GET /v1/export?keyspace=K&from=N`
 pub(crate) async fn show(
     State(http): State<Arc<Http>>,
-    Params(wanted): Params<Wanted>,
+    Params(params): Params<ExportParams>,
 ) -> Result<Response, ApiError> {
-    let name = wanted.keyspace.as_deref().unwrap_or(DEFAULT_NAME);
+    let name = params.keyspace.as_deref().unwrap_or(DEFAULT_NAME);
     let keyspace = Keyspace::named(&http.engine, http.watched.strong.as_ref(), name)?;
-    let (tell, told) = mpsc::channel::<Bytes>(AHEAD);
+    let (sender, receiver) = mpsc::channel::<Bytes>(MAX_BUFFERED_CHUNKS);
     tokio::spawn(async move {
         let stops = async {
             while !http.state.is_draining() {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
             }
         };
-        let ended = tokio::select! {
-            ended = keyspace.tell(wanted.from, &tell) => ended,
-            () = stops => Err(Trouble::Stopping),
+        let result = tokio::select! {
+            result = keyspace.export(params.from, &sender) => result,
+            () = stops => Err(RecordError::Stopping),
         };
-        if let Err(trouble) = ended {
-            // Its client may be gone.
-            let _ = tell.send(ApiError::from(trouble).into_line()).await;
+        if let Err(error) = result {
+            // The client may have disconnected.
+            let _ = sender.send(ApiError::from(error).into_line()).await;
         }
     });
-    let chunks = futures::stream::unfold(told, async |mut told| {
-        let chunk = told.recv().await?;
-        Some((Ok::<Bytes, Infallible>(chunk), told))
+    let chunks = futures::stream::unfold(receiver, async |mut receiver| {
+        let chunk = receiver.recv().await?;
+        Some((Ok::<Bytes, Infallible>(chunk), receiver))
     });
     let kind = [(header::CONTENT_TYPE, "application/x-ndjson")];
     Ok((kind, Body::from_stream(chunks)).into_response())
 }
 
-impl From<Trouble> for ApiError {
-    fn from(trouble: Trouble) -> ApiError {
-        match trouble {
-            Trouble::Kv(error) => error.into(),
-            Trouble::NoLeader => {
-                let text = "no majority of the keyspace's replicas was reached in time; nothing was applied";
-                ApiError::again("no_leader", text)
+impl From<RecordError> for ApiError {
+    fn from(error: RecordError) -> ApiError {
+        match error {
+            RecordError::Kv(error) => error.into(),
+            RecordError::NoLeader => {
+                let text = "no majority of the keyspace's replicas was reached in time; nothing \
+                    was applied";
+                ApiError::busy("no_leader", text)
             }
-            Trouble::Unknown => ApiError::timeout("no answer came in time", true),
-            Trouble::Refused(text) => ApiError::usage("refused_command", text),
-            Trouble::Stopping => ApiError::again(
+            RecordError::Unknown => ApiError::timeout("the request timed out", true),
+            RecordError::Refused(text) => ApiError::usage("refused_command", text),
+            RecordError::Stopping => ApiError::busy(
                 "draining",
-                "this node is about to stop; ask another, or again later",
+                "this node is shutting down; use another node or retry later",
             ),
         }
     }

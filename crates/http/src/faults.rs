@@ -1,6 +1,6 @@
-//! Makes this node fail on purpose, with `rkv start --faults`.
+//! Fault injection, enabled by `rkv start --faults`.
 //!
-//! For tests and game days. The set of faults is replaced as a whole.
+//! For tests and failure drills. Each request replaces the whole set of faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,20 +18,20 @@ use super::Http;
 use super::error::ApiError;
 use super::input::Body;
 
-/// The longest delay: beyond any deadline, and nothing overflows.
-const LONGEST_DELAY_MS: u64 = 600_000;
+/// Maximum injected delay. Longer than any timeout, and small enough not to overflow.
+const MAX_DELAY_MS: u64 = 600_000;
 
-/// What is wrong on purpose.
+/// The injected faults.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct FaultSet {
-    /// Nothing comes from these nodes and nothing reaches them.
+    /// Drop all traffic from and to these nodes.
     drop: BTreeSet<NodeName>,
-    /// Nothing comes from these nodes, though they hear this one.
+    /// Drop traffic from these nodes only; they still receive this node's messages.
     deaf_to: BTreeSet<NodeName>,
-    /// Links with these nodes are that much slower, each way.
+    /// Delay traffic with these nodes by this many milliseconds in each direction.
     delay_ms: BTreeMap<NodeName, u64>,
-    /// What storage answers to writes.
+    /// The error with which storage fails writes.
     disk: Option<Disk>,
 }
 
@@ -42,25 +42,26 @@ enum Disk {
     Full,
 }
 
-/// The switches of one node.
+/// Controls the network and disk fault injection of one node.
 pub struct FaultsHandle {
     links: Arc<FaultSwitch>,
     disk: rkv_storage::Faults,
-    now: Mutex<FaultSet>,
+    current: Mutex<FaultSet>,
 }
 
 impl FaultsHandle {
-    /// Switches the links (and gossip, if it shares `links`) and the store that has `disk`.
+    /// Creates a handle that controls the peer links, gossip if it shares `links`, and the store
+    /// that uses `disk`.
     pub fn new(links: Arc<FaultSwitch>, disk: rkv_storage::Faults) -> FaultsHandle {
         FaultsHandle {
             links,
             disk,
-            now: Mutex::new(FaultSet::default()),
+            current: Mutex::new(FaultSet::default()),
         }
     }
 
     fn set(&self, set: FaultSet) -> FaultSet {
-        let mut now = self.now.lock();
+        let mut current = self.current.lock();
         let delays = set.delay_ms.iter();
         self.links.set(Faults {
             dropped: set.drop.clone(),
@@ -73,34 +74,37 @@ impl FaultsHandle {
             Disk::Error => DiskFault::Error,
             Disk::Full => DiskFault::Full,
         }));
-        *now = set.clone();
+        *current = set.clone();
         set
     }
 }
 
-type Answer = Result<Json<FaultSet>, ApiError>;
+type FaultsResponse = Result<Json<FaultSet>, ApiError>;
 
 fn handle(http: &Http) -> Result<&FaultsHandle, ApiError> {
     http.faults.as_ref().ok_or_else(|| {
-        let message = "this node takes no faults: start it with `rkv start --faults`";
+        let message = "fault injection is disabled: start the node with `rkv start --faults`";
         ApiError::refused("faults_disabled", message)
     })
 }
 
 /// `GET /v1/faults`
-pub(crate) async fn show(State(http): State<Arc<Http>>) -> Answer {
-    Ok(Json(handle(&http)?.now.lock().clone()))
+pub(crate) async fn show(State(http): State<Arc<Http>>) -> FaultsResponse {
+    Ok(Json(handle(&http)?.current.lock().clone()))
 }
 
 /// `POST /v1/faults`
-pub(crate) async fn replace(State(http): State<Arc<Http>>, Body(set): Body<FaultSet>) -> Answer {
+pub(crate) async fn replace(
+    State(http): State<Arc<Http>>,
+    Body(set): Body<FaultSet>,
+) -> FaultsResponse {
     let handle = handle(&http)?;
     check(&set, http.engine.me())?;
     Ok(Json(handle.set(set)))
 }
 
 /// `DELETE /v1/faults`
-pub(crate) async fn heal(State(http): State<Arc<Http>>) -> Answer {
+pub(crate) async fn heal(State(http): State<Arc<Http>>) -> FaultsResponse {
     Ok(Json(handle(&http)?.set(FaultSet::default())))
 }
 
@@ -110,8 +114,8 @@ fn check(set: &FaultSet, me: &NodeName) -> Result<(), ApiError> {
         let message = format!("{me} is this node: name the other end of the link");
         return Err(ApiError::usage("bad_fault", message));
     }
-    if set.delay_ms.values().any(|ms| *ms > LONGEST_DELAY_MS) {
-        let message = format!("delay_ms is at most {LONGEST_DELAY_MS}");
+    if set.delay_ms.values().any(|ms| *ms > MAX_DELAY_MS) {
+        let message = format!("delay_ms must be at most {MAX_DELAY_MS}");
         return Err(ApiError::usage("bad_fault", message));
     }
     Ok(())
@@ -121,12 +125,11 @@ fn check(set: &FaultSet, me: &NodeName) -> Result<(), ApiError> {
 mod tests {
     use serde_json::json;
 
-    use super::super::survey::fixture::json;
+    use super::super::cluster_report::fixture::json;
     use super::*;
 
-    /// Lost without it: a game day's faults would not come, or not go.
     #[test]
-    fn a_set_replaces_the_one_before() {
+    fn fault_set_replaces_the_previous_one() {
         let (links, disk) = (Arc::new(FaultSwitch::new()), rkv_storage::Faults::default());
         let handle = FaultsHandle::new(links.clone(), disk.clone());
         let [two, three, four] = ["node2", "node3", "node4"].map(NodeName::from);
@@ -145,12 +148,11 @@ mod tests {
         handle.set(FaultSet::default());
         assert!(!links.drops(&two) && links.delay(&three).is_none() && disk.get().is_none());
         let none = json!({"drop": [], "deaf_to": [], "delay_ms": {}, "disk": null});
-        assert_eq!(json(&*handle.now.lock()), none);
+        assert_eq!(json(&*handle.current.lock()), none);
     }
 
-    /// Lost without it: a misspelt or impossible fault would be a fault that silently does not happen.
     #[test]
-    fn impossible_faults_are_refused() {
+    fn invalid_faults_are_rejected() {
         let me = NodeName::from("node1");
         for bad in [
             r#"{"drop":["node1"]}"#,

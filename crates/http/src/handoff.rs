@@ -1,4 +1,4 @@
-//! Shows and changes the settings of transfers.
+//! Shows and changes the handoff settings: pause state and concurrency limit.
 
 use std::sync::Arc;
 
@@ -13,16 +13,16 @@ use super::error::ApiError;
 use super::input::Body;
 use rkv_api::documents::{HandoffRequest, HandoffSetting};
 
-/// What holds, as the ring says it: the same on every node.
+/// Returns the current settings. They are stored in the ring, so all nodes share them.
 fn setting(http: &Http) -> HandoffSetting {
     let host = http.engine.host();
     let view = host.view();
-    let said = view.ring().handoff;
+    let settings = view.ring().handoff;
     HandoffSetting {
         ok: true,
-        paused: said.paused,
+        paused: settings.paused,
         limit: host.transfers_at_once() as u64,
-        limit_is_set: said.limit.is_some(),
+        limit_is_set: settings.limit.is_some(),
         epoch: view.ring().epoch.0,
     }
 }
@@ -32,8 +32,8 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Json<HandoffSetting> 
     Json(setting(&http))
 }
 
-fn changed(wanted: HandoffRequest) -> Result<HandoffChange, ApiError> {
-    let limit = match wanted {
+fn changed(request: HandoffRequest) -> Result<HandoffChange, ApiError> {
+    let limit = match request {
         HandoffRequest::Pause => return Ok(HandoffChange::Pause),
         HandoffRequest::Resume => return Ok(HandoffChange::Resume),
         HandoffRequest::Limit { limit: None } => return Ok(HandoffChange::Limit(None)),
@@ -43,7 +43,8 @@ fn changed(wanted: HandoffRequest) -> Result<HandoffChange, ApiError> {
     let bounded = bounded.filter(|limit| (1..=MOST_TRANSFERS).contains(limit));
     let bounded = bounded.ok_or_else(|| {
         let text = format!(
-            "the limit of transfers is 1 to {MOST_TRANSFERS}, not {limit}; to hold them all: rkv cluster handoff pause"
+            "the transfer limit must be 1 to {MOST_TRANSFERS}, not {limit}; to pause all \
+             transfers: rkv cluster handoff pause"
         );
         ApiError::usage("bad_limit", text)
     })?;
@@ -53,9 +54,9 @@ fn changed(wanted: HandoffRequest) -> Result<HandoffChange, ApiError> {
 /// `POST /v1/cluster/handoff`
 pub(crate) async fn replace(
     State(http): State<Arc<Http>>,
-    Body(wanted): Body<HandoffRequest>,
+    Body(request): Body<HandoffRequest>,
 ) -> Result<Json<HandoffSetting>, ApiError> {
-    let wanted = changed(wanted)?;
-    change(&http.engine, AdminRequest::Handoff(wanted)).await?;
+    let request = changed(request)?;
+    change(&http.engine, AdminRequest::Handoff(request)).await?;
     Ok(Json(setting(&http)))
 }

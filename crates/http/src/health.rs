@@ -12,52 +12,54 @@ use serde::Serialize;
 use tokio::sync::watch;
 
 use super::Http;
+use super::alarms::alarms;
+use super::cluster_report::ClusterReport;
 use super::error::ApiError;
-use super::fitness::{self, Unfit};
-use super::standing::{Health, Partitions, health, partitions};
-use super::survey::Survey;
-use super::troubles::troubles;
+use super::readiness::{self, NotReady};
+use super::status::{Health, Partitions, health, partitions};
 
-/// How far a node is between its start and its end.
+/// The lifecycle state of a node, as the health checks report it.
 #[derive(Debug, Default)]
 pub struct NodeState {
     ready: AtomicBool,
-    /// The cluster in which the node has completed its start. A join begins another start.
-    arrived_in: Mutex<Option<ClusterId>>,
+    /// The cluster in which the node has completed startup. Joining another one restarts it.
+    started_in: Mutex<Option<ClusterId>>,
     draining: AtomicBool,
     let_go: watch::Sender<bool>,
 }
 
 impl NodeState {
-    /// The ring is loaded and every listener is open: it answers, though perhaps not everything yet.
+    /// Records that the ring is loaded and all listeners are open. The node may still be catching
+    /// up.
     pub fn set_ready(&self) {
         self.ready.store(true, Ordering::Release);
     }
 
-    /// It is going to stop: whoever has a choice asks another node.
+    /// Records that shutdown has begun, so that load balancers use other nodes.
     pub fn set_draining(&self) {
         self.draining.store(true, Ordering::Release);
     }
 
-    /// Whether it is going to stop.
+    /// Returns whether shutdown has begun.
     pub(crate) fn is_draining(&self) -> bool {
         self.draining.load(Ordering::Acquire)
     }
 
-    /// The cluster has let it go: it only says so before it ends.
+    /// Records that the node was removed from the cluster. It only reports that until it exits.
     pub fn set_let_go(&self) {
         self.let_go.send_replace(true);
     }
 
-    /// Until the cluster has let it go.
+    /// Waits until the node has been removed from the cluster.
     pub(crate) async fn let_go(&self) {
-        let mut told = self.let_go.subscribe();
-        if told.wait_for(|let_go| *let_go).await.is_err() {
+        let mut receiver = self.let_go.subscribe();
+        if receiver.wait_for(|let_go| *let_go).await.is_err() {
             std::future::pending::<()>().await;
         }
     }
 
-    /// Why it should not be sent requests; none: it should. `has_arrived` says whether it can do what it is asked.
+    /// Returns `draining` or `starting`, or `None` in normal operation. `has_arrived` reports
+    /// whether the node has caught up and can serve requests.
     fn not_ready(
         &self,
         cluster: ClusterId,
@@ -72,13 +74,14 @@ impl NodeState {
         }
     }
 
-    /// Whether it has not been able yet to do what it is asked in `cluster`. Once it has been, what happens later is no start.
+    /// Returns whether the node has yet to complete startup in `cluster`. Once it has, later
+    /// problems do not count as starting.
     fn is_starting(&self, cluster: ClusterId, has_arrived: impl FnOnce() -> bool) -> bool {
-        if *self.arrived_in.lock() == Some(cluster) {
+        if *self.started_in.lock() == Some(cluster) {
             return false;
         }
         let has_arrived = self.ready.load(Ordering::Acquire) && has_arrived();
-        *self.arrived_in.lock() = has_arrived.then_some(cluster);
+        *self.started_in.lock() = has_arrived.then_some(cluster);
         !has_arrived
     }
 }
@@ -97,7 +100,7 @@ pub(crate) async fn live() -> Json<Live> {
 pub(crate) struct Ready {
     ready: bool,
     reason: Option<&'static str>,
-    /// What is wrong and what to do about it; null also where a token guards such details.
+    /// The problem and its remedy. Null if a token is configured, because this route is public.
     message: Option<String>,
 }
 
@@ -105,7 +108,7 @@ pub(crate) struct Ready {
 pub(crate) async fn ready(State(http): State<Arc<Http>>) -> (StatusCode, Json<Ready>) {
     let engine = &http.engine;
     // Read before the cluster, so that a join that commits in between is seen by one of the two.
-    let joining = engine.check_joined().err().map(|error| Unfit {
+    let joining = engine.check_joined().err().map(|error| NotReady {
         reason: error.reason(),
         message: error.to_string(),
     });
@@ -113,11 +116,11 @@ pub(crate) async fn ready(State(http): State<Arc<Http>>) -> (StatusCode, Json<Re
     let (reason, message) = match http.state.not_ready(cluster, || engine.has_arrived()) {
         Some(reason) => (Some(reason), None),
         None => {
-            let unfit = match joining {
+            let why_not_ready = match joining {
                 Some(joining) => Some(joining),
-                None => fitness::judge(&http).await,
+                None => readiness::check(&http).await,
             };
-            let (reason, message) = unfit.map(|it| (it.reason, it.message)).unzip();
+            let (reason, message) = why_not_ready.map(|it| (it.reason, it.message)).unzip();
             (reason, message.filter(|_| http.token.is_none()))
         }
     };
@@ -127,7 +130,7 @@ pub(crate) async fn ready(State(http): State<Arc<Http>>) -> (StatusCode, Json<Re
         reason,
         message,
     };
-    (unless(!ready), Json(document))
+    (status_code(!ready), Json(document))
 }
 
 #[derive(Serialize)]
@@ -140,18 +143,18 @@ pub(crate) struct ClusterHealth {
 pub(crate) async fn cluster(
     State(http): State<Arc<Http>>,
 ) -> Result<(StatusCode, Json<ClusterHealth>), ApiError> {
-    let survey = Survey::take(&http).await?;
-    let (partitions, troubles) = (partitions(&survey), troubles(&survey));
+    let cluster_report = ClusterReport::take(&http).await?;
+    let (partitions, troubles) = (partitions(&cluster_report), alarms(&cluster_report));
     let health = match http.engine.awaits_join() {
         true => Health::NoQuorum,
         false => health(&partitions, &troubles),
     };
     let document = ClusterHealth { health, partitions };
-    Ok((unless(health == Health::NoQuorum), Json(document)))
+    Ok((status_code(health == Health::NoQuorum), Json(document)))
 }
 
-fn unless(ill: bool) -> StatusCode {
-    match ill {
+fn status_code(is_failing: bool) -> StatusCode {
+    match is_failing {
         true => StatusCode::SERVICE_UNAVAILABLE,
         false => StatusCode::OK,
     }
@@ -161,9 +164,8 @@ fn unless(ill: bool) -> StatusCode {
 mod tests {
     use super::*;
 
-    /// Lost without it: a load balancer sends requests to a node that is starting or stopping.
     #[test]
-    fn ready_is_between_start_and_stop() {
+    fn node_is_ready_between_startup_and_draining() {
         let state = NodeState::default();
         assert_eq!(state.not_ready(ClusterId(1), || true), Some("starting"));
         state.set_ready();
@@ -172,7 +174,7 @@ mod tests {
         assert_eq!(
             state.not_ready(ClusterId(1), || false),
             None,
-            "it has started"
+            "startup has completed"
         );
         let joined = ClusterId(2);
         assert_eq!(state.not_ready(joined, || false), Some("starting"));

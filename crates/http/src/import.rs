@@ -1,7 +1,7 @@
-//! `POST /v1/import`: writes keys that stand in lines of JSON, as export tells them.
+//! `POST /v1/import`: writes keys from JSON lines in the export format.
 //!
-//! All lines are understood before the first is written. An error names its line: those before it and some behind it may be written, and
-//! the same may be sent again.
+//! All lines are parsed before the first is written. A write error names its line. Earlier lines
+//! and some later ones may have been written, and the same request can be sent again.
 
 use std::sync::Arc;
 
@@ -17,36 +17,36 @@ use super::input::{Params, Raw};
 use crate::records::keyspace::Keyspace;
 use rkv_api::records::Record;
 
-/// Into which keyspace.
+/// Query parameters of an import.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct ImportParams {
     keyspace: Option<String>,
 }
 
-/// It is written.
+/// The response to a successful import.
 #[derive(Debug, Serialize)]
 pub(crate) struct Imported {
     ok: bool,
-    /// Lines that were written.
+    /// The number of lines written.
     written: usize,
-    /// Lines whose time had come already, which were left out.
+    /// The number of lines skipped because their key had expired.
     ended: usize,
 }
 
 /// `POST /v1/import?keyspace=K`
-pub(crate) async fn take(
+pub(crate) async fn import(
     State(http): State<Arc<Http>>,
-    Params(wanted): Params<Wanted>,
+    Params(params): Params<ImportParams>,
     Raw(body): Raw,
 ) -> Result<Json<Imported>, ApiError> {
-    let name = wanted.keyspace.as_deref().unwrap_or(DEFAULT_NAME);
+    let name = params.keyspace.as_deref().unwrap_or(DEFAULT_NAME);
     let keyspace = Keyspace::named(&http.engine, http.watched.strong.as_ref(), name)?;
     let (mut records, mut lines) = (Vec::new(), Vec::new());
     let (mut ended, now_ms) = (0, http.engine.wall_ms());
     for (at, line) in body[..].split(|byte| *byte == b'\n').enumerate() {
         let line = line.trim_ascii();
-        // What export tells of its progress is no key.
+        // Skip the progress markers of an export.
         if line.is_empty() || line.starts_with(br#"{"next":"#) {
             continue;
         }
@@ -64,7 +64,7 @@ pub(crate) async fn take(
     }
     let written = records.len();
     let done = keyspace.write(records).await;
-    done.map_err(|(at, trouble)| ApiError::from(trouble).at_line(lines[at]))?;
+    done.map_err(|(at, error)| ApiError::from(error).at_line(lines[at]))?;
     Ok(Json(Imported {
         ok: true,
         written,
@@ -73,7 +73,7 @@ pub(crate) async fn take(
 }
 
 impl Http {
-    /// A record that this node's limits allow.
+    /// Fails if the record's key or value exceeds this node's limits.
     fn check(&self, record: Record) -> Result<Record, ApiError> {
         let bounds = self.engine.bounds();
         let (length, most) = (record.key.len(), bounds.key_bytes);

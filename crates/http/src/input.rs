@@ -1,7 +1,7 @@
-//! Reads the parameters and the body of a request.
+//! Extractors for the query parameters and body of a request.
 //!
-//! A body is JSON whatever its content type says, and an empty one is `{}`. What cannot be read gets the same error
-//! document as everything else.
+//! A body is parsed as JSON regardless of its content type, and an empty body counts as `{}`. Parse
+//! failures use the standard error response.
 
 use std::sync::Arc;
 
@@ -14,10 +14,11 @@ use serde::de::DeserializeOwned;
 use super::Http;
 use super::error::ApiError;
 
-/// How much of a body that is too large is read and forgotten: a client that still sends does not hear an answer.
-const FORGOTTEN_BYTES: usize = 64 << 20;
+/// Maximum number of excess bytes to read and discard from an oversized body. A client that is
+/// still sending would not read the error response.
+const MAX_DISCARDED_BYTES: usize = 64 << 20;
 
-/// A body.
+/// A JSON request body.
 pub(crate) struct Body<T>(pub(crate) T);
 
 impl<T: DeserializeOwned> FromRequest<Arc<Http>> for Body<T> {
@@ -29,7 +30,7 @@ impl<T: DeserializeOwned> FromRequest<Arc<Http>> for Body<T> {
     }
 }
 
-/// A body as it came.
+/// An unparsed request body.
 pub(crate) struct Raw(pub(crate) BytesMut);
 
 impl FromRequest<Arc<Http>> for Raw {
@@ -39,14 +40,14 @@ impl FromRequest<Arc<Http>> for Raw {
         let within = http.patience.body;
         let read = tokio::time::timeout(within, read(request, http.body_bytes()));
         let late = |_| {
-            let text = format!("the body did not come within {} s", within.as_secs_f64());
+            let text = format!("the body did not arrive within {} s", within.as_secs_f64());
             ApiError::usage("slow_body", text)
         };
         read.await.map_err(late)?.map(Raw)
     }
 }
 
-async fn read(request: Request, most: usize) -> Result<BytesMut, ApiError> {
+async fn read(request: Request, max_bytes: usize) -> Result<BytesMut, ApiError> {
     let mut body = request.into_body().into_data_stream();
     let (mut kept, mut read) = (BytesMut::new(), 0);
     while let Some(chunk) = body.next().await {
@@ -54,16 +55,16 @@ async fn read(request: Request, most: usize) -> Result<BytesMut, ApiError> {
             ApiError::usage("bad_body", format!("the body cannot be read: {error}"))
         })?;
         read += chunk.len();
-        if read <= most {
+        if read <= max_bytes {
             kept.extend_from_slice(&chunk);
-        } else if read > most + FORGOTTEN_BYTES {
+        } else if read > max_bytes + MAX_DISCARDED_BYTES {
             break;
         } else {
             kept.clear();
         }
     }
-    if read > most {
-        let text = format!("the body has more than {most} bytes; see limits.value_bytes");
+    if read > max_bytes {
+        let text = format!("the body has more than {max_bytes} bytes; see limits.value_bytes");
         return Err(ApiError::usage("bad_body", text));
     }
     Ok(kept)
@@ -75,7 +76,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
         .map_err(|error| ApiError::usage("bad_body", format!("the body cannot be read: {error}")))
 }
 
-/// What stands behind the `?`.
+/// The query parameters.
 pub(crate) struct Params<T>(pub(crate) T);
 
 impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Params<T> {
@@ -100,9 +101,9 @@ mod tests {
         plan: Option<String>,
     }
 
-    /// Lost without it: a misspelt field would be taken for one that is not there, and a commit go through unchecked.
+    /// Verifies that a misspelled `plan` field cannot turn into an unconditional commit.
     #[test]
-    fn nothing_is_an_empty_request_and_a_misspelt_one_is_refused() {
+    fn empty_body_is_accepted_and_unknown_fields_are_rejected() {
         assert_eq!(parse::<Commit>(b""), Ok(Commit { plan: None }));
         let plan = Some("ab".to_owned());
         assert_eq!(parse::<Commit>(br#"{"plan":"ab"}"#), Ok(Commit { plan }));

@@ -1,6 +1,7 @@
 //! Shows, creates, changes and drops keyspaces.
 //!
-//! A change is answered when all reachable members know it, so that the next request may go to any of them.
+//! The response to a change waits until all reachable members have the new ring, so that the next
+//! request can go to any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,53 +20,53 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Http;
-use super::awaited::{answer_to, change};
+use super::awaited::{await_callback, change};
+use super::cluster_report::ClusterReport;
 use super::error::ApiError;
 use super::input::Body;
-use super::strong::Strong;
-use super::survey::Survey;
+use super::strong::ShardStatus;
 
-/// How long a change waits for members that are up and have not followed: they will.
-const FOLLOW_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// Maximum wait for reachable members to adopt a change.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// One keyspace.
+/// The description of one keyspace.
 #[derive(Debug, Serialize)]
-pub(crate) struct Shown {
+pub(crate) struct KeyspaceInfo {
     name: String,
-    /// Its number in every store.
+    /// The ID under which all nodes store the keyspace.
     number: u32,
     rule: &'static str,
-    /// Those that are set; the rest is each node's `default.*`.
+    /// The properties that are set. The others come from each node's `default.*` settings.
     properties: BTreeMap<String, Value>,
     keys: u64,
-    /// Of a strong one, once it was used.
+    /// The shards of a strong keyspace, once it has been used.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     shards: Vec<Shard>,
 }
 
-/// A part of a strong keyspace.
+/// A shard of a strong keyspace.
 #[derive(Debug, Serialize)]
 pub(crate) struct Shard {
-    /// Its slots, both ends included.
+    /// The start of the slot range. Both ends are inclusive.
     first_slot: u16,
     last_slot: u16,
-    /// Who leads it; null: nobody, as far as is known.
+    /// The leader's node; null if none is known.
     leader: Option<NodeName>,
-    /// The nodes that decide.
+    /// The nodes with a voting replica.
     nodes: BTreeSet<NodeName>,
     keys: u64,
-    /// As counted last; null where it is never split.
+    /// The size at the last measurement; null if the keyspace never splits.
     bytes: Option<u64>,
-    /// Commands a second.
+    /// Commands per second.
     load: Option<u64>,
-    /// `splitting` or `merging`; null: neither.
+    /// `splitting`, `merging` or null.
     state: Option<&'static str>,
-    /// Why it is not split or merged although it is too large or too small.
+    /// Why a due split or merge has not started.
     waits_for: Option<String>,
 }
 
-fn shard(strong: &Strong<'_>) -> Shard {
+fn shard(strong: &ShardStatus<'_>) -> Shard {
     let led = strong.leader.map(|(_, _, led)| led);
     let usage = led.and_then(|led| led.usage);
     Shard {
@@ -84,7 +85,7 @@ fn shard(strong: &Strong<'_>) -> Shard {
     }
 }
 
-async fn shown(http: &Http, number: u32, listed: &Keyspace) -> Result<Shown, ApiError> {
+async fn shown(http: &Http, number: u32, listed: &Keyspace) -> Result<KeyspaceInfo, ApiError> {
     let set = match listed.rule {
         Rule::Strong | Rule::Machine => listed.policy.set(),
         Rule::Lww | Rule::Siblings => listed.properties.set(),
@@ -92,14 +93,18 @@ async fn shown(http: &Http, number: u32, listed: &Keyspace) -> Result<Shown, Api
     let (keys, shards) = if listed.rule.is_eventual() {
         let engine = &http.engine;
         let keyspace = engine.keyspace(Some(&listed.name))?;
-        let keys = answer_to(|done| engine.size(&keyspace, done)).await?;
+        let keys = await_callback(|done| engine.size(&keyspace, done)).await?;
         (keys, Vec::new())
     } else {
-        let survey = Survey::take(http).await?;
-        let shards: Vec<_> = survey.shards_of(number, listed).iter().map(shard).collect();
+        let cluster_report = ClusterReport::take(http).await?;
+        let shards: Vec<_> = cluster_report
+            .shards_of(number, listed)
+            .iter()
+            .map(shard)
+            .collect();
         (shards.iter().map(|shard| shard.keys).sum(), shards)
     };
-    Ok(Shown {
+    Ok(KeyspaceInfo {
         name: listed.name.clone(),
         number,
         rule: Rule::as_str(listed.rule),
@@ -113,50 +118,50 @@ async fn shown(http: &Http, number: u32, listed: &Keyspace) -> Result<Shown, Api
     })
 }
 
-/// Numbers and truths as what they are.
+/// Converts a property to a JSON number or boolean where possible, and otherwise to a string.
 fn typed(text: String) -> Value {
     serde_json::from_str(&text).unwrap_or(Value::String(text))
 }
 
 /// All keyspaces.
 #[derive(Debug, Serialize)]
-pub(crate) struct All {
-    keyspaces: Vec<Shown>,
+pub(crate) struct KeyspaceList {
+    keyspaces: Vec<KeyspaceInfo>,
     custom: Custom,
 }
 
 /// `GET /v1/keyspaces`
-pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<All>, ApiError> {
+pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<KeyspaceList>, ApiError> {
     http.engine.check_joined()?;
     let ring = http.engine.view().ring().clone();
     let mut keyspaces = Vec::new();
     for (number, listed) in ring.keyspaces.all() {
-        // One that is dropped just now is not there.
+        // Skip a keyspace that is being dropped concurrently.
         keyspaces.extend(shown(&http, number, listed).await.ok());
     }
     let (machines, services) = rkv_server::custom_names(&http.engine.view());
     let custom = Custom { machines, services };
-    Ok(Json(All { keyspaces, custom }))
+    Ok(Json(KeyspaceList { keyspaces, custom }))
 }
 
 /// `GET /v1/keyspaces/NAME`
 pub(crate) async fn show(
     State(http): State<Arc<Http>>,
     Path(name): Path<String>,
-) -> Result<Json<Shown>, ApiError> {
+) -> Result<Json<KeyspaceInfo>, ApiError> {
     one(&http, &name).await.map(Json)
 }
 
-/// The same of one that is named as something that can be done.
-pub(crate) async fn show_namesake(
+/// Like [`show`], for a keyspace whose name is also a route: `create`, `set` or `drop`.
+pub(crate) async fn show_reserved_name(
     State(http): State<Arc<Http>>,
     uri: Uri,
-) -> Result<Json<Shown>, ApiError> {
+) -> Result<Json<KeyspaceInfo>, ApiError> {
     let name = uri.path().rsplit('/').next().unwrap_or_default();
     one(&http, name).await.map(Json)
 }
 
-async fn one(http: &Http, name: &str) -> Result<Shown, ApiError> {
+async fn one(http: &Http, name: &str) -> Result<KeyspaceInfo, ApiError> {
     http.engine.check_joined()?;
     let ring = http.engine.view().ring().clone();
     let Some((number, listed)) = ring.keyspaces.named(name) else {
@@ -165,16 +170,17 @@ async fn one(http: &Http, name: &str) -> Result<Shown, ApiError> {
     shown(http, number, listed).await
 }
 
-/// Which, and its properties: numbers, truths or text; null takes one back.
+/// The body of a create or set request. Properties are numbers, booleans or strings; null resets
+/// one to its default.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Wanted {
+pub(crate) struct KeyspaceRequest {
     name: String,
     #[serde(default)]
     properties: BTreeMap<String, Value>,
 }
 
-impl Wanted {
+impl KeyspaceRequest {
     fn settings(&self) -> Settings {
         let text = |value: &Value| match value {
             Value::Null => "default".to_owned(),
@@ -190,23 +196,23 @@ impl Wanted {
     }
 }
 
-/// It is so now.
+/// The response to a create or set request.
 #[derive(Debug, Serialize)]
 pub(crate) struct Changed {
     ok: bool,
-    keyspace: Shown,
+    keyspace: KeyspaceInfo,
     epoch: Epoch,
 }
 
 /// `POST /v1/keyspaces/create`
 pub(crate) async fn create(
     State(http): State<Arc<Http>>,
-    Body(wanted): Body<Wanted>,
+    Body(request): Body<KeyspaceRequest>,
 ) -> Result<Json<Changed>, ApiError> {
-    let (name, settings) = (wanted.name.clone(), wanted.settings());
+    let (name, settings) = (request.name.clone(), request.settings());
     changed(
         &http,
-        &wanted.name,
+        &request.name,
         KeyspaceChange::Create { name, settings },
     )
     .await
@@ -215,17 +221,18 @@ pub(crate) async fn create(
 /// `POST /v1/keyspaces/set`
 pub(crate) async fn set(
     State(http): State<Arc<Http>>,
-    Body(wanted): Body<Wanted>,
+    Body(request): Body<KeyspaceRequest>,
 ) -> Result<Json<Changed>, ApiError> {
-    let (name, settings) = (wanted.name.clone(), wanted.settings());
+    let (name, settings) = (request.name.clone(), request.settings());
     if settings.0.contains_key("shards") {
-        may_have(&http, &name, &settings).await?;
+        check_shard_limit(&http, &name, &settings).await?;
     }
-    changed(&http, &wanted.name, KeyspaceChange::Set { name, settings }).await
+    changed(&http, &request.name, KeyspaceChange::Set { name, settings }).await
 }
 
-/// A keyspace may have fewer shards if those that are to be merged are small: a shard stands still while it is taken in.
-async fn may_have(http: &Http, name: &str, settings: &Settings) -> Result<(), ApiError> {
+/// Fails if the new shard limit needs more merges than there are small shards. Only small shards
+/// can be merged, because a shard is paused during its merge.
+async fn check_shard_limit(http: &Http, name: &str, settings: &Settings) -> Result<(), ApiError> {
     let ring = http.engine.view().ring().clone();
     let Some((number, listed)) = ring.keyspaces.named(name) else {
         return Ok(());
@@ -234,15 +241,18 @@ async fn may_have(http: &Http, name: &str, settings: &Settings) -> Result<(), Ap
     let after = ring
         .keyspaces
         .after(&KeyspaceChange::Set { name, settings }, ring.replicas);
-    let most = after.map(|all| all.0.get(&number).map_or(1, |after| after.policy.most()));
-    let survey = Survey::take(http).await?;
-    let shards = survey.shards_of(number, listed);
-    let excess = shards.len().saturating_sub(most.unwrap_or(usize::MAX));
-    let bytes = |strong: &Strong<'_>| Some(strong.leader?.2.usage?.bytes);
-    let is_small = |strong: &&Strong<'_>| bytes(strong).is_some_and(|it| it <= MERGE_BYTES);
+    let max_shards = after.map(|all| all.0.get(&number).map_or(1, |after| after.policy.most()));
+    let cluster_report = ClusterReport::take(http).await?;
+    let shards = cluster_report.shards_of(number, listed);
+    let excess = shards
+        .len()
+        .saturating_sub(max_shards.unwrap_or(usize::MAX));
+    let bytes = |strong: &ShardStatus<'_>| Some(strong.leader?.2.usage?.bytes);
+    let is_small = |strong: &&ShardStatus<'_>| bytes(strong).is_some_and(|it| it <= MERGE_BYTES);
     if shards.iter().skip(1).filter(is_small).count() < excess {
         let why = format!(
-            "{excess} of {} shards would have to be merged, and fewer are known to hold no more than {} MiB: delete keys first",
+            "{excess} of {} shards would have to be merged, but too few are known to hold at most \
+             {} MiB: delete keys first",
             shards.len(),
             MERGE_BYTES >> 20
         );
@@ -254,9 +264,9 @@ async fn may_have(http: &Http, name: &str, settings: &Settings) -> Result<(), Ap
 async fn changed(
     http: &Http,
     name: &str,
-    wanted: KeyspaceChange,
+    request: KeyspaceChange,
 ) -> Result<Json<Changed>, ApiError> {
-    let epoch = make(&http.engine, wanted).await?;
+    let epoch = apply_change(&http.engine, request).await?;
     Ok(Json(Changed {
         ok: true,
         keyspace: one(http, name).await?,
@@ -264,14 +274,14 @@ async fn changed(
     }))
 }
 
-/// Which.
+/// The body of a drop request.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct About {
+pub(crate) struct DropRequest {
     name: String,
 }
 
-/// It is gone, with its keys.
+/// The response to a drop request.
 #[derive(Debug, Serialize)]
 pub(crate) struct Dropped {
     ok: bool,
@@ -282,25 +292,25 @@ pub(crate) struct Dropped {
 /// `POST /v1/keyspaces/drop`
 pub(crate) async fn drop(
     State(http): State<Arc<Http>>,
-    Body(About { name }): Body<About>,
+    Body(DropRequest { name }): Body<DropRequest>,
 ) -> Result<Json<Dropped>, ApiError> {
-    let wanted = KeyspaceChange::Drop { name: name.clone() };
+    let request = KeyspaceChange::Drop { name: name.clone() };
     Ok(Json(Dropped {
         ok: true,
-        epoch: make(&http.engine, wanted).await?,
+        epoch: apply_change(&http.engine, request).await?,
         dropped: name,
     }))
 }
 
-async fn make(engine: &Engine, wanted: KeyspaceChange) -> Result<Epoch, ApiError> {
+async fn apply_change(engine: &Engine, request: KeyspaceChange) -> Result<Epoch, ApiError> {
     engine.check_joined()?;
-    let epoch = change(engine, AdminRequest::Keyspace(wanted)).await?;
-    let all_follow = async {
+    let epoch = change(engine, AdminRequest::Keyspace(request)).await?;
+    let propagated = async {
         while !engine.view().all_reachable_agree() {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    // Who is late follows by itself.
-    let _ = tokio::time::timeout(FOLLOW_WITHIN, all_follow).await;
+    // Slow members adopt the change later, so a timeout is not an error.
+    let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, propagated).await;
     Ok(epoch)
 }

@@ -1,7 +1,8 @@
 //! Get, put and delete over HTTP.
 //!
-//! Keys and values that are not text travel in base64. A context says which values a write takes the place of, where a keyspace keeps
-//! siblings. It is checked elsewhere too and has no effect: with the rule `lww` the later write wins, whatever its writer had seen.
+//! Binary keys and values are base64-encoded. In a keyspace with siblings, the context selects the
+//! values that a write replaces. Other keyspaces validate the context but ignore it: under the rule
+//! `lww`, the last write always wins.
 
 use std::sync::Arc;
 
@@ -19,14 +20,14 @@ use rkv_server::plain_values;
 use serde::{Deserialize, Serialize};
 
 use super::Http;
-use super::awaited::answer_to;
+use super::awaited::await_callback;
 use super::error::ApiError;
 use super::input::Body;
 
-/// How bytes that are no text travel.
+/// The encoding of binary keys and values.
 pub(crate) const BASE64: GeneralPurpose = STANDARD;
 
-/// One operation. All three take the same fields; each looks at those that concern it.
+/// The body of a get, put or delete. Each ignores the fields that do not apply to it.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct Operation {
@@ -44,34 +45,34 @@ pub(crate) struct Operation {
     context: Option<String>,
 }
 
-/// What a put or a delete shows.
+/// The response to a put or delete.
 #[derive(Debug, Serialize)]
-pub(crate) struct Written {
+pub(crate) struct WriteResponse {
     ok: bool,
     reason: &'static str,
     context: String,
     replicas: Replicas,
 }
 
-/// What a get shows.
+/// The response to a get.
 #[derive(Debug, Serialize)]
-pub(crate) struct Got {
+pub(crate) struct GetResponse {
     found: bool,
     /// Null when not UTF-8.
     value: Option<String>,
     value_base64: Option<String>,
-    /// The version read, also that of a deletion; null when there never was any.
+    /// The version that was read, which may be a tombstone's. Null if the key has no version.
     context: Option<String>,
     reason: &'static str,
     replicas: Replicas,
-    /// All values that were written side by side, the latest first.
+    /// All concurrent values, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    siblings: Vec<OneValue>,
+    siblings: Vec<SiblingValue>,
 }
 
-/// One of several values.
+/// One sibling.
 #[derive(Debug, Serialize)]
-struct OneValue {
+struct SiblingValue {
     /// Null when not UTF-8.
     value: Option<String>,
     value_base64: String,
@@ -81,7 +82,7 @@ struct OneValue {
 pub(crate) async fn get(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
-) -> Result<Json<Got>, ApiError> {
+) -> Result<Json<GetResponse>, ApiError> {
     http.engine.check_joined()?;
     let engine = &http.engine;
     if let Some(keyspace) = operation.strong(engine) {
@@ -92,17 +93,19 @@ pub(crate) async fn get(
             r: operation.r,
             pr: operation.pr,
         };
-        let (reply, value) = operation.ask_strong(&http, request, Bytes::new()).await?;
+        let (reply, value) = operation
+            .execute_strong(&http, request, Bytes::new())
+            .await?;
         let found = matches!(reply, Reply::Got { found: true, .. });
         return Ok(Json(show_value(found.then_some(&value))));
     }
     let (keyspace, key) = operation.target(engine)?;
     let options = operation.get_options();
     if keyspace.strings == Strings::Siblings {
-        let read = answer_to(|done| engine.get_siblings(&keyspace, &key, &options, done));
+        let read = await_callback(|done| engine.get_siblings(&keyspace, &key, &options, done));
         return Ok(Json(show_siblings(read.await??)));
     }
-    let got = answer_to(|done| engine.get(&keyspace, &key, &options, done)).await??;
+    let got = await_callback(|done| engine.get(&keyspace, &key, &options, done)).await??;
     Ok(Json(show_got(got, engine.wall_ms())))
 }
 
@@ -110,7 +113,7 @@ pub(crate) async fn get(
 pub(crate) async fn put(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
-) -> Result<Json<Written>, ApiError> {
+) -> Result<Json<WriteResponse>, ApiError> {
     http.engine.check_joined()?;
     let (text, base64) = (operation.value.clone(), operation.value_base64.clone());
     let body: Bytes = bytes_of("value", text, base64)?.into();
@@ -123,7 +126,7 @@ pub(crate) async fn put(
             w: operation.w,
             pw: operation.pw,
         };
-        operation.ask_strong(&http, request, body).await?;
+        operation.execute_strong(&http, request, body).await?;
         return Ok(Json(written_by_majority()));
     }
     write(&http.engine, operation, Write::Value { body, at_ms: None }).await
@@ -133,7 +136,7 @@ pub(crate) async fn put(
 pub(crate) async fn delete(
     State(http): State<Arc<Http>>,
     Body(operation): Body<Operation>,
-) -> Result<Json<Written>, ApiError> {
+) -> Result<Json<WriteResponse>, ApiError> {
     http.engine.check_joined()?;
     if let Some(keyspace) = operation.strong(&http.engine) {
         let request = Request::Delete {
@@ -143,7 +146,9 @@ pub(crate) async fn delete(
             w: operation.w,
             pw: operation.pw,
         };
-        operation.ask_strong(&http, request, Bytes::new()).await?;
+        operation
+            .execute_strong(&http, request, Bytes::new())
+            .await?;
         return Ok(Json(written_by_majority()));
     }
     write(&http.engine, operation, Write::Delete).await
@@ -153,21 +158,22 @@ async fn write(
     engine: &Arc<Engine>,
     operation: Operation,
     write: Write,
-) -> Result<Json<Written>, ApiError> {
+) -> Result<Json<WriteResponse>, ApiError> {
     let (keyspace, key) = operation.target(engine)?;
     let options = operation.put_options();
     if keyspace.strings == Strings::Siblings {
         let sibling = Sibling::of(write, context_of(operation.context.as_deref())?);
-        let put = answer_to(|done| engine.put_sibling(&keyspace, &key, sibling, &options, done));
+        let put =
+            await_callback(|done| engine.put_sibling(&keyspace, &key, sibling, &options, done));
         return Ok(Json(show_written(put.await??)));
     }
-    let put = answer_to(|done| engine.put(&keyspace, &key, write, &options, done)).await??;
+    let put = await_callback(|done| engine.put(&keyspace, &key, write, &options, done)).await??;
     Ok(Json(show_written(put)))
 }
 
-/// Strong keyspaces do not tell which nodes have a write, and it has no version.
-fn written_by_majority() -> Written {
-    Written {
+/// Returns the response for a strong keyspace, which reports neither replicas nor a version.
+fn written_by_majority() -> WriteResponse {
+    WriteResponse {
         ok: true,
         reason: FINISHED,
         context: String::new(),
@@ -176,7 +182,7 @@ fn written_by_majority() -> Written {
 }
 
 impl Operation {
-    /// The keyspace, if that is a strong one.
+    /// Returns the request's keyspace if it is a strong one.
     fn strong(&self, engine: &Engine) -> Option<Option<String>> {
         let name = self.keyspace.as_deref();
         let name = name.filter(|name| plain_values::is_strong(engine, name));
@@ -188,18 +194,18 @@ impl Operation {
         key_of(self.key.clone(), self.key_base64.clone()).map(Bytes::from)
     }
 
-    async fn ask_strong(
+    async fn execute_strong(
         &self,
         http: &Http,
         request: Request,
         body: Bytes,
     ) -> Result<(Reply, Bytes), ApiError> {
         let engine = &http.engine;
-        let usual = engine.keyspace(None)?.defaults.timeout_ms;
-        let within_ms = self.timeout_ms.unwrap_or(usual).max(1);
+        let default_ms = engine.keyspace(None)?.defaults.timeout_ms;
+        let within_ms = self.timeout_ms.unwrap_or(default_ms).max(1);
         let within_ms = u32::try_from(within_ms).unwrap_or(u32::MAX);
         let strong = http.watched.strong.clone();
-        let answer = answer_to(|done| {
+        let answer = await_callback(|done| {
             let done = move |reply, value| done((reply, value));
             plain_values::begin(engine, strong, (request, body), within_ms, done);
         });
@@ -209,7 +215,7 @@ impl Operation {
         }
     }
 
-    /// The key and its keyspace, when all that was given with them can be.
+    /// Validates the request and returns its keyspace and key.
     fn target(&self, engine: &Engine) -> Result<(Arc<Keyspace>, Vec<u8>), ApiError> {
         let keyspace = engine.keyspace(self.keyspace.as_deref())?;
         context_of(self.context.as_deref())?;
@@ -237,7 +243,7 @@ impl Operation {
     }
 }
 
-/// The key that was given, as text or in base64.
+/// Decodes a key that is given either as text or in base64.
 pub(crate) fn key_of(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, ApiError> {
     bytes_of("key", text, base64)
 }
@@ -246,7 +252,10 @@ fn bytes_of(name: &str, text: Option<String>, base64: Option<String>) -> Result<
     match (text, base64) {
         (Some(text), None) => Ok(text.into_bytes()),
         (None, Some(base64)) => BASE64.decode(base64).map_err(|error| {
-            ApiError::usage("bad_base64", format!("{name}_base64 is no base64: {error}"))
+            ApiError::usage(
+                "bad_base64",
+                format!("{name}_base64 is not valid base64: {error}"),
+            )
         }),
         (None, None) => {
             let message = format!("give `{name}` or `{name}_base64`");
@@ -263,15 +272,16 @@ fn context_of(text: Option<&str>) -> Result<Option<Seen>, ApiError> {
     let text = text.filter(|text| !text.is_empty());
     text.map(|text| {
         text.parse().map_err(|_| {
-            let message = format!("{text:?} is no context: give what a get or a put returned");
+            let message =
+                format!("{text:?} is not a valid context: pass one that a get or put returned");
             ApiError::usage("bad_context", message)
         })
     })
     .transpose()
 }
 
-fn show_written(put: PutOutcome) -> Written {
-    Written {
+fn show_written(put: PutOutcome) -> WriteResponse {
+    WriteResponse {
         ok: true,
         reason: put.reason,
         context: put.stamp.to_string(),
@@ -279,10 +289,10 @@ fn show_written(put: PutOutcome) -> Written {
     }
 }
 
-fn show_got(got: GetOutcome, wall_ms: u64) -> Got {
+fn show_got(got: GetOutcome, wall_ms: u64) -> GetResponse {
     let object = got.object.as_ref();
     let stamp = object.and_then(|object| object.version().stamp());
-    Got {
+    GetResponse {
         context: stamp.map(|stamp| stamp.to_string()),
         reason: got.reason,
         replicas: got.replicas,
@@ -290,13 +300,13 @@ fn show_got(got: GetOutcome, wall_ms: u64) -> Got {
     }
 }
 
-fn show_siblings(read: Siblings) -> Got {
-    let one = |value: &Bytes| OneValue {
+fn show_siblings(read: Siblings) -> GetResponse {
+    let one = |value: &Bytes| SiblingValue {
         value: str::from_utf8(value).ok().map(str::to_owned),
         value_base64: BASE64.encode(value),
     };
     let context = read.seen.to_string();
-    Got {
+    GetResponse {
         context: Some(context).filter(|context| !context.is_empty()),
         replicas: read.replicas,
         siblings: read.values.iter().map(one).collect(),
@@ -304,9 +314,9 @@ fn show_siblings(read: Siblings) -> Got {
     }
 }
 
-fn show_value(value: Option<&Bytes>) -> Got {
+fn show_value(value: Option<&Bytes>) -> GetResponse {
     let text = value.and_then(|value| std::str::from_utf8(value).ok());
-    Got {
+    GetResponse {
         found: value.is_some(),
         value: text.map(str::to_owned),
         value_base64: value.map(|value| BASE64.encode(value)),
@@ -326,7 +336,7 @@ mod tests {
     use rkv_ring::Partition;
     use serde_json::json;
 
-    use super::super::survey::fixture::json;
+    use super::super::cluster_report::fixture::json;
     use super::*;
 
     const STAMP: &str = "0000000000000001-0000000000000002-00000003";
@@ -356,9 +366,8 @@ mod tests {
         json(&show_got(outcome, 1_000))
     }
 
-    /// Lost without it: scripts that read the promised fields find others.
     #[test]
-    fn outcomes_read_as_promised() {
+    fn responses_match_the_documented_json() {
         let written = show_written(PutOutcome {
             reason: FINISHED,
             stamp: stamp(),
@@ -388,14 +397,13 @@ mod tests {
         );
     }
 
-    /// Lost without it: what was deleted or has ended would be shown.
     #[test]
-    fn what_is_gone_is_not_found() {
-        let ended = Object::value_until(stamp(), Bytes::from_static(b"x"), 999);
+    fn missing_deleted_and_expired_keys_are_not_found() {
+        let expired = Object::value_until(stamp(), Bytes::from_static(b"x"), 999);
         for (object, context) in [
             (None, json!(null)),
             (Some(Object::tombstone(stamp())), json!(STAMP)),
-            (Some(ended), json!(STAMP)),
+            (Some(expired), json!(STAMP)),
         ] {
             let shown = got(object);
             assert_eq!(shown["found"], false);
@@ -405,9 +413,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a key given twice or not at all would be written somewhere.
     #[test]
-    fn keys_are_given_once() {
+    fn key_must_be_given_exactly_once_and_context_must_parse() {
         let key = |text: Option<&str>, base64: Option<&str>| {
             key_of(text.map(str::to_owned), base64.map(str::to_owned)).ok()
         };

@@ -1,34 +1,39 @@
 //! The HTTP listener of a node: health checks, metrics, the dashboard, and the `/v1` API that the
 //! command line calls. `HTTP.md` documents the routes; scripts may rely on their JSON.
 //!
-//! Handlers query the node core and build a document from the result. Pure functions of a cluster
-//! report (`survey::Survey`) decide what a document says.
+//! Handlers query the node core and build a JSON document from the result. Cluster documents are
+//! pure functions of a `ClusterReport`, so they can be tested without I/O. With `http.token` set,
+//! `/v1` and `/metrics` require it.
 //!
-//! In reading order:
+//! Modules in reading order:
 //!
 //! - `listener`, `stream`: accept connections and time them out
-//! - `hosts`: the `Host` check; `door`: authentication; `input`: request parsing; `error`: the error
-//!   format; `awaited`: waits for the node core
-//! - `survey`: this node's view of the cluster; `troubles`: its alarms; `fitness` and `health`:
-//!   readiness
-//! - `standing`, `members`, `settled`, `plan`, `ring`, `transfers`, `can_stop`, `repair`: one
+//! - `hosts`, `auth`: the `Host` check and authentication
+//! - `input`, `error`: request parsing and the error format
+//! - `awaited`: waits for the node core's callbacks
+//! - `cluster_report`: collects the members' reports; `strong`, `alarms` and `busiest` derive shard
+//!   status, alarms and request rates from them
+//! - `health`, `readiness`: the health checks
+//! - `status`, `members`, `settled`, `plan`, `ring`, `transfers`, `can_stop`, `repair`: one
 //!   document each
-//! - `change`: membership changes; `ping`, `kv`, `keyspaces`, `faults`: the routes of those names
+//! - `change`: membership changes
+//! - `handoff`, `ping`, `kv`, `keyspaces`, `faults`: the routes of those names
 //! - `export`, `import`: all keys of a keyspace, read and written through `records`
-//! - `metrics`: Prometheus metrics; `dashboard`: the web page
+//! - `metrics`, `dashboard`: Prometheus metrics and the web page
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
+mod alarms;
+mod auth;
 mod awaited;
 mod busiest;
 mod can_stop;
 mod change;
+mod cluster_report;
 mod dashboard;
-mod door;
 mod error;
 mod export;
 mod faults;
-mod fitness;
 mod handoff;
 mod health;
 mod hosts;
@@ -41,18 +46,17 @@ mod members;
 mod metrics;
 mod ping;
 mod plan;
+mod readiness;
 mod records;
 mod repair;
 mod ring;
-#[cfg(test)]
-mod served;
 mod settled;
-mod standing;
+mod status;
 mod stream;
 mod strong;
-mod survey;
+#[cfg(test)]
+mod tests;
 mod transfers;
-mod troubles;
 
 use std::sync::Arc;
 
@@ -69,26 +73,26 @@ pub use metrics::Watched;
 
 use error::ApiError;
 
-/// Rounds of reports under way at once, for all callers together: each of them asks every member.
-const SURVEYS: usize = 4;
+/// Maximum number of cluster reports collected concurrently. Each one queries every member.
+const MAX_CONCURRENT_REPORTS: usize = 4;
 
-/// What the handlers work on.
+/// The state that all handlers share.
 pub struct Http {
     engine: Arc<Engine>,
-    /// `http.token`; none: no token is asked for.
+    /// `http.token`; `None` disables authentication.
     token: Option<String>,
-    /// Only with `--faults`.
+    /// Set only with `--faults`.
     faults: Option<FaultsHandle>,
     state: Arc<NodeState>,
     watched: Watched,
     patience: Patience,
-    surveys: Semaphore,
-    judged: fitness::Judged,
+    report_permits: Semaphore,
+    readiness: readiness::ReadinessCache,
     busiest: busiest::Busiest,
 }
 
 impl Http {
-    /// What the handlers of one node work on.
+    /// Creates the handler state of one node.
     pub fn new(
         engine: Arc<Engine>,
         token: Option<String>,
@@ -104,13 +108,13 @@ impl Http {
             state,
             watched,
             patience,
-            surveys: Semaphore::new(SURVEYS),
+            report_permits: Semaphore::new(MAX_CONCURRENT_REPORTS),
             busiest: busiest::Busiest::default(),
-            judged: fitness::Judged::default(),
+            readiness: readiness::ReadinessCache::default(),
         })
     }
 
-    /// The most that a body may measure: Base64 is a third longer, and text in JSON may be escaped.
+    /// Returns the maximum size of a request body, allowing for base64 and JSON escapes.
     fn body_bytes(&self) -> usize {
         let bounds = self.engine.bounds();
         2 * (bounds.key_bytes + bounds.value_bytes) + (64 << 10)
@@ -120,7 +124,7 @@ impl Http {
 /// Returns all routes, for requests whose `Host` is among `hosts`.
 pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
     let v1 = Router::new()
-        .route("/status", get(standing::show))
+        .route("/status", get(status::show))
         .route("/cluster/members", get(members::show))
         .route("/cluster/status", get(settled::show))
         .route("/cluster/plan", get(plan::show))
@@ -148,22 +152,22 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .route("/keyspaces/{name}", get(keyspaces::show))
         .route(
             "/keyspaces/create",
-            post(keyspaces::create).get(keyspaces::show_namesake),
+            post(keyspaces::create).get(keyspaces::show_reserved_name),
         )
         .route(
             "/keyspaces/set",
-            post(keyspaces::set).get(keyspaces::show_namesake),
+            post(keyspaces::set).get(keyspaces::show_reserved_name),
         )
         .route(
             "/keyspaces/drop",
-            post(keyspaces::drop).get(keyspaces::show_namesake),
+            post(keyspaces::drop).get(keyspaces::show_reserved_name),
         )
         .route("/ping", post(ping::ping))
         .route("/kv/get", post(kv::get))
         .route("/kv/put", post(kv::put))
         .route("/kv/delete", post(kv::delete))
         .route("/export", get(export::show))
-        .route("/import", post(import::take))
+        .route("/import", post(import::import))
         .route(
             "/faults",
             get(faults::show).post(faults::replace).delete(faults::heal),
@@ -172,14 +176,14 @@ pub fn router(http: Arc<Http>, hosts: AllowedHosts) -> Router {
         .fallback(async || ApiError::unknown_path())
         .layer(axum::middleware::from_fn_with_state(
             http.clone(),
-            door::check,
+            auth::check,
         ))
         .with_state(http.clone());
     let metrics = Router::new()
         .route("/metrics", get(metrics::show))
         .layer(axum::middleware::from_fn_with_state(
             http.clone(),
-            door::check,
+            auth::check,
         ))
         .with_state(http.clone());
     Router::new()

@@ -1,7 +1,7 @@
-//! Accepts HTTP connections, and ends slow ones.
+//! Accepts HTTP connections and closes slow ones.
 //!
-//! Their number is limited; further ones wait to be accepted. A client that is slow to send its request or to take the
-//! answer loses its connection to the next one.
+//! The number of connections is limited; further clients wait in the accept backlog. A client that
+//! is too slow to send its request or read the response is disconnected, which frees its permit.
 
 use std::future::Future;
 use std::pin::pin;
@@ -21,22 +21,22 @@ use super::error::ApiError;
 use super::stream::Stream;
 use rkv_tls::gate::{Accepted, TlsGate};
 
-/// Connections open at once; further ones wait to be accepted.
-const CONNECTIONS: usize = 1024;
-/// How much of a request is kept before it is understood, and of an answer before it is written.
-const BUFFER_BYTES: usize = 64 << 10;
-/// How long no connection is taken after one could not be: the system is short of something.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// Maximum number of open connections.
+const MAX_CONNECTIONS: usize = 1024;
+/// Maximum size of a connection's read and write buffers.
+const MAX_BUFFER_BYTES: usize = 64 << 10;
+/// Pause after a failed accept, which usually means that the system is short of a resource.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How long a client may take.
+/// Timeouts for slow clients.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
-    /// From the beginning of the connection, or the last answer, to the end of a request's headers. Also how long an idle
-    /// connection is kept.
+    /// Time from the start of the connection, or the previous response, to the end of the request
+    /// headers. Also the idle timeout.
     pub headers: Duration,
-    /// From the end of the headers to the end of the body.
+    /// Time from the end of the headers to the end of the body.
     pub body: Duration,
-    /// Until some of a waiting answer is taken.
+    /// Time for which writing a response may make no progress.
     pub answer: Duration,
 }
 
@@ -50,16 +50,16 @@ impl Default for Patience {
     }
 }
 
-/// Serves until `shutdown` is done, then finishes what is under way: every request has a deadline of its own. With a `door`
-/// clients come in over TLS.
+/// Serves `router` until `shutdown` completes, then waits for in-flight requests, each of which has
+/// its own timeout. With a `door`, clients connect over TLS.
 pub async fn serve(
     listener: TcpListener,
-    door: Option<TlsGate>,
+    tls: Option<TlsGate>,
     router: Router,
-    patience: Patience,
+    timeouts: Patience,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
-    let permits = Arc::new(Semaphore::new(CONNECTIONS));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     let (stop, stopped) = watch::channel(false);
     let mut connections = JoinSet::new();
     let mut shutdown = pin!(shutdown);
@@ -68,8 +68,8 @@ pub async fn serve(
             () = &mut shutdown => break,
             Some(_) = connections.join_next() => {}
             (stream, permit) = accept(&listener, &permits) => {
-                let (door, router) = (door.clone(), router.clone());
-                connections.spawn(answer(stream, permit, door, router, patience, stopped.clone()));
+                let (tls, router) = (tls.clone(), router.clone());
+                connections.spawn(answer(stream, permit, tls, router, timeouts, stopped.clone()));
             }
         }
     }
@@ -88,68 +88,68 @@ async fn accept(
         match listener.accept().await {
             Ok((stream, _)) => return (stream, permit),
             Err(error) => {
-                tracing::warn!(target: "rkv_node::http::listener", "an HTTP connection could not be taken: {error}");
-                tokio::time::sleep(ACCEPT_AGAIN).await;
+                tracing::warn!(target: "rkv_node::http::listener", "failed to accept an HTTP connection: {error}; retrying");
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
-/// The task of one connection.
+/// Performs the TLS handshake, if configured, and serves the connection.
 async fn answer(
     stream: TcpStream,
     _permit: OwnedSemaphorePermit,
-    door: Option<TlsGate>,
+    tls: Option<TlsGate>,
     router: Router,
-    patience: Patience,
+    timeouts: Patience,
     mut stopped: watch::Receiver<bool>,
 ) {
-    // Answers are small and awaited; without it they are only later.
+    // Responses are small, so Nagle's algorithm would only delay them. A failure is harmless.
     let _ = stream.set_nodelay(true);
-    let Some(door) = door else {
-        return talk(stream, router, patience, stopped).await;
+    let Some(tls) = tls else {
+        return serve_http(stream, router, timeouts, stopped).await;
     };
     let caller = tokio::select! {
-        caller = tokio::time::timeout(patience.headers, door.open(stream)) => caller,
+        caller = tokio::time::timeout(timeouts.headers, tls.open(stream)) => caller,
         () = async { drop(stopped.wait_for(|stop| *stop).await) } => return,
     };
     match caller {
-        Ok(Some(Accepted::Tls(stream))) => talk(stream, router, patience, stopped).await,
-        Ok(Some(Accepted::Plain(stream))) => talk(stream, router, patience, stopped).await,
+        Ok(Some(Accepted::Tls(stream))) => serve_http(stream, router, timeouts, stopped).await,
+        Ok(Some(Accepted::Plain(stream))) => serve_http(stream, router, timeouts, stopped).await,
         Ok(Some(Accepted::PlainRejected(stream))) => {
-            let told = async || {
-                let message = "this port speaks TLS only: write https:// in place of http://";
+            let reject = async || {
+                let message = "this port requires TLS: write https:// instead of http://";
                 ApiError::usage("tls", message)
             };
-            talk(stream, Router::new().fallback(told), patience, stopped).await;
+            serve_http(stream, Router::new().fallback(reject), timeouts, stopped).await;
         }
         Ok(None) | Err(_) => {}
     }
 }
 
-/// Answers the requests of one connection.
-async fn talk(
+/// Serves the requests of one connection.
+async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     router: Router,
-    patience: Patience,
+    timeouts: Patience,
     mut stopped: watch::Receiver<bool>,
 ) {
-    let stream = TokioIo::new(Stream::new(stream, patience.answer));
+    let stream = TokioIo::new(Stream::new(stream, timeouts.answer));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(patience.headers)
-        .max_buf_size(BUFFER_BYTES)
+        .header_read_timeout(timeouts.headers)
+        .max_buf_size(MAX_BUFFER_BYTES)
         .serve_connection(stream, TowerToHyperService::new(router));
     let mut connection = pin!(connection);
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
-        // The guard that it gives is not held over an await.
+    let result = tokio::select! {
+        result = connection.as_mut() => result,
+        // Drop the returned guard, so that it is not held across an await.
         () = async { drop(stopped.wait_for(|stop| *stop).await) } => {
             connection.as_mut().graceful_shutdown();
             connection.await
         }
     };
-    if let Err(error) = ended {
-        tracing::debug!(target: "rkv_node::http::listener", "an HTTP connection ended: {error}");
+    if let Err(error) = result {
+        tracing::debug!(target: "rkv_node::http::listener", "HTTP connection closed with an error: {error}");
     }
 }

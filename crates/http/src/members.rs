@@ -1,4 +1,4 @@
-//! The document on the cluster's members and their shares.
+//! Lists the cluster's members and their shares of the ring.
 
 use std::sync::Arc;
 
@@ -9,9 +9,9 @@ use rkv_ring::{Epoch, MemberShare, NodeName, Status};
 use serde::Serialize;
 
 use super::Http;
+use super::alarms::unreachable_since;
+use super::cluster_report::ClusterReport;
 use super::error::ApiError;
-use super::survey::Survey;
-use super::troubles::unreachable_since;
 
 /// One member.
 #[derive(Debug, Serialize)]
@@ -19,11 +19,11 @@ pub(crate) struct Member {
     name: NodeName,
     status: Status,
     reachable: bool,
-    /// Share of first replicas.
+    /// The percentage of partitions whose first replica is on this member.
     ring_percent: f64,
-    /// The same when all transfers are done; null when nothing is pending.
+    /// `ring_percent` after all transfers complete; null if none are pending.
     pending_percent: Option<f64>,
-    /// Copies held.
+    /// The number of replicas on this member.
     vnodes: usize,
     pending_vnodes: Option<usize>,
     peer: String,
@@ -31,34 +31,34 @@ pub(crate) struct Member {
     http: String,
     zone: Option<String>,
     weight: f64,
-    /// Null for one that has not reported, as are the others.
+    /// Null if the member has not reported, as are its uptime, disk and clock fields.
     version: Option<String>,
-    /// Since when it runs, in Unix time.
+    /// Unix time in milliseconds at which the member started.
     up_since_ms: Option<u64>,
-    /// Since when this node does not reach it; null while it does.
+    /// Unix time in milliseconds since which this node cannot reach the member; null if it can.
     unreachable_since_ms: Option<u64>,
-    /// Free bytes of its disk.
+    /// Free disk space.
     disk_free_bytes: Option<u64>,
-    /// All of them.
+    /// Total disk size.
     disk_bytes: Option<u64>,
-    /// How far its clock is ahead of its peers'; below 0: behind.
+    /// How far the member's clock is ahead of its peers'; negative if it is behind.
     clock_ahead_ms: Option<i64>,
 }
 
-/// The member that `share` is about; none when the ring does not list it.
-pub(crate) fn member(survey: &Survey, share: MemberShare) -> Option<Member> {
-    let listed = survey.ring().members.get(&share.name)?;
-    let report = survey.reports.get(&share.name);
-    let vitals = survey.vitals(&share.name);
+/// Describes the member of `share`. Returns `None` if the ring does not list it.
+pub(crate) fn member(cluster_report: &ClusterReport, share: MemberShare) -> Option<Member> {
+    let listed = cluster_report.ring().members.get(&share.name)?;
+    let report = cluster_report.reports.get(&share.name);
+    let vitals = cluster_report.vitals(&share.name);
     let disk = vitals.and_then(|vitals| vitals.disk);
     Some(Member {
-        up_since_ms: vitals.map(|vitals| survey.wall_ms.saturating_sub(vitals.up_ms)),
-        unreachable_since_ms: unreachable_since(survey, &share.name),
+        up_since_ms: vitals.map(|vitals| cluster_report.wall_ms.saturating_sub(vitals.up_ms)),
+        unreachable_since_ms: unreachable_since(cluster_report, &share.name),
         disk_free_bytes: disk.map(|(free, _)| free),
         disk_bytes: disk.map(|(_, all)| all),
         clock_ahead_ms: vitals.map(|vitals| vitals.clock_ahead_ms),
         status: share.status,
-        reachable: !survey.is_gone(&share.name),
+        reachable: !cluster_report.is_unreachable(&share.name),
         ring_percent: one_decimal(share.ring_percent),
         pending_percent: share.pending_percent.map(one_decimal),
         vnodes: share.copies,
@@ -77,13 +77,15 @@ fn one_decimal(percent: f64) -> f64 {
     (percent * 10.0).round() / 10.0
 }
 
-/// All members, by name.
-pub(crate) fn members(survey: &Survey) -> Vec<Member> {
-    let shares = shares(survey.ring()).into_iter();
-    shares.filter_map(|share| member(survey, share)).collect()
+/// Returns all members, ordered by name.
+pub(crate) fn members(cluster_report: &ClusterReport) -> Vec<Member> {
+    let shares = shares(cluster_report.ring()).into_iter();
+    shares
+        .filter_map(|share| member(cluster_report, share))
+        .collect()
 }
 
-/// What `rkv cluster members` shows.
+/// The response of `rkv cluster members`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Members {
     cluster: String,
@@ -92,19 +94,19 @@ pub(crate) struct Members {
     members: Vec<Member>,
 }
 
-fn document(survey: &Survey) -> Members {
-    let ring = survey.ring();
+fn document(cluster_report: &ClusterReport) -> Members {
+    let ring = cluster_report.ring();
     Members {
         cluster: ring.cluster.to_string(),
         epoch: ring.epoch,
         claimant: ring.claimant.clone(),
-        members: members(survey),
+        members: members(cluster_report),
     }
 }
 
 /// `GET /v1/cluster/members`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Members>, ApiError> {
-    Ok(Json(document(&Survey::take(&http).await?)))
+    Ok(Json(document(&ClusterReport::take(&http).await?)))
 }
 
 #[cfg(test)]
@@ -112,13 +114,12 @@ mod tests {
     use rkv_messages::message::Vitals;
     use serde_json::json;
 
-    use super::super::survey::fixture::*;
+    use super::super::cluster_report::fixture::*;
     use super::*;
 
-    /// Lost without it: three nodes' 6, 5 and 5 of 16 partitions would not be what scripts read.
     #[test]
-    fn members_read_as_promised() {
-        let mut seen = reporting(survey(cluster(3), &["node3"]), "node1", |report| {
+    fn members_match_the_documented_json() {
+        let mut seen = with_report(healthy_report(cluster(3), &["node3"]), "node1", |report| {
             report.vitals = Some(Vitals {
                 wall_ms: 60_000,
                 up_ms: 5_000,
@@ -148,16 +149,15 @@ mod tests {
         assert_eq!(third["unreachable_since_ms"], 57_000);
     }
 
-    /// Lost without it: nobody sees where a commit is going to while its copies move.
     #[test]
-    fn what_is_pending_is_shown() {
+    fn pending_shares_are_shown_after_a_commit() {
         let percents = |ring| -> Vec<(f64, Option<f64>)> {
-            let members = members(&survey(ring, &[])).into_iter();
+            let members = members(&healthy_report(ring, &[])).into_iter();
             members
                 .map(|m| (m.ring_percent, m.pending_percent))
                 .collect()
         };
-        let staged = percents(joining(founded(), &[2, 3]));
+        let staged = percents(joining(bootstrapped(), &[2, 3]));
         assert_eq!(staged, [(100.0, None), (0.0, None), (0.0, None)]);
         let moving = percents(committed());
         let pending = [Some(37.5), Some(31.3), Some(31.3)];

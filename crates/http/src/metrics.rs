@@ -1,8 +1,8 @@
-//! The metrics for Prometheus.
+//! Prometheus metrics.
 //!
-//! They are counters that exist anyway, read when somebody asks; other nodes are not asked, so a scrape waits for nobody.
-//! Labels are words of this program and names of members, never keys. `requests`, `cluster` and `node` write one part each,
-//! in the format of `text`.
+//! A scrape reads existing local counters and never waits for other nodes. Labels contain fixed
+//! words and the names of members and keyspaces, never keys. `requests`, `cluster` and `node` each
+//! write one group of metrics with the encoder in `text`.
 
 mod cluster;
 mod node;
@@ -22,24 +22,24 @@ use super::Http;
 use rkv_redis::RedisFigures;
 use text::Text;
 
-/// What is told beyond what the engine knows.
+/// Parts of the node, other than the node core, that the handlers query.
 #[derive(Default)]
 pub struct Watched {
     /// `storage.backend`.
     pub backend: String,
-    /// The Redis listener's.
+    /// The statistics of the Redis listener.
     pub redis: RedisFigures,
-    /// What serves strong keyspaces.
+    /// The Raft groups that serve strong keyspaces.
     pub strong: Option<Arc<Strong>>,
 }
 
 /// `GET /metrics`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> impl IntoResponse {
     let format = "text/plain; version=0.0.4; charset=utf-8";
-    ([(header::CONTENT_TYPE, format)], written(&http))
+    ([(header::CONTENT_TYPE, format)], render(&http))
 }
 
-fn written(http: &Http) -> String {
+fn render(http: &Http) -> String {
     let engine = &http.engine;
     let (view, report) = (engine.view(), engine.host().report());
     let mut text = Text::default();

@@ -1,4 +1,4 @@
-//! Routes a ping to the vnode that answers it.
+//! `POST /v1/ping`: routes a number to a vnode, which returns it plus one.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::Http;
-use super::awaited::answer_to;
+use super::awaited::await_callback;
 use super::error::ApiError;
 use super::input::Body;
 
-/// What to send round; 1 unless said.
+/// The body of a ping. `value` defaults to 1.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Ping {
@@ -25,7 +25,7 @@ pub(crate) struct Ping {
     timeout_ms: Option<u64>,
 }
 
-/// What `rkv ping` shows.
+/// The response of `rkv ping`.
 #[derive(Debug, PartialEq, Serialize)]
 pub(crate) struct Pong {
     pong: i64,
@@ -46,7 +46,7 @@ pub(crate) async fn ping(
         .timeout_ms
         .unwrap_or(engine.default_keyspace().defaults.timeout_ms);
     let answered =
-        answer_to(|done| engine.ask(PING, key.as_bytes(), command, within_ms, done)).await?;
+        await_callback(|done| engine.ask(PING, key.as_bytes(), command, within_ms, done)).await?;
     match answered {
         Some((partition, reply)) => pong(partition, reply).map(Json),
         None => {
@@ -54,7 +54,7 @@ pub(crate) async fn ping(
             let partition = preflist.partition;
             Err(if preflist.places.iter().any(|place| place.up) {
                 ApiError::timeout(
-                    format!("partition {partition} did not answer in time"),
+                    format!("partition {partition} did not reply in time"),
                     false,
                 )
             } else {
@@ -74,14 +74,15 @@ fn number(value: Option<Value>) -> Result<i64, ApiError> {
     };
     parsed.filter(|n| *n < i64::MAX).ok_or_else(|| {
         let value = value.unwrap_or_default();
-        let message = format!("ping takes a whole number below 2^63 - 1, not {value}");
+        let message = format!("the ping value must be an integer below 2^63 - 1, not {value}");
         ApiError::usage("bad_value", message)
     })
 }
 
 fn pong(partition: Partition, reply: Reply) -> Result<Pong, ApiError> {
     let node = reply.node;
-    let no_number = || ApiError::internal("bad_answer", format!("{node} answered no number"));
+    let no_number =
+        || ApiError::internal("bad_answer", format!("{node} did not reply with a number"));
     match reply.answer {
         Answer::Custom(bytes) => {
             let text = std::str::from_utf8(&bytes).ok();
@@ -93,13 +94,13 @@ fn pong(partition: Partition, reply: Reply) -> Result<Pong, ApiError> {
             })
         }
         Answer::Failed { text, .. } => Err(ApiError::internal("failed", format!("{node}: {text}"))),
-        Answer::NotOwner(_) | Answer::Moved(_) | Answer::Behind(_) => Err(ApiError::again(
+        Answer::NotOwner(_) | Answer::Moved(_) | Answer::Behind(_) => Err(ApiError::busy(
             "ring_changing",
-            format!("the ring is changing, and {node} has another one; try again"),
+            format!("the ring is changing, and {node} has a different version; try again"),
         )),
         Answer::Busy => {
-            let message = format!("{node} has too much to do; try again");
-            Err(ApiError::again("busy", message))
+            let message = format!("{node} is overloaded; try again");
+            Err(ApiError::busy("busy", message))
         }
         _ => Err(no_number()),
     }
@@ -111,9 +112,8 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: a new user's first command shows another number than the vnode's.
     #[test]
-    fn numbers_go_out_and_pongs_come_back() {
+    fn ping_values_and_replies_are_parsed() {
         assert_eq!(number(None), Ok(1));
         assert_eq!(number(Some(Value::from(-3))), Ok(-3));
         assert_eq!(number(Some(Value::from("7"))), Ok(7));

@@ -1,4 +1,4 @@
-//! The document on what a commit would do.
+//! Describes the effect of committing the staged changes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,45 +13,45 @@ use serde::Serialize;
 use super::Http;
 use super::awaited::staged;
 use super::change::shown;
+use super::cluster_report::ClusterReport;
 use super::error::ApiError;
 use super::members::{Member, member};
-use super::survey::Survey;
 use rkv_api::documents::Change;
 
-/// What `rkv cluster plan` shows.
+/// The response of `rkv cluster plan`.
 #[derive(Debug, Serialize)]
-pub(crate) struct PlanShown {
-    /// Its id; null when nothing is staged.
+pub(crate) struct PlanDocument {
+    /// The plan ID; null if nothing is staged.
     plan: Option<String>,
     epoch: Epoch,
     changes: Vec<Change>,
-    /// As the commit leaves them; `ring_percent` is what they have now.
+    /// The members after the commit, except that `ring_percent` is their current share.
     members: Vec<Member>,
-    transfers: Vec<Planned>,
-    /// Copies that are lost with the commit, by who is to fill them again from the other owners.
-    refills: Vec<Planned>,
+    transfers: Vec<PlannedTransfer>,
+    /// Replicas that the commit loses, with the nodes that rebuild them from the other owners.
+    refills: Vec<PlannedTransfer>,
     warnings: Vec<String>,
 }
 
-/// One copy that would be made.
+/// One planned transfer.
 #[derive(Debug, Serialize)]
-pub(crate) struct Planned {
+pub(crate) struct PlannedTransfer {
     kind: TransferKind,
-    /// The strong keyspace that it is a copy of; left out of all others.
+    /// The name of the keyspace if it is a strong one; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     keyspace: Option<String>,
     partition: Partition,
     from: NodeName,
     to: NodeName,
-    /// What the source holds now; 0 when it has not reported.
+    /// The current number of keys at the source; 0 if it has not reported.
     keys: u64,
     bytes: u64,
 }
 
-fn document(survey: &Survey, plan: Option<Plan>) -> PlanShown {
-    let epoch = survey.ring().epoch;
+fn document(cluster_report: &ClusterReport, plan: Option<Plan>) -> PlanDocument {
+    let epoch = cluster_report.ring().epoch;
     let Some(plan) = plan else {
-        return PlanShown {
+        return PlanDocument {
             plan: None,
             epoch,
             changes: Vec::new(),
@@ -61,38 +61,42 @@ fn document(survey: &Survey, plan: Option<Plan>) -> PlanShown {
             warnings: Vec::new(),
         };
     };
-    // The partitions that are to be, and how many of them are made of each that there is.
-    let (partitions, parts) = split(survey.ring().partitions, &plan.changes);
+    // The partition count after the commit, and the factor by which each partition splits.
+    let (partitions, parts) = split(cluster_report.ring().partitions, &plan.changes);
     let planned = |kind: TransferKind, transfer: rkv_ring::Transfer| {
         let whole = Partition(transfer.partition.0 / parts);
-        let held = match kind {
-            // The copy is lost: it is filled from another.
-            TransferKind::Repair => survey.others_totals(&transfer.from, whole),
-            _ => survey.serving_totals(&transfer.from, whole),
+        let totals = match kind {
+            // The replica is lost, so estimate its size from another owner.
+            TransferKind::Repair => cluster_report.others_totals(&transfer.from, whole),
+            _ => cluster_report.serving_totals(&transfer.from, whole),
         };
-        let held = held.unwrap_or_default();
-        Planned {
+        let totals = totals.unwrap_or_default();
+        PlannedTransfer {
             kind,
             keyspace: None,
             partition: transfer.partition,
             from: transfer.from,
             to: transfer.to,
-            keys: held.entries / u64::from(parts),
-            bytes: held.bytes / u64::from(parts),
+            keys: totals.entries / u64::from(parts),
+            bytes: totals.bytes / u64::from(parts),
         }
     };
     let members: Vec<&NodeName> = plan.members.iter().map(|share| &share.name).collect();
     let mut warnings = plan.warnings;
-    warnings.extend(lacking(&survey.view, &members));
-    warnings.extend(cannot_leave(&survey.view, &plan.changes, &members));
+    warnings.extend(lacking(&cluster_report.view, &members));
+    warnings.extend(cannot_leave(&cluster_report.view, &plan.changes, &members));
     let gone: BTreeSet<&NodeName> = plan.changes.iter().filter_map(|it| it.lost()).collect();
-    warnings.extend(survey.strong().filter_map(|strong| strong.loses(&gone)));
-    // Their copies go with those of their home.
-    let strong = survey.strong().flat_map(|strong| {
+    warnings.extend(
+        cluster_report
+            .strong()
+            .filter_map(|strong| strong.loses(&gone)),
+    );
+    // A shard's replicas move with those of its home partition.
+    let strong = cluster_report.strong().flat_map(|strong| {
         let transfers = plan.transfers.iter();
         let home = partitions.partition_of(strong.home_slot);
         let at_home = transfers.filter(move |it| it.partition == home);
-        at_home.map(move |transfer| Planned {
+        at_home.map(move |transfer| PlannedTransfer {
             kind: TransferKind::Ownership,
             keyspace: Some(strong.name.to_owned()),
             partition: home,
@@ -102,13 +106,15 @@ fn document(survey: &Survey, plan: Option<Plan>) -> PlanShown {
             bytes: 0,
         })
     });
-    let strong: Vec<Planned> = strong.collect();
+    let strong: Vec<PlannedTransfer> = strong.collect();
     let shares = plan.members.into_iter();
-    PlanShown {
+    PlanDocument {
         plan: Some(plan.id),
         epoch,
         changes: shown(&plan.changes),
-        members: shares.filter_map(|share| member(survey, share)).collect(),
+        members: shares
+            .filter_map(|share| member(cluster_report, share))
+            .collect(),
         transfers: plan
             .transfers
             .into_iter()
@@ -124,7 +130,7 @@ fn document(survey: &Survey, plan: Option<Plan>) -> PlanShown {
     }
 }
 
-/// The number of partitions that a commit of `changes` makes, and into how many it splits each of `now`.
+/// Returns the partition count and split factor if `changes` add partitions, else `(now, 1)`.
 fn split(now: PartitionCount, changes: &[rkv_ring::Change]) -> (PartitionCount, u16) {
     let more = changes.iter().find_map(|change| match change {
         rkv_ring::Change::Resize { partitions } => {
@@ -135,7 +141,7 @@ fn split(now: PartitionCount, changes: &[rkv_ring::Change]) -> (PartitionCount, 
     more.unwrap_or((now, 1))
 }
 
-/// Members whose programs lack services that others have, a line each.
+/// Returns one warning for each member whose program lacks a service that others run.
 fn lacking(view: &View, members: &[&NodeName]) -> Vec<String> {
     let known = members.iter().filter_map(|node| {
         let names = view.offered(node)?.values();
@@ -144,7 +150,7 @@ fn lacking(view: &View, members: &[&NodeName]) -> Vec<String> {
     let known: Vec<_> = known.collect();
     let all: BTreeSet<&str> = known.iter().flat_map(|(_, names)| names).copied().collect();
     let lacking = known.iter().filter_map(|(node, names)| {
-        // Machines are named as such.
+        // The names of state machines already have a prefix.
         let named = |name: &&str| match *name {
             machine if machine.starts_with(&rkv_server::led("")) => machine.to_owned(),
             service => format!("service {service}"),
@@ -152,13 +158,14 @@ fn lacking(view: &View, members: &[&NodeName]) -> Vec<String> {
         let lacking: Vec<String> = all.difference(names).map(named).collect();
         (!lacking.is_empty()).then(|| {
             let lacking = lacking.join(", ");
-            format!("the program of {node} lacks the {lacking}: it gets no copies of it")
+            format!("the program of {node} lacks the {lacking}: it gets no replicas of it")
         })
     });
     lacking.collect()
 }
 
-/// What keeps members that are to leave: nobody else has a program that could take their states over.
+/// Returns a warning for each leaving member that runs a service which no remaining member can take
+/// over.
 fn cannot_leave(view: &View, changes: &[rkv_ring::Change], members: &[&NodeName]) -> Vec<String> {
     let leaving = changes.iter().filter_map(|change| match change {
         rkv_ring::Change::Leave { node } => Some(node),
@@ -168,17 +175,20 @@ fn cannot_leave(view: &View, changes: &[rkv_ring::Change], members: &[&NodeName]
     let staying = members.iter().filter(|node| !leaving.contains(*node));
     let offered: Option<Vec<_>> = staying.map(|node| view.offered(node)).collect();
     let Some(offered) = offered else {
-        // Somebody has not said yet what its program has.
+        // A member has not advertised its services yet.
         return Vec::new();
     };
     let others: BTreeSet<&String> = offered.iter().flat_map(|it| it.values()).collect();
     let kept = leaving.iter().filter_map(|node| {
         let own = view.offered(node)?.values();
-        let alone: Vec<&str> = own.filter(|name| !others.contains(name)).map(String::as_str).collect();
+        let alone: Vec<&str> = own
+            .filter(|name| !others.contains(name))
+            .map(String::as_str)
+            .collect();
         (!alone.is_empty()).then(|| {
             format!(
-                "{node} leaves only when its states of {} are gone or taken over, and no program of the members that stay has that: \
-                 start one of them with such a program",
+                "{node} cannot leave until its states of {} are deleted or handed off, and no \
+                 remaining member's program can take them: start one of them with such a program",
                 alone.join(", ")
             )
         })
@@ -187,10 +197,10 @@ fn cannot_leave(view: &View, changes: &[rkv_ring::Change], members: &[&NodeName]
 }
 
 /// `GET /v1/cluster/plan`
-pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<PlanShown>, ApiError> {
+pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<PlanDocument>, ApiError> {
     let plan = staged(&http.engine).await?;
-    let survey = Survey::take(&http).await?;
-    Ok(Json(document(&survey, plan)))
+    let cluster_report = ClusterReport::take(&http).await?;
+    Ok(Json(document(&cluster_report, plan)))
 }
 
 #[cfg(test)]
@@ -198,14 +208,13 @@ mod tests {
     use rkv_messages::message::ServiceId;
     use serde_json::json;
 
-    use super::super::survey::fixture::*;
+    use super::super::cluster_report::fixture::*;
     use super::*;
 
-    /// Lost without it: a member holds no copies of a service, and nobody was told before.
     #[test]
-    fn who_lacks_a_service_is_named() {
+    fn plan_warns_about_members_that_lack_a_service() {
         let node = |number: u32| identity(number).name;
-        let view = View::new(node(1), Arc::new(joining(founded(), &[2, 3])));
+        let view = View::new(node(1), Arc::new(joining(bootstrapped(), &[2, 3])));
         let offered = |names: &[&str]| {
             let names = names.iter().map(|name| (*name).to_owned());
             (0..).map(ServiceId).zip(names).collect()
@@ -216,13 +225,16 @@ mod tests {
         );
         let view = view.with_offered(&node(1), all).with_offered(&node(2), few);
         let warnings = lacking(&view, &[&node(1), &node(2), &node(3)]);
-        assert_eq!(warnings.len(), 1, "of node3 nothing is known: {warnings:?}");
+        assert_eq!(
+            warnings.len(),
+            1,
+            "the services of node3 are unknown: {warnings:?}"
+        );
         assert!(warnings[0].contains("node2 lacks the service limiter, machine store"));
     }
 
-    /// Lost without it: a node never leaves, and nobody knows why.
     #[test]
-    fn who_alone_has_a_service_is_told_what_to_do() {
+    fn plan_warns_when_the_only_host_of_a_service_leaves() {
         let node = |number: u32| identity(number).name;
         let view = View::new(node(1), Arc::new(cluster(3)));
         let offered = |names: &[&str]| {
@@ -238,22 +250,21 @@ mod tests {
         assert_eq!(
             warnings(&[&two, &three]),
             [""; 0],
-            "of node3 nothing is known"
+            "the services of node3 are unknown"
         );
-        let told = warnings(&[&one, &two]);
+        let messages = warnings(&[&one, &two]);
         assert!(
-            told.len() == 1 && told[0].contains("states of limiter"),
-            "{told:?}"
+            messages.len() == 1 && messages[0].contains("states of limiter"),
+            "{messages:?}"
         );
     }
 
-    /// Lost without it: scripts that read the promised fields find others, and a plan hides what it moves.
     #[test]
-    fn a_plan_reads_as_promised() {
-        let ring = joining(founded(), &[2, 3]);
+    fn plan_matches_the_documented_json() {
+        let ring = joining(bootstrapped(), &[2, 3]);
         let plan = rkv_ring::plan::plan(&ring);
         let id = plan.as_ref().unwrap().id.clone();
-        let shown = json(&document(&survey(ring, &[]), plan));
+        let shown = json(&document(&healthy_report(ring, &[]), plan));
         assert_eq!(shown["plan"], json!(id));
         let changes =
             json!([{"action": "join", "node": "node2"}, {"action": "join", "node": "node3"}]);
@@ -273,10 +284,9 @@ mod tests {
         assert_eq!(shown["warnings"], json!([]));
     }
 
-    /// Lost without it: with nothing staged a script could not tell from an empty plan.
     #[test]
-    fn nothing_staged_is_null() {
-        let shown = json(&document(&survey(founded(), &[]), None));
+    fn plan_id_is_null_when_nothing_is_staged() {
+        let shown = json(&document(&healthy_report(bootstrapped(), &[]), None));
         assert_eq!(shown["plan"], json!(null));
         assert_eq!(
             (&shown["members"], &shown["transfers"]),

@@ -1,7 +1,8 @@
-//! Shows how copies compare with each other, and starts repairs.
+//! Shows the anti-entropy status of replicas and starts repairs.
 //!
-//! Any node is asked; it asks the members concerned. Copies that move, leave or catch up are brought up to date by that, and
-//! no exchange begins of them.
+//! Any node accepts these requests and forwards them to the members concerned. No exchange is
+//! started for a replica that is being handed off, dropped or caught up, because that process
+//! already updates it.
 
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -15,60 +16,62 @@ use rkv_vnode::View;
 use serde::{Deserialize, Serialize};
 
 use super::Http;
-use super::awaited::answer_to;
+use super::awaited::await_callback;
 use super::error::ApiError;
 use super::input::{Body, Params};
 
-/// Which copies: of one partition, of one member, of both, or all.
+/// Selects replicas by partition, by member or both. Selects all by default.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Which {
+pub(crate) struct Selection {
     partition: Option<u16>,
     node: Option<NodeName>,
 }
 
-/// Exchanges that begin.
+/// The response to a repair request.
 #[derive(Debug, PartialEq, Serialize)]
-pub(crate) struct Begun {
+pub(crate) struct RepairStarted {
     ok: bool,
-    /// Copies that are compared with each of their peers that is up.
+    /// The number of replicas that start an exchange with each of their live peers.
     begun: u32,
-    /// The same by member.
-    nodes: Vec<BegunAt>,
-    /// Members with copies concerned that did not answer.
+    /// `begun` per member.
+    nodes: Vec<StartedOnNode>,
+    /// Owners of selected replicas that did not reply.
     unreachable: Vec<NodeName>,
 }
 
 #[derive(Debug, PartialEq, Serialize)]
-struct BegunAt {
+struct StartedOnNode {
     node: NodeName,
     begun: u32,
 }
 
-/// How copies compare with each other.
+/// The anti-entropy status of the selected replicas.
 #[derive(Debug, PartialEq, Serialize)]
 pub(crate) struct Repairs {
     repairs: Vec<Repair>,
-    /// Members with copies concerned that did not answer.
+    /// Owners of selected replicas that did not reply.
     unreachable: Vec<NodeName>,
 }
 
-/// One copy.
+/// The anti-entropy status of one replica.
 #[derive(Debug, PartialEq, Serialize)]
 struct Repair {
     node: NodeName,
     partition: Partition,
-    /// `idle`, `exchanging`, `waiting` for its peers, or the state of a copy that is brought up to date otherwise.
+    /// `idle`, `exchanging`, `waiting` for its peers, or the state of a replica that is being
+    /// updated by other means.
     state: &'static str,
-    /// Whom it is compared with now, or waits to be.
+    /// The peer of the current or next exchange.
     with: Option<NodeName>,
-    /// Since when it has been exchanged in full with every other owner, in unix milliseconds; null: not since its node started.
+    /// Unix time in milliseconds as of which the replica has completed an exchange with every other
+    /// owner; null if it has not since its node started.
     last_full_exchange_ms: Option<u64>,
-    /// How long ago that was.
+    /// The age of `last_full_exchange_ms` in seconds.
     last_full_exchange_s_ago: Option<u64>,
-    /// Keys of it that exchanges have mended since its node started.
+    /// The number of keys that exchanges have repaired since the node started.
     keys_repaired: u64,
-    /// Slots that are known to differ from a peer's now.
+    /// The number of slots that are known to differ from a peer's.
     divergence: u64,
     last_error: Option<String>,
 }
@@ -76,67 +79,77 @@ struct Repair {
 /// `POST /v1/cluster/repair`
 pub(crate) async fn begin(
     State(http): State<Arc<Http>>,
-    Body(which): Body<Which>,
-) -> Result<Json<Begun>, ApiError> {
-    let (view, told) = ask(&http, &which, true).await?;
-    Ok(Json(begun(&view, &which, told)))
+    Body(selection): Body<Selection>,
+) -> Result<Json<RepairStarted>, ApiError> {
+    let (view, replies) = ask(&http, &selection, true).await?;
+    Ok(Json(begun(&view, &selection, replies)))
 }
 
-/// `GET /v1/cluster/repair`, with `?partition=` and `?node=` of some only
+/// `GET /v1/cluster/repair`, with optional `?partition=` and `?node=` filters.
 pub(crate) async fn show(
     State(http): State<Arc<Http>>,
-    Params(which): Params<Which>,
+    Params(selection): Params<Selection>,
 ) -> Result<Json<Repairs>, ApiError> {
-    let (view, told) = ask(&http, &which, false).await?;
+    let (view, replies) = ask(&http, &selection, false).await?;
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let now_ms = since.map_or(0, |since| since.as_millis() as u64);
-    Ok(Json(repairs(&view, &which, told, now_ms)))
+    Ok(Json(repairs(&view, &selection, replies, now_ms)))
 }
 
-async fn ask(http: &Http, which: &Which, begin: bool) -> Result<(Arc<View>, ByNode), ApiError> {
+async fn ask(
+    http: &Http,
+    selection: &Selection,
+    begin: bool,
+) -> Result<(Arc<View>, ByNode), ApiError> {
     let view = http.engine.view();
-    check(&view, which)?;
+    check(&view, selection)?;
     let ask = Ask {
-        partition: which.partition.map(Partition),
-        node: which.node.clone(),
+        partition: selection.partition.map(Partition),
+        node: selection.node.clone(),
         begin,
     };
-    let told = answer_to(|done| http.engine.mend(&ask, done)).await?;
-    Ok((view, told))
+    let replies = await_callback(|done| http.engine.mend(&ask, done)).await?;
+    Ok((view, replies))
 }
 
-/// Whether there are such copies.
-fn check(view: &View, which: &Which) -> Result<(), ApiError> {
+/// Fails if the selected partition or member does not exist, or the member is unreachable or not an
+/// owner.
+fn check(view: &View, selection: &Selection) -> Result<(), ApiError> {
     let q = view.ring().partitions.get();
-    if let Some(partition) = which.partition.filter(|partition| *partition >= q) {
-        let message = format!("there is no partition {partition}: they are 0 to {}", q - 1);
+    if let Some(partition) = selection.partition.filter(|partition| *partition >= q) {
+        let message = format!(
+            "there is no partition {partition}: the range is 0 to {}",
+            q - 1
+        );
         return Err(ApiError::usage("bad_partition", message));
     }
-    let Some(node) = &which.node else {
+    let Some(node) = &selection.node else {
         return Ok(());
     };
     if !view.ring().members.contains_key(node) {
         return Err(Refusal::NotMember { node: node.clone() }.into());
     }
     if node != view.me() && !view.is_up(node) {
-        let message = format!("{node} cannot be reached: its copies are compared when it is back");
+        let message =
+            format!("{node} cannot be reached: its replicas are repaired when it rejoins");
         return Err(ApiError::refused("not_reachable", message));
     }
     let owners = |partition: u16| view.owners(Partition(partition));
-    match which.partition {
+    match selection.partition {
         Some(partition) if !owners(partition).contains(node) => {
             let names: Vec<String> = owners(partition).iter().map(NodeName::to_string).collect();
             let names = names.join(", ");
-            let message = format!("{node} owns no copy of partition {partition}: {names} do");
+            let message =
+                format!("{node} has no replica of partition {partition}: its owners are {names}");
             Err(ApiError::refused("not_owner", message))
         }
         _ => Ok(()),
     }
 }
 
-/// Owners of what was asked about that told nothing.
-fn unreachable(view: &View, which: &Which, told: &ByNode) -> Vec<NodeName> {
-    let owns = |node: &NodeName| match which.partition {
+/// Returns the owners of selected replicas that did not reply.
+fn unreachable(view: &View, selection: &Selection, replies: &ByNode) -> Vec<NodeName> {
+    let owns = |node: &NodeName| match selection.partition {
         Some(partition) => view.ring().owns(node, Partition(partition)),
         None => view
             .ring()
@@ -144,23 +157,24 @@ fn unreachable(view: &View, which: &Which, told: &ByNode) -> Vec<NodeName> {
             .partitions()
             .any(|p| view.ring().owns(node, p)),
     };
-    let is_meant = |node: &&NodeName| which.node.as_ref().is_none_or(|wanted| wanted == *node);
+    let is_selected =
+        |node: &&NodeName| selection.node.as_ref().is_none_or(|wanted| wanted == *node);
     let members = view.ring().members.keys();
     members
-        .filter(is_meant)
-        .filter(|node| !told.contains_key(*node) && owns(node))
+        .filter(is_selected)
+        .filter(|node| !replies.contains_key(*node) && owns(node))
         .cloned()
         .collect()
 }
 
-fn begun(view: &View, which: &Which, told: ByNode) -> Begun {
-    let unreachable = unreachable(view, which, &told);
-    let at = |(node, told): (NodeName, Told)| BegunAt {
+fn begun(view: &View, selection: &Selection, replies: ByNode) -> RepairStarted {
+    let unreachable = unreachable(view, selection, &replies);
+    let at = |(node, replies): (NodeName, Told)| StartedOnNode {
         node,
-        begun: told.begun,
+        begun: replies.begun,
     };
-    let nodes: Vec<BegunAt> = told.into_iter().map(at).collect();
-    Begun {
+    let nodes: Vec<StartedOnNode> = replies.into_iter().map(at).collect();
+    RepairStarted {
         ok: true,
         begun: nodes.iter().map(|at| at.begun).sum(),
         nodes,
@@ -168,13 +182,13 @@ fn begun(view: &View, which: &Which, told: ByNode) -> Begun {
     }
 }
 
-fn repairs(view: &View, which: &Which, told: ByNode, now_ms: u64) -> Repairs {
-    let unreachable = unreachable(view, which, &told);
-    let mut repairs: Vec<Repair> = told
+fn repairs(view: &View, selection: &Selection, replies: ByNode, now_ms: u64) -> Repairs {
+    let unreachable = unreachable(view, selection, &replies);
+    let mut repairs: Vec<Repair> = replies
         .into_iter()
-        .flat_map(|(node, told)| {
+        .flat_map(|(node, replies)| {
             let of_copy = move |copy| repair(node.clone(), copy, now_ms);
-            told.copies.into_iter().map(of_copy)
+            replies.copies.into_iter().map(of_copy)
         })
         .collect();
     repairs.sort_by(|a, b| (a.partition, &a.node).cmp(&(b.partition, &b.node)));
@@ -214,17 +228,17 @@ fn repair(node: NodeName, of: RepairReport, now_ms: u64) -> Repair {
 mod tests {
     use serde_json::json;
 
-    use super::super::survey::fixture::{cluster, copy, json, survey};
+    use super::super::cluster_report::fixture::{cluster, copy, healthy_report, json};
     use super::*;
 
-    fn which(partition: Option<u16>, node: Option<&str>) -> Which {
-        Which {
+    fn selection(partition: Option<u16>, node: Option<&str>) -> Selection {
+        Selection {
             partition,
             node: node.map(NodeName::from),
         }
     }
 
-    fn told() -> ByNode {
+    fn replies() -> ByNode {
         let report = RepairReport {
             copy: copy(3),
             state: CopyState::Serving,
@@ -235,21 +249,19 @@ mod tests {
             asked_for: vec!["node3".into()],
             last_error: None,
         };
-        let told = Told {
+        let replies = Told {
             begun: 1,
             copies: vec![report],
         };
-        ByNode::from([("node1".into(), told)])
+        ByNode::from([("node1".into(), replies)])
     }
 
-    /// Lost without it: scripts that wait for a repair read other fields than those that are promised, and nobody hears whose
-    /// copies were left out.
     #[test]
-    fn copies_read_as_promised_and_the_absent_are_named() {
-        let survey = survey(cluster(3), &["node3"]);
-        let of_three = which(Some(3), None);
+    fn responses_match_the_documented_json_and_list_unreachable_owners() {
+        let cluster_report = healthy_report(cluster(3), &["node3"]);
+        let of_three = selection(Some(3), None);
         assert_eq!(
-            json(&repairs(&survey.view, &of_three, told(), 61_500)),
+            json(&repairs(&cluster_report.view, &of_three, replies(), 61_500)),
             json!({"repairs": [{
                 "node": "node1", "partition": 3, "state": "exchanging", "with": "node2",
                 "last_full_exchange_ms": 1000, "last_full_exchange_s_ago": 60, "keys_repaired": 7, "divergence": 2,
@@ -257,36 +269,39 @@ mod tests {
             }], "unreachable": ["node2", "node3"]})
         );
         assert_eq!(
-            json(&begun(&survey.view, &which(None, Some("node1")), told())),
+            json(&begun(
+                &cluster_report.view,
+                &selection(None, Some("node1")),
+                replies()
+            )),
             json!({"ok": true, "begun": 1, "nodes": [{"node": "node1", "begun": 1}], "unreachable": []})
         );
     }
 
-    /// Lost without it: a repair of copies that do not exist says that it has begun.
     #[test]
-    fn what_does_not_exist_is_refused() {
-        let survey = survey(cluster(4), &["node4"]);
-        let view = &survey.view;
-        let stranger = view.ring().members.keys();
-        let stranger = stranger
+    fn invalid_replica_selection_is_rejected() {
+        let cluster_report = healthy_report(cluster(4), &["node4"]);
+        let view = &cluster_report.view;
+        let non_owner = view.ring().members.keys();
+        let non_owner = non_owner
             .into_iter()
             .find(|node| !view.ring().owns(node, Partition(3)));
-        let stranger = stranger.expect("three of four own a partition").clone();
-        let usage = check(view, &which(Some(16), None)).unwrap_err();
+        let non_owner = non_owner.expect("three of four own a partition").clone();
+        let usage = check(view, &selection(Some(16), None)).unwrap_err();
         assert_eq!(
             usage,
             ApiError::usage(
                 "bad_partition",
-                "there is no partition 16: they are 0 to 15"
+                "there is no partition 16: the range is 0 to 15"
             )
         );
-        assert!(check(view, &which(Some(15), None)).is_ok());
-        assert!(check(view, &which(None, Some("node9"))).is_err());
+        assert!(check(view, &selection(Some(15), None)).is_ok());
+        assert!(check(view, &selection(None, Some("node9"))).is_err());
         assert!(
-            check(view, &which(None, Some("node4"))).is_err(),
-            "it is away"
+            check(view, &selection(None, Some("node4"))).is_err(),
+            "node4 is down"
         );
-        assert!(check(view, &which(Some(3), Some(stranger.as_str()))).is_err());
-        assert!(check(view, &which(None, Some("node2"))).is_ok());
+        assert!(check(view, &selection(Some(3), Some(non_owner.as_str()))).is_err());
+        assert!(check(view, &selection(None, Some("node2"))).is_ok());
     }
 }

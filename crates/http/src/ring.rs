@@ -1,4 +1,4 @@
-//! The documents on the ring, and on the place of one key.
+//! Shows the ring, or the preference list of one key.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::error::ApiError;
 use super::input::Params;
 use super::kv::{BASE64, key_of};
 
-/// What `rkv cluster ring` shows.
+/// The response of `rkv cluster ring`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Owners {
     epoch: Epoch,
@@ -33,22 +33,22 @@ fn owners(ring: &Ring) -> Owners {
     }
 }
 
-/// What `rkv cluster ring --key KEY` shows.
+/// The response of `rkv cluster ring --key KEY`.
 #[derive(Debug, Serialize)]
 pub(crate) struct KeyPlace {
-    /// As far as it is text.
+    /// The key as text, with invalid UTF-8 replaced.
     key: String,
     key_base64: String,
     slot: Slot,
     partition: Partition,
-    preflist: Vec<Answerer>,
+    preflist: Vec<PreflistEntry>,
 }
 
 /// One entry of a preference list.
 #[derive(Debug, Serialize)]
-pub(crate) struct Answerer {
+pub(crate) struct PreflistEntry {
     node: NodeName,
-    /// The place of the row; a fallback's is the one that it stands in for.
+    /// The replica position. For a fallback, the position of the owner that it replaces.
     replica: u8,
     role: Role,
     up: bool,
@@ -60,16 +60,16 @@ fn key_place(key: &[u8], slot: Slot, preflist: &Preflist) -> KeyPlace {
         key_base64: BASE64.encode(key),
         slot,
         partition: preflist.partition,
-        preflist: answerers(preflist),
+        preflist: preflist_entries(preflist),
     }
 }
 
-/// The row, each owner that is down replaced by the next fallback as long as there are any. A fallback stands in for a
-/// node, in the first of its places.
-fn answerers(preflist: &Preflist) -> Vec<Answerer> {
+/// Returns the preference list with each down owner replaced by the next fallback, while fallbacks
+/// last. A node with several positions is replaced only in the first.
+fn preflist_entries(preflist: &Preflist) -> Vec<PreflistEntry> {
     let mut fallbacks = preflist.fallbacks.iter();
     let mut replaced: Vec<&NodeName> = Vec::new();
-    let mut answerers = Vec::new();
+    let mut preflist_entries = Vec::new();
     for place in &preflist.places {
         let mut next = || {
             if place.up || replaced.contains(&&place.node) {
@@ -78,14 +78,14 @@ fn answerers(preflist: &Preflist) -> Vec<Answerer> {
             replaced.push(&place.node);
             fallbacks.next()
         };
-        answerers.push(match next() {
-            Some(fallback) => Answerer {
+        preflist_entries.push(match next() {
+            Some(fallback) => PreflistEntry {
                 node: fallback.clone(),
                 replica: place.replica,
                 role: Role::Fallback,
                 up: true,
             },
-            None => Answerer {
+            None => PreflistEntry {
                 node: place.node.clone(),
                 replica: place.replica,
                 role: Role::Owner,
@@ -93,26 +93,26 @@ fn answerers(preflist: &Preflist) -> Vec<Answerer> {
             },
         });
     }
-    answerers
+    preflist_entries
 }
 
-/// Which key to look for, if any.
+/// Query parameters: an optional key.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Which {
+pub(crate) struct RingParams {
     key: Option<String>,
     key_base64: Option<String>,
 }
 
-/// `GET /v1/cluster/ring`, with `?key=` or `?key_base64=` of one key
+/// `GET /v1/cluster/ring`, with an optional `?key=` or `?key_base64=`.
 pub(crate) async fn show(
     State(http): State<Arc<Http>>,
-    Params(which): Params<Which>,
+    Params(params): Params<RingParams>,
 ) -> Result<Response, ApiError> {
-    if which.key.is_none() && which.key_base64.is_none() {
+    if params.key.is_none() && params.key_base64.is_none() {
         return Ok(Json(owners(http.engine.view().ring())).into_response());
     }
-    let key = key_of(which.key, which.key_base64)?;
+    let key = key_of(params.key, params.key_base64)?;
     let (slot, preflist) = http.engine.preflist(&key);
     Ok(Json(key_place(&key, slot, &preflist)).into_response())
 }
@@ -122,12 +122,11 @@ mod tests {
     use rkv_ring::{Place, Walk};
     use serde_json::json;
 
-    use super::super::survey::fixture::*;
+    use super::super::cluster_report::fixture::*;
     use super::*;
 
-    /// Lost without it: scripts that read the promised fields find others.
     #[test]
-    fn the_table_reads_as_promised() {
+    fn ring_matches_the_documented_json() {
         let shown = json(&owners(&cluster(3)));
         assert_eq!(shown["partitions"], 16);
         assert_eq!(shown["replicas"], 3);
@@ -135,12 +134,11 @@ mod tests {
         assert!(rows.len() == 16 && rows.iter().all(|row| row.as_array().unwrap().len() == 3));
     }
 
-    /// Lost without it: the list would name a dead owner where another answers, or an answerer twice.
     #[test]
-    fn fallbacks_take_the_places_of_the_dead() {
+    fn fallbacks_replace_each_down_owner_once() {
         let preflist = |places: &[(&str, bool)], fallbacks: &[&str]| Preflist {
             partition: Partition(3),
-            ring: founded().id(),
+            ring: bootstrapped().id(),
             places: (0..)
                 .zip(places)
                 .map(|(replica, (node, up))| Place {
@@ -152,7 +150,7 @@ mod tests {
             fallbacks: fallbacks.iter().map(|node| (*node).into()).collect(),
         };
         let shown = |places: &[(&str, bool)], fallbacks: &[&str]| {
-            let list = answerers(&preflist(places, fallbacks));
+            let list = preflist_entries(&preflist(places, fallbacks));
             let words = list.iter().map(|a| {
                 let up = if a.up { "" } else { "!" };
                 format!("{}/{}/{}{up}", a.node, a.replica, a.role)
@@ -180,19 +178,18 @@ mod tests {
         }
     }
 
-    /// Lost without it: scripts that read the promised fields find others.
     #[test]
-    fn a_key_reads_as_promised() {
-        let ring = founded();
+    fn key_location_matches_the_documented_json() {
+        let ring = bootstrapped();
         let slot = Slot::of(b"foo");
         let partition = ring.partition_of(slot);
         let list = rkv_ring::preflist(&ring, &Walk::of(&ring), partition, |_| true);
         let shown = json(&key_place(b"foo", slot, &list));
-        let answerer =
+        let entry =
             |replica| json!({"node": "node1", "replica": replica, "role": "primary", "up": true});
         let expected = json!({
             "key": "foo", "key_base64": "Zm9v", "slot": 12182, "partition": 11,
-            "preflist": [answerer(0), answerer(1), answerer(2)],
+            "preflist": [entry(0), entry(1), entry(2)],
         });
         assert_eq!(shown, expected);
     }

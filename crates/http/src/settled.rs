@@ -1,4 +1,4 @@
-//! Says whether the cluster has settled: one ring, no transfers, no hints.
+//! Determines whether the cluster has settled: one ring, no transfers, no deliverable hints.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,36 +13,42 @@ use rkv_vnode::View;
 use serde::Serialize;
 
 use super::Http;
+use super::cluster_report::ClusterReport;
 use super::error::ApiError;
-use super::survey::Survey;
 use super::transfers::{Progress, transfers};
 
-/// What `rkv cluster status` shows.
+/// The response of `rkv cluster status`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Settled {
-    /// Every reachable member holds the same ring, no transfer is pending or active, no hint is held for a reachable
-    /// member, whoever was told to leave is out of the ring, and strong keyspaces have their copies where the ring wants them.
+    /// Whether all of these hold:
+    ///
+    /// - every reachable member has the same ring
+    /// - no transfer is pending or active
+    /// - no hint is held for a reachable member
+    /// - every leaving member is out of the ring
+    /// - the replicas of strong keyspaces are where the ring places them
     settled: bool,
-    /// Every reachable member holds the same ring.
+    /// Whether every reachable member has the same ring.
     ring_ready: bool,
     epoch: Epoch,
     ring_digest: String,
     transfers_pending: usize,
     transfers_active: usize,
-    /// Keys for which somebody holds a hint, once for each holder.
+    /// The number of hinted keys, summed over all nodes.
     hints: u64,
     unreachable: Vec<NodeName>,
-    /// Whether operators hold transfers.
+    /// Whether an operator has paused transfers.
     handoff_paused: bool,
-    /// The members that the cluster waits for, each in a sentence that says why.
+    /// One sentence for each member or keyspace that the cluster is waiting for.
     waits_for: Vec<String>,
 }
 
-/// Why `settled` is not true yet, as far as single members are the reason.
-fn waits_for(survey: &Survey) -> Vec<String> {
-    let (ring, view) = (survey.ring(), &survey.view);
+/// Returns the reasons why the cluster has not settled that concern a specific member, shard or
+/// resize.
+fn waits_for(cluster_report: &ClusterReport) -> Vec<String> {
+    let (ring, view) = (cluster_report.ring(), &cluster_report.view);
     let mut waits = Vec::new();
-    for (node, report) in &survey.reports {
+    for (node, report) in &cluster_report.reports {
         let mut troubles = report.troubles.iter();
         let not_saved = troubles.find(|trouble| trouble.cause == Cause::RingNotSaved);
         match (not_saved, report.ring) {
@@ -65,11 +71,13 @@ fn waits_for(survey: &Survey) -> Vec<String> {
         waits.push(match (view.is_up(node), can_decide) {
             (true, _) => format!("{node} has handed everything off and is about to leave the ring"),
             (false, true) => format!(
-                "{node} owns nothing any more and does not answer: the others go on without it within a minute"
+                "{node} has handed everything off but is unreachable: the others remove it within \
+                 a minute"
             ),
             (false, false) => format!(
-                "{node} owns nothing any more, but its vote is missed, for no majority of the members answers: start it \
-                 again; if that cannot be, see `rkv cluster recover`"
+                "{node} has handed everything off, but its vote is needed because no majority of \
+                 the members is reachable: restart it; if that is impossible, see `rkv cluster \
+                 recover`"
             ),
         });
     }
@@ -79,20 +87,27 @@ fn waits_for(survey: &Survey) -> Vec<String> {
             "the {now} partitions become {then} when no transfer is left"
         ));
     }
-    waits.extend(survey.strong().filter_map(|strong| strong.waits_for()));
+    waits.extend(
+        cluster_report
+            .strong()
+            .filter_map(|strong| strong.waits_for()),
+    );
     waits
 }
 
-pub(crate) fn document(survey: &Survey) -> Settled {
-    let ring = survey.ring();
-    let all = transfers(survey);
+pub(crate) fn document(cluster_report: &ClusterReport) -> Settled {
+    let ring = cluster_report.ring();
+    let all = transfers(cluster_report);
     let count = |state| {
         let counted = all.iter().filter(|t| !t.settled && t.state == state);
         counted.count()
     };
     let (transfers_pending, transfers_active) = (count(Progress::Waiting), count(Progress::Active));
-    let mut hints = survey.reports.values().flat_map(|report| &report.hints);
-    let ring_ready = survey.agrees();
+    let mut hints = cluster_report
+        .reports
+        .values()
+        .flat_map(|report| &report.hints);
+    let ring_ready = cluster_report.agrees();
     let members = ring.members.iter();
     let is_leaving = |m: &Member| matches!(m.status, Status::Leaving | Status::Exiting);
     Settled {
@@ -102,31 +117,34 @@ pub(crate) fn document(survey: &Survey) -> Settled {
             && ring.shrinks_to.is_none()
             && transfers_pending + transfers_active == 0
             && !ring.members.values().any(is_leaving)
-            && !hints.any(|hint| survey.can_drain(hint))
-            && survey.strong().all(|strong| strong.waits_for().is_none()),
+            && !hints.any(|hint| cluster_report.can_drain(hint))
+            && cluster_report
+                .strong()
+                .all(|strong| strong.waits_for().is_none()),
         ring_ready,
         epoch: ring.epoch,
         ring_digest: ring.digest().to_string(),
         transfers_pending,
         transfers_active,
-        hints: survey.hints(),
-        // One that is joining is no member yet, and runs in its own cluster.
+        hints: cluster_report.hints(),
+        // A joining node is not a member yet, and still runs in its own cluster.
         unreachable: members
-            .filter(|(name, m)| m.status != Status::Joining && survey.is_gone(name))
+            .filter(|(name, m)| m.status != Status::Joining && cluster_report.is_unreachable(name))
             .map(|(name, _)| name.clone())
             .collect(),
         handoff_paused: ring.handoff.paused,
-        waits_for: waits_for(survey),
+        waits_for: waits_for(cluster_report),
     }
 }
 
-/// What a node says that the cluster has let go: for it everything is over, and the others do not talk to it any more.
-fn farewell(view: Arc<View>) -> Settled {
+/// Returns the status of a node that was removed from the cluster. It has nothing to wait for, and
+/// its former peers no longer reply to it.
+fn removed_node_status(view: Arc<View>) -> Settled {
     Settled {
         settled: true,
         ring_ready: true,
         waits_for: Vec::new(),
-        ..document(&Survey::new(view, BTreeMap::new()))
+        ..document(&ClusterReport::new(view, BTreeMap::new()))
     }
 }
 
@@ -143,9 +161,9 @@ fn pending_joins(engine: &Engine) -> Vec<String> {
 }
 
 async fn status(http: &Http) -> Result<Settled, ApiError> {
-    // A join can complete or begin during the survey, so check on both sides of it.
+    // A join can begin or complete while reports are collected, so check before and after.
     let mut joins = BTreeSet::from_iter(pending_joins(&http.engine));
-    let mut status = document(&Survey::take(http).await?);
+    let mut status = document(&ClusterReport::take(http).await?);
     joins.extend(pending_joins(&http.engine));
     status.settled &= joins.is_empty();
     status.waits_for.extend(joins);
@@ -156,7 +174,7 @@ async fn status(http: &Http) -> Result<Settled, ApiError> {
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Settled>, ApiError> {
     tokio::select! {
         biased;
-        () = http.state.let_go() => Ok(Json(farewell(http.engine.view()))),
+        () = http.state.let_go() => Ok(Json(removed_node_status(http.engine.view()))),
         status = status(&http) => Ok(Json(status?)),
     }
 }
@@ -166,16 +184,15 @@ mod tests {
     use rkv_messages::message::{HintReport, Report, TransferKind, TransferReport};
     use serde_json::json;
 
-    use super::super::survey::fixture::*;
+    use super::super::cluster_report::fixture::*;
     use super::*;
 
-    /// Lost without it: scripts that read the promised fields find others.
     #[test]
-    fn a_settled_cluster_reads_as_promised() {
+    fn settled_cluster_matches_the_documented_json() {
         let ring = cluster(3);
         let digest = ring.digest().to_string();
         assert_eq!(
-            json(&document(&survey(ring, &["node3"]))),
+            json(&document(&healthy_report(ring, &["node3"]))),
             json!({
                 "settled": true, "ring_ready": true, "epoch": 1, "ring_digest": digest,
                 "transfers_pending": 0, "transfers_active": 0, "hints": 0, "unreachable": ["node3"],
@@ -184,30 +201,36 @@ mod tests {
         );
     }
 
-    /// Lost without it: `wait` returns while a member that leaves still votes; who then stops it takes a vote from the cluster.
+    /// Verifies that `wait` does not return while a leaving member still votes.
     #[test]
-    fn a_member_that_leaves_is_waited_for_until_it_is_out() {
+    fn cluster_is_unsettled_until_a_leaving_member_is_removed() {
         for status in [Status::Leaving, Status::Exiting] {
             let mut ring = cluster(3);
             let node3 = ring.members.get_mut(&NodeName::from("node3")).unwrap();
             node3.status = status;
-            assert!(!document(&survey(ring.clone(), &[])).settled, "{status:?}");
-            let lost = document(&survey(ring, &["node3"]));
+            assert!(
+                !document(&healthy_report(ring.clone(), &[])).settled,
+                "{status:?}"
+            );
+            let lost = document(&healthy_report(ring, &["node3"]));
             assert!(!lost.settled, "{status:?}");
             let names_it = lost.waits_for.iter().any(|why| why.contains("node3"));
             assert_eq!(names_it, status == Status::Exiting);
         }
         let mut ring = cluster(3);
         ring.members.remove(&NodeName::from("node3"));
-        let view = survey(ring, &[]).view;
-        assert!(farewell(view).settled);
+        let view = healthy_report(ring, &[]).view;
+        assert!(removed_node_status(view).settled);
     }
 
-    /// Lost without it: `wait` would return while copies move or a ring is still on its way.
     #[test]
-    fn what_is_under_way_unsettles() {
+    fn transfers_hints_and_ring_mismatches_unsettle_the_cluster() {
         let node2 = |edit: fn(&mut Report)| {
-            let document = document(&reporting(survey(cluster(3), &["node3"]), "node2", edit));
+            let document = document(&with_report(
+                healthy_report(cluster(3), &["node3"]),
+                "node2",
+                edit,
+            ));
             (
                 document.settled,
                 document.transfers_pending,
@@ -240,7 +263,7 @@ mod tests {
             ),
             (
                 |report| {
-                    // An old copy in its grace.
+                    // An old replica in its grace period.
                     report.transfers.push(TransferReport {
                         settled: true,
                         ..transfer(TransferKind::Ownership, 1, "node2", "node1")
@@ -254,23 +277,24 @@ mod tests {
         let hint = |waiting_for: &[&str]| {
             let names = waiting_for.iter().map(|name| NodeName::from(*name));
             let waiting_for = names.collect();
-            let survey = reporting(survey(cluster(3), &["node3"]), "node2", |report| {
-                report.transfers.push(hinted());
-                report.hints.push(HintReport {
-                    copy: copy(1),
-                    keys: 7,
-                    waiting_for,
+            let cluster_report =
+                with_report(healthy_report(cluster(3), &["node3"]), "node2", |report| {
+                    report.transfers.push(hinted());
+                    report.hints.push(HintReport {
+                        copy: copy(1),
+                        keys: 7,
+                        waiting_for,
+                    });
                 });
-            });
-            let document = document(&survey);
+            let document = document(&cluster_report);
             (document.settled, document.transfers_pending, document.hints)
         };
         assert_eq!(hint(&[]), (false, 1, 7));
         // node2 does not know yet that node1 is up again.
         assert_eq!(hint(&["node1"]), (false, 1, 7));
         assert_eq!(hint(&["node3"]), (true, 0, 7));
-        assert!(!document(&survey(committed(), &[])).settled);
-        let silent = Survey::new(survey(cluster(3), &[]).view, Default::default());
+        assert!(!document(&healthy_report(committed(), &[])).settled);
+        let silent = ClusterReport::new(healthy_report(cluster(3), &[]).view, Default::default());
         assert!(!document(&silent).ring_ready);
     }
 }

@@ -1,4 +1,5 @@
-//! What members report of strong keyspaces, put together: who leads each, and whether its copies are where the ring wants them.
+//! Combines the members' reports on strong keyspaces: the leader of each shard, and whether its
+//! replicas are where the ring places them.
 
 use std::collections::BTreeSet;
 
@@ -8,44 +9,44 @@ use rkv_ring::slot::SLOTS;
 use rkv_ring::{NodeName, Partition, Slot};
 use serde::Serialize;
 
-use super::survey::Survey;
+use super::cluster_report::ClusterReport;
 
-/// A shard of a strong keyspace that somebody has used.
-pub(crate) struct Strong<'a> {
+/// The status of one shard of a strong keyspace that is in use.
+pub(crate) struct ShardStatus<'a> {
     pub(crate) name: &'a str,
-    /// The keyspace, with the slots if it has several shards.
+    /// The shard's name in messages: the keyspace, plus the slots if it has several shards.
     pub(crate) what: String,
-    /// Its slots: the first, and the first behind them.
+    /// The slot range, end exclusive.
     pub(crate) slots: (u16, u16),
-    /// The number of its group.
+    /// The number of the shard's Raft group.
     pub(crate) group: u64,
-    /// What is wished of it.
+    /// The requested split or merge.
     pub(crate) wish: Option<&'a Wish>,
-    /// Its copies are on the owners of this partition.
+    /// The partition whose owners host the shard's replicas.
     pub(crate) home: Partition,
-    /// A slot of it.
+    /// The slot that determines `home`.
     pub(crate) home_slot: Slot,
-    /// Who leads, and what that says; none: nobody, as far as members have reported.
+    /// The leader's node and report, or `None` if no member reports leading the shard.
     pub(crate) leader: Option<(&'a NodeName, &'a GroupReport, &'a Led)>,
     /// The nodes whose replicas have stopped.
     pub(crate) stopped: BTreeSet<&'a NodeName>,
     /// The number of replicas that members have reported.
     replicas: usize,
-    survey: &'a Survey,
+    cluster_report: &'a ClusterReport,
 }
 
-/// The shards of all strong keyspaces, counted.
+/// Shard counts over all strong keyspaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize)]
 pub(crate) struct Shards {
     all: usize,
-    /// Those that serve nothing.
+    /// Shards without a leader, which are unavailable.
     without_leader: usize,
-    /// Those that are being split or merged.
+    /// Shards that are being split or merged.
     changing: usize,
 }
 
-impl Survey {
-    /// How many shards there are, and how they are.
+impl ClusterReport {
+    /// Counts the shards by state.
     pub(crate) fn shards(&self) -> Shards {
         let mut shards = Shards::default();
         for shard in self.strong() {
@@ -56,14 +57,18 @@ impl Survey {
         shards
     }
 
-    /// All shards that the ring lists.
-    pub(crate) fn strong(&self) -> impl Iterator<Item = Strong<'_>> {
+    /// Returns all shards that the ring lists.
+    pub(crate) fn strong(&self) -> impl Iterator<Item = ShardStatus<'_>> {
         let keyspaces = self.ring().keyspaces.all();
         keyspaces.flat_map(|(number, listed)| self.shards_of(number, listed))
     }
 
-    /// The shards of one keyspace.
-    pub(crate) fn shards_of<'a>(&'a self, number: u32, listed: &'a Keyspace) -> Vec<Strong<'a>> {
+    /// Returns the shards of one keyspace.
+    pub(crate) fn shards_of<'a>(
+        &'a self,
+        number: u32,
+        listed: &'a Keyspace,
+    ) -> Vec<ShardStatus<'a>> {
         let shards = listed.shards(number).into_iter();
         let there = shards.filter(|shard| !shard.is_expected);
         let shown = there.map(|shard| {
@@ -73,7 +78,7 @@ impl Survey {
             let mut of_this = all.filter(|(_, it)| (it.group.number, it.group.generation) == id);
             let stopped = of_this.clone().filter(|(_, report)| report.is_stopped);
             let (first, end) = (shard.first, shard.end);
-            Strong {
+            ShardStatus {
                 name: &listed.name,
                 what: match (first, end) {
                     (0, SLOTS) => listed.name.clone(),
@@ -87,15 +92,15 @@ impl Survey {
                 stopped: stopped.map(|(node, _)| node).collect(),
                 replicas: of_this.clone().count(),
                 leader: of_this.find_map(|(node, it)| Some((node, it, it.led.as_ref()?))),
-                survey: self,
+                cluster_report: self,
             }
         });
         shown.collect()
     }
 }
 
-impl Strong<'_> {
-    /// Whether its majority needs this node.
+impl ShardStatus<'_> {
+    /// Returns whether the shard needs `node` for its majority. Always true without a leader.
     pub(crate) fn needs(&self, node: &NodeName) -> bool {
         let leader = self.leader.as_ref();
         leader.is_none_or(|(_, _, led)| {
@@ -113,35 +118,38 @@ impl Strong<'_> {
         self.leader.is_none() && !self.stopped.is_empty() && 2 * self.stopped.len() >= self.replicas
     }
 
-    /// What is lost for good if these nodes go: most of its copies are on them, and they do not answer. Those who do hand over what
-    /// they have.
+    /// Returns a data loss warning if removing `gone` destroys a majority of the shard's replicas.
+    /// Only unreachable nodes count, because reachable ones hand off their data.
     pub(crate) fn loses(&self, gone: &BTreeSet<&NodeName>) -> Option<String> {
         let voters: BTreeSet<&NodeName> = match &self.leader {
             Some((_, _, led)) => led.voters.iter().collect(),
-            None => self.survey.ring().row(self.home).iter().collect(),
+            None => self.cluster_report.ring().row(self.home).iter().collect(),
         };
         let lost = voters.intersection(gone).copied();
         let lost: Vec<&str> = lost
-            .filter(|node| !self.survey.view.is_up(node))
+            .filter(|node| !self.cluster_report.view.is_up(node))
             .map(NodeName::as_str)
             .collect();
         let what = &self.what;
         let names = lost.join(", ");
-        let remedy = "start them before the commit, if that is possible: then nothing is lost";
+        let remedy = "start them before the commit if possible: then nothing is lost";
         match lost.len() {
             all if all == voters.len() => Some(format!(
-                "ALL copies of strong keyspace {what} are on {names}, which do not answer: it begins empty; {remedy}"
+                "ALL replicas of strong keyspace {what} are on {names}, which are unreachable: it \
+                 will restart empty; {remedy}"
             )),
             most if most > voters.len() / 2 => Some(format!(
-                "{most} of {} copies of strong keyspace {what} are on {names}, which do not answer: it goes on from what is left, and \
-                 what it acknowledged last may be missing there; {remedy}",
+                "{most} of {} replicas of strong keyspace {what} are on {names}, which are \
+                 unreachable: it will continue from the remaining ones, and the latest \
+                 acknowledged writes may be lost; {remedy}",
                 voters.len()
             )),
             _ => None,
         }
     }
 
-    /// Why its copies are not where the ring wants them; none: they are, as far as its nodes can be reached.
+    /// Returns why the shard has not settled. `None` if its replicas are where the ring places
+    /// them, or only unreachable nodes lack one.
     pub(crate) fn waits_for(&self) -> Option<String> {
         let what = &self.what;
         if let Some(node) = self.stopped.first() {
@@ -150,7 +158,7 @@ impl Strong<'_> {
         let Some((_, report, led)) = &self.leader else {
             return Some(format!("keyspace {what} has no leader"));
         };
-        let ring = self.survey.ring();
+        let ring = self.cluster_report.ring();
         if report.ring == (ring.lineage, ring.epoch) && led.is_placed {
             return None;
         }
@@ -159,7 +167,7 @@ impl Strong<'_> {
         let wanted: BTreeSet<&NodeName> = row.iter().collect();
         let voters: BTreeSet<&NodeName> = led.voters.iter().collect();
         let mut missing = wanted.difference(&voters).peekable();
-        if missing.peek().is_some() && !missing.any(|node| self.survey.view.is_up(node)) {
+        if missing.peek().is_some() && !missing.any(|node| self.cluster_report.view.is_up(node)) {
             return None;
         }
         let list = |nodes: &BTreeSet<&NodeName>| {
@@ -167,7 +175,7 @@ impl Strong<'_> {
             names.join(", ")
         };
         Some(format!(
-            "keyspace {what} goes from {} to {}",
+            "keyspace {what} is moving from {} to {}",
             list(&voters),
             list(&wanted)
         ))
@@ -184,12 +192,12 @@ mod tests {
     use rkv_vnode::View;
 
     use super::super::can_stop;
+    use super::super::cluster_report::fixture::*;
     use super::super::settled;
-    use super::super::survey::fixture::*;
     use super::*;
 
-    /// node1 to node3 with database 1, as its leader node2 reports it.
-    fn used(down: &[&str], led: Option<Led>) -> Survey {
+    /// Returns a report of node1 to node3 with database 1 in use, as node2 reports it.
+    fn used(down: &[&str], led: Option<Led>) -> ClusterReport {
         let mut ring = cluster(3);
         let begin = KeyspaceChange::Begin {
             name: "strong".to_owned(),
@@ -213,16 +221,17 @@ mod tests {
             is_stopped: false,
             led,
         };
-        reporting(survey(ring, down), "node2", |it| it.groups.push(report))
+        with_report(healthy_report(ring, down), "node2", |it| {
+            it.groups.push(report)
+        })
     }
 
     fn nodes(names: &[&str]) -> BTreeSet<NodeName> {
         names.iter().map(|name| NodeName::from(*name)).collect()
     }
 
-    /// Lost without it: `wait` returns before database 1 has its copies, and who then stops two nodes loses it.
     #[test]
-    fn a_cluster_settles_with_its_strong_copies() {
+    fn cluster_is_unsettled_until_strong_replicas_are_placed() {
         let waits = |down: &[&str], voters: &[&str], is_placed| {
             let led = Led {
                 voters: nodes(voters),
@@ -238,14 +247,16 @@ mod tests {
         assert!(!waits(&[], &all, true));
         assert!(waits(&[], &all, false), "on another store");
         assert!(waits(&[], &["node2"], false));
-        assert!(!waits(&["node3"], &["node1", "node2"], false), "it is away");
+        assert!(
+            !waits(&["node3"], &["node1", "node2"], false),
+            "node3 is down"
+        );
         let shown = json(&settled::document(&used(&[], None)));
         assert_eq!(shown["waits_for"][0], "keyspace strong has no leader");
     }
 
-    /// Lost without it: a machine has fewer copies than it could, or one where nobody can carry its commands out.
     #[test]
-    fn a_machine_lies_where_programs_run_it() {
+    fn machine_replicas_are_placed_on_nodes_that_run_it() {
         let mut ring = cluster(5);
         let begin = KeyspaceChange::Begin {
             name: "store".to_owned(),
@@ -270,21 +281,27 @@ mod tests {
         assert!(!others.contains(&owners[0]));
     }
 
-    /// Lost without it: an operator removes two dead nodes, and with them what a strong keyspace acknowledged last, without a word.
     #[test]
-    fn a_plan_says_which_keyspaces_lose_their_last_writes() {
+    fn removing_an_unreachable_majority_warns_of_data_loss() {
         let loses = |down: &[&str], gone: &[&str]| {
-            // Who leads is down itself, so the owners of its home are counted.
-            let survey = survey(used(&[], None).ring().clone(), down);
+            // Without a leader, the owners of the home partition count as the voters.
+            let cluster_report = healthy_report(used(&[], None).ring().clone(), down);
             let gone = nodes(gone);
             let gone = gone.iter().collect();
-            let losses: Vec<_> = survey.strong().filter_map(|it| it.loses(&gone)).collect();
+            let losses: Vec<_> = cluster_report
+                .strong()
+                .filter_map(|it| it.loses(&gone))
+                .collect();
             losses.concat()
         };
-        assert_eq!(loses(&[], &["node2", "node3"]), "", "they hand over");
+        assert_eq!(
+            loses(&[], &["node2", "node3"]),
+            "",
+            "reachable nodes hand off"
+        );
         assert_eq!(loses(&["node3"], &["node2", "node3"]), "");
         let most = loses(&["node2", "node3"], &["node2", "node3"]);
-        assert!(most.starts_with("2 of 3 copies of strong keyspace strong are on node2, node3"));
+        assert!(most.starts_with("2 of 3 replicas of strong keyspace strong are on node2, node3"));
     }
 
     #[test]
@@ -300,23 +317,22 @@ mod tests {
             led: None,
             ..healthy.reports[&NodeName::from("node2")].groups[0].clone()
         };
-        let survey = reporting(healthy, "node3", |it| it.groups.push(stopped));
-        let shard = survey.strong().next().unwrap();
+        let cluster_report = with_report(healthy, "node3", |it| it.groups.push(stopped));
+        let shard = cluster_report.strong().next().unwrap();
         let needed = ["node1", "node2", "node3"].map(|node| shard.needs(&node.into()));
         assert_eq!(needed, [true, true, false]);
         assert!(shard.waits_for().unwrap().contains("replica on node3"));
         assert!(!shard.is_halted());
     }
 
-    /// Lost without it: a rolling upgrade stops the node that database 1 cannot do without.
     #[test]
-    fn who_is_needed_may_not_stop() {
+    fn node_needed_by_a_shard_cannot_stop() {
         let led = Led {
             needs: nodes(&["node1"]),
             ..Led::default()
         };
-        let survey = used(&[], Some(led));
-        let shown = |node: &str| json(&can_stop::document(&survey, node.into()));
+        let cluster_report = used(&[], Some(led));
+        let shown = |node: &str| json(&can_stop::document(&cluster_report, node.into()));
         assert_eq!(shown("node3")["can_stop"], true);
         let refused = shown("node1");
         assert_eq!(

@@ -1,6 +1,6 @@
-//! The document on transfers: which copies move, how far they are, and what they wait for.
+//! Lists transfers, with their progress and what they are waiting for.
 //!
-//! It has what members report of their transfers, and the moves of the ring that nobody reported.
+//! Combines the transfers that members report with the ring's handoffs that no member reported.
 
 use std::sync::Arc;
 
@@ -13,11 +13,11 @@ use rkv_vnode::ping::PING;
 use serde::Serialize;
 
 use super::Http;
+use super::cluster_report::ClusterReport;
 use super::error::ApiError;
-use super::strong::Strong;
-use super::survey::Survey;
+use super::strong::ShardStatus;
 
-/// Whether data flows.
+/// Whether a transfer is sending data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Progress {
@@ -29,7 +29,7 @@ pub(crate) enum Progress {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(crate) struct Transfer {
     kind: TransferKind,
-    /// The strong keyspace that it is a copy of; left out of all others.
+    /// The name of the keyspace if it is a strong one; otherwise omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     keyspace: Option<String>,
     partition: Partition,
@@ -41,27 +41,32 @@ pub(crate) struct Transfer {
     bytes_done: u64,
     bytes_total: u64,
     keys_per_s: u64,
-    /// Null while nothing flows.
+    /// Estimated seconds until completion; null while no data is being sent.
     eta_s: Option<u64>,
     waiting_for: Option<String>,
     last_error: Option<String>,
-    /// Whether the cluster counts as settled all the same: an old copy in its grace, hints for a node that is away.
+    /// Whether the cluster counts as settled despite this transfer, as for an old replica in its
+    /// grace period or hints for a down node.
     pub(crate) settled: bool,
 }
 
-/// All transfers: those that flow first, then by kind and partition.
-pub(crate) fn transfers(survey: &Survey) -> Vec<Transfer> {
-    let mut transfers: Vec<Transfer> = survey
+/// Returns all transfers: active ones first, then by kind and partition.
+pub(crate) fn transfers(cluster_report: &ClusterReport) -> Vec<Transfer> {
+    let mut transfers: Vec<Transfer> = cluster_report
         .reports
         .values()
         .flat_map(|report| {
             let of_entries = report.transfers.iter().filter(|t| t.copy.service != PING);
-            of_entries.map(move |transfer| reported(survey, report, transfer))
+            of_entries.map(move |transfer| reported(cluster_report, report, transfer))
         })
         .collect();
-    let unreported = unreported(survey, &transfers);
+    let unreported = unreported(cluster_report, &transfers);
     transfers.extend(unreported);
-    transfers.extend(survey.strong().flat_map(|strong| of_strong(&strong)));
+    transfers.extend(
+        cluster_report
+            .strong()
+            .flat_map(|strong| of_strong(&strong)),
+    );
     transfers.sort_by(|a, b| {
         let key = |t: &Transfer| (t.state, t.kind, t.partition);
         let nodes = |t: &Transfer| (t.from.clone(), t.to.clone());
@@ -70,8 +75,8 @@ pub(crate) fn transfers(survey: &Survey) -> Vec<Transfer> {
     transfers
 }
 
-/// The copies of a strong keyspace that its leader fills.
-fn of_strong(strong: &Strong<'_>) -> Vec<Transfer> {
+/// Returns a transfer from the shard's leader to each of its learners.
+fn of_strong(strong: &ShardStatus<'_>) -> Vec<Transfer> {
     let Some((leader, report, led)) = strong.leader else {
         return Vec::new();
     };
@@ -96,18 +101,18 @@ fn of_strong(strong: &Strong<'_>) -> Vec<Transfer> {
     learners.map(transfer).collect()
 }
 
-fn reported(survey: &Survey, report: &Report, of: &TransferReport) -> Transfer {
+fn reported(cluster_report: &ClusterReport, report: &Report, of: &TransferReport) -> Transfer {
     let left = of.keys_total.saturating_sub(of.keys_done);
     let flows = of.active && of.keys_per_s > 0;
     let hint = |hint: &&HintReport| hint.copy == of.copy;
-    // While anything flows it is not only the absent that it is for.
+    // An active hinted handoff must have a reachable recipient.
     let waits_for_absent = of.kind == TransferKind::Hinted
         && !of.active
         && !report
             .hints
             .iter()
             .find(hint)
-            .is_some_and(|hint| survey.can_drain(hint));
+            .is_some_and(|hint| cluster_report.can_drain(hint));
     Transfer {
         kind: of.kind,
         keyspace: None,
@@ -131,9 +136,10 @@ fn reported(survey: &Survey, report: &Report, of: &TransferReport) -> Transfer {
     }
 }
 
-/// What the ring lists and no report names: the source is away, or another move of the partition comes first.
-fn unreported(survey: &Survey, reported: &[Transfer]) -> Vec<Transfer> {
-    let ring = survey.ring();
+/// Returns the ring's handoffs that no member reported, for example because the source is down or
+/// an earlier handoff of the partition must complete first.
+fn unreported(cluster_report: &ClusterReport, reported: &[Transfer]) -> Vec<Transfer> {
+    let ring = cluster_report.ring();
     let is_reported = |planned: &moves::Transfer| {
         reported.iter().any(|t| {
             t.kind == TransferKind::Ownership
@@ -147,15 +153,15 @@ fn unreported(survey: &Survey, reported: &[Transfer]) -> Vec<Transfer> {
             let under_way = ring.moves.get(&planned.partition);
             let is_first = under_way.is_some_and(|m| m.to == planned.to);
             let waiting_for = if !is_first {
-                "the move before it in this partition".to_owned()
+                "an earlier handoff of this partition".to_owned()
             } else if ring.handoff.paused {
                 PAUSED.to_owned()
-            } else if survey.view.is_up(&planned.from) {
+            } else if cluster_report.view.is_up(&planned.from) {
                 format!("{} to begin", planned.from)
             } else {
                 format!("{}, which is not reachable", planned.from)
             };
-            let held = survey
+            let held = cluster_report
                 .serving_totals(&planned.from, planned.partition)
                 .unwrap_or_default();
             Transfer {
@@ -179,7 +185,7 @@ fn unreported(survey: &Survey, reported: &[Transfer]) -> Vec<Transfer> {
         .collect()
 }
 
-/// What `rkv cluster transfers` shows.
+/// The response of `rkv cluster transfers`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Transfers {
     transfers: Vec<Transfer>,
@@ -187,9 +193,9 @@ pub(crate) struct Transfers {
 
 /// `GET /v1/cluster/transfers`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Transfers>, ApiError> {
-    let survey = Survey::take(&http).await?;
+    let cluster_report = ClusterReport::take(&http).await?;
     Ok(Json(Transfers {
-        transfers: transfers(&survey),
+        transfers: transfers(&cluster_report),
     }))
 }
 
@@ -197,13 +203,12 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Transfers
 mod tests {
     use serde_json::json;
 
-    use super::super::survey::fixture::*;
+    use super::super::cluster_report::fixture::*;
     use super::*;
 
-    /// Lost without it: scripts that read the promised fields find others, and nobody knows how long it takes.
     #[test]
-    fn a_reported_transfer_reads_as_promised() {
-        let survey = reporting(survey(cluster(3), &[]), "node2", |report| {
+    fn reported_transfer_matches_the_documented_json() {
+        let cluster_report = with_report(healthy_report(cluster(3), &[]), "node2", |report| {
             report.transfers.push(TransferReport {
                 active: true,
                 keys_done: 30,
@@ -223,7 +228,7 @@ mod tests {
             });
         });
         assert_eq!(
-            json(&transfers(&survey)),
+            json(&transfers(&cluster_report)),
             json!([{
                 "kind": "repair", "partition": 3, "from": "node1", "to": "node2", "state": "active",
                 "keys_done": 30, "keys_total": 120, "bytes_done": 3, "bytes_total": 9000, "keys_per_s": 40,
@@ -232,19 +237,18 @@ mod tests {
         );
     }
 
-    /// Lost without it: a move whose source is away, or whose turn has not come, would be missing from the list.
     #[test]
-    fn what_nobody_reports_is_listed_with_its_reason() {
+    fn unreported_handoffs_are_listed_with_a_reason() {
         let ring = committed();
         let planned = moves::transfers(&ring).len();
         let first = ring.moves[&Partition(0)].to.clone();
-        let survey = reporting(survey(ring, &[]), "node1", |report| {
+        let cluster_report = with_report(healthy_report(ring, &[]), "node1", |report| {
             report.transfers.push(TransferReport {
                 active: true,
                 ..transfer(TransferKind::Ownership, 0, "node1", first.as_str())
             });
         });
-        let all = transfers(&survey);
+        let all = transfers(&cluster_report);
         assert_eq!(all.len(), planned);
         assert_eq!(all[0].state, Progress::Active);
         let of = |partition| {
@@ -254,7 +258,7 @@ mod tests {
             of.map(|t| t.waiting_for.clone().unwrap_or_default())
                 .collect::<Vec<_>>()
         };
-        assert_eq!(of(0), ["", "the move before it in this partition"]);
+        assert_eq!(of(0), ["", "an earlier handoff of this partition"]);
         let begins = "node1 to begin".to_owned();
         assert!(of(1).contains(&begins), "{:?}", of(1));
         assert_eq!(all.last().map(|t| t.keys_total), Some(10));

@@ -21,30 +21,30 @@ const STATES: [Status; 5] = [
     Status::Down,
 ];
 
-/// The ring, its members, and how well its partitions are served.
+/// Writes the metrics of the ring, its members and partition health.
 pub(super) fn write(view: &View, report: &Report, text: &mut Text) {
     let ring = view.ring();
     let id = view.id();
     let gauges = [
-        ("rkv_ring_epoch", "Number of the ring in use.", id.epoch.0),
+        ("rkv_ring_epoch", "Epoch of the current ring.", id.epoch.0),
         (
             "rkv_ring_lineage",
-            "Lineage of the ring in use: how often a majority was given up.",
+            "Lineage of the current ring: the number of forced recoveries without a majority.",
             id.lineage,
         ),
         (
             "rkv_ring_partitions",
-            "Partitions of the ring.",
+            "Number of partitions.",
             u64::from(ring.partitions.get()),
         ),
         (
             "rkv_ring_replicas",
-            "Replicas of each partition.",
+            "Replicas per partition.",
             u64::from(ring.replicas),
         ),
         (
             "rkv_ring_moves",
-            "Copies that the ring still has to move.",
+            "Pending ownership handoffs in the ring.",
             ring.moves.len() as u64,
         ),
     ];
@@ -55,7 +55,8 @@ pub(super) fn write(view: &View, report: &Report, text: &mut Text) {
     text.family(
         "rkv_partitions",
         Kind::Gauge,
-        "Partitions by health, as far as this node knows by itself: who is up, its own copies and hints.",
+        "Partitions by health, based on this node's view of liveness and its local replicas and \
+         hints.",
     );
     for (health, count) in ["ok", "degraded", "no_quorum"]
         .iter()
@@ -64,7 +65,7 @@ pub(super) fn write(view: &View, report: &Report, text: &mut Text) {
         text.sample(&[("health", health)], count as f64);
     }
     write_strong(view, report, text);
-    write_troubles(report, text);
+    write_alarms(report, text);
 }
 
 fn write_strong(view: &View, report: &Report, text: &mut Text) {
@@ -74,7 +75,7 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
     text.family(
         "rkv_strong_shards",
         Kind::Gauge,
-        "Shards of a strong keyspace, or of a machine.",
+        "Shards per strong keyspace or state machine.",
     );
     for (_, listed) in &strong {
         text.sample(&[("keyspace", &listed.name)], listed.shard_count().0 as f64);
@@ -82,7 +83,7 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
     text.family(
         "rkv_strong_shards_changing",
         Kind::Gauge,
-        "Splits and merges of its shards that are under way.",
+        "Shard splits and merges in progress, by keyspace.",
     );
     for (_, listed) in &strong {
         let changing = listed.shards.wishes.len();
@@ -91,7 +92,7 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
     text.family(
         "rkv_strong_keys",
         Kind::Gauge,
-        "Keys of its shards that this node leads.",
+        "Keys in the shards that this node leads, by keyspace.",
     );
     for (number, listed) in &strong {
         let first = group_number(*number);
@@ -112,11 +113,12 @@ fn write_strong(view: &View, report: &Report, text: &mut Text) {
     }
 }
 
-fn write_troubles(report: &Report, text: &mut Text) {
+fn write_alarms(report: &Report, text: &mut Text) {
     text.family(
         "rkv_trouble",
         Kind::Gauge,
-        "Whether something of this kind is wrong with this node now; `rkv status` says what and what to do.",
+        "Whether this node has an alarm with this cause; `rkv status` shows the details and the \
+         remedy.",
     );
     for cause in Cause::ALL {
         let is_there = report.troubles.iter().any(|it| it.cause == cause);
@@ -126,12 +128,12 @@ fn write_troubles(report: &Report, text: &mut Text) {
         let figures = [
             (
                 "rkv_disk_free_bytes",
-                "Free bytes of the disk of node.data_dir.",
+                "Free bytes on the disk of node.data_dir.",
                 free,
             ),
             (
                 "rkv_disk_size_bytes",
-                "All bytes of the disk of node.data_dir.",
+                "Total bytes on the disk of node.data_dir.",
                 all,
             ),
         ];
@@ -146,7 +148,7 @@ fn write_members(view: &View, text: &mut Text) {
     text.family(
         "rkv_ring_ownership_ratio",
         Kind::Gauge,
-        "Share of the partitions whose first replica is the node.",
+        "Fraction of the partitions whose first replica is on the node.",
     );
     let mut first: BTreeMap<&str, usize> =
         ring.members.keys().map(|node| (node.as_str(), 0)).collect();
@@ -166,7 +168,7 @@ fn write_members(view: &View, text: &mut Text) {
     text.family(
         "rkv_member_up",
         Kind::Gauge,
-        "Whether this node takes the member to be up.",
+        "Whether this node considers the member up.",
     );
     for node in ring.members.keys() {
         let up = f64::from(u8::from(view.is_up(node)));
@@ -174,7 +176,7 @@ fn write_members(view: &View, text: &mut Text) {
     }
 }
 
-/// How many partitions are whole, have a majority, have none.
+/// Counts the partitions that are healthy, degraded and without quorum, in that order.
 fn health(view: &View, report: &Report) -> [usize; 3] {
     let serves = |state| {
         use CopyState::*;
@@ -209,7 +211,7 @@ fn health(view: &View, report: &Report) -> [usize; 3] {
     counts
 }
 
-/// Hints, transfers and what is turned away.
+/// Writes the metrics of hints, tombstones, transfers and vnode load.
 pub(super) fn write_transfers(engine: &Engine, report: &Report, text: &mut Text) {
     let figures = engine.host().figures();
     let hints: u64 = report.hints.iter().map(|hint| hint.keys).sum();
@@ -222,25 +224,25 @@ pub(super) fn write_transfers(engine: &Engine, report: &Report, text: &mut Text)
     text.one(
         "rkv_hints_drained_total",
         Kind::Counter,
-        "Hints that were delivered to all owners that were there.",
+        "Hints delivered to all reachable owners.",
         figures.hints_drained as f64,
     );
     text.one(
         "rkv_tombstones",
         Kind::Gauge,
-        "Entries of this node that are but traces of what was deleted or has ended.",
+        "Tombstones and expired-value markers on this node.",
         report.traces as f64,
     );
     text.one(
         "rkv_tombstones_reaped_total",
         Kind::Counter,
-        "Such traces that were let go of.",
+        "Tombstones and expired-value markers reaped.",
         figures.reaped as f64,
     );
     text.family(
         "rkv_handoff_active",
         Kind::Gauge,
-        "Transfers of this node in which data flows, by kind.",
+        "Active transfers on this node, by kind.",
     );
     let kinds = [
         (TransferKind::Ownership, "ownership"),
@@ -256,7 +258,8 @@ pub(super) fn write_transfers(engine: &Engine, report: &Report, text: &mut Text)
     text.family(
         "rkv_handoff_bytes_total",
         Kind::Counter,
-        "Bytes of transfers by kind; hints and repairs are alike where they arrive: fill.",
+        "Bytes transferred, by kind and direction. Incoming hints and replica rebuilds both count \
+         as fill.",
     );
     for (kind, direction, bytes) in [
         ("ownership", "out", figures.ownership_out),
@@ -271,25 +274,25 @@ pub(super) fn write_transfers(engine: &Engine, report: &Report, text: &mut Text)
     text.one(
         "rkv_anti_entropy_repairs_total",
         Kind::Counter,
-        "Entries of this node's copies that comparisons with their peers mended.",
+        "Entries in this node's replicas that anti-entropy repaired.",
         engine.host().repairs() as f64,
     );
     text.one(
         "rkv_overload_rejections_total",
         Kind::Counter,
-        "Commands that were turned away because a vnode's mailbox was full.",
+        "Commands rejected because a vnode's mailbox was full.",
         figures.busy as f64,
     );
     text.one(
         "rkv_vnode_mailbox_depth",
         Kind::Gauge,
-        "Events that wait in all mailboxes together.",
+        "Events queued in all vnode mailboxes.",
         figures.mailboxes as f64,
     );
     text.one(
         "rkv_vnode_mailbox_depth_max",
         Kind::Gauge,
-        "Events that wait in the fullest mailbox.",
+        "Events queued in the fullest vnode mailbox.",
         figures.fullest_mailbox as f64,
     );
 }
@@ -298,16 +301,15 @@ pub(super) fn write_transfers(engine: &Engine, report: &Report, text: &mut Text)
 mod tests {
     use rkv_messages::message::HintReport;
 
-    use super::super::super::survey::fixture;
+    use super::super::super::cluster_report::fixture;
     use super::*;
 
-    /// Lost without it: nobody is woken when a partition has lost its quorum.
     #[test]
-    fn partitions_are_told_by_health() {
+    fn partitions_are_counted_by_health() {
         let counted = |down: &[&str]| {
-            let survey = fixture::survey(fixture::cluster(3), down);
-            let own = survey.reports[&"node1".into()].clone();
-            (survey.view, own)
+            let cluster_report = fixture::healthy_report(fixture::cluster(3), down);
+            let own = cluster_report.reports[&"node1".into()].clone();
+            (cluster_report.view, own)
         };
         let (view, own) = counted(&[]);
         assert_eq!(health(&view, &own), [16, 0, 0]);

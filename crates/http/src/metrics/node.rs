@@ -1,4 +1,4 @@
-//! Metrics of this node: its clients, its store, its process.
+//! Metrics of this node's Redis listener, storage and process.
 
 use rkv_kv::Engine;
 use rkv_messages::message::{CopyState, Report};
@@ -8,39 +8,39 @@ use super::text::{Kind, Text};
 use rkv_redis::RedisFigures;
 use rkv_server::process;
 
-/// The Redis listener.
+/// Writes the metrics of the Redis listener.
 pub(super) fn write_redis(redis: &RedisFigures, text: &mut Text) {
     let read = redis.read();
     text.one(
         "rkv_resp_connections",
         Kind::Gauge,
-        "Redis clients that are connected.",
+        "Open Redis connections.",
         read.open as f64,
     );
     for (name, help, value) in [
         (
             "rkv_resp_connections_accepted_total",
-            "Redis connections taken.",
+            "Redis connections accepted.",
             read.accepted,
         ),
         (
             "rkv_resp_connections_rejected_total",
-            "Redis connections turned away at limits.connections.",
+            "Redis connections rejected because of limits.connections.",
             read.rejected,
         ),
         (
             "rkv_resp_commands_total",
-            "Redis commands, whatever they ask for.",
+            "Redis commands received.",
             read.commands,
         ),
         (
             "rkv_resp_errors_total",
-            "Redis commands that were answered with an error.",
+            "Redis commands that returned an error.",
             read.errors,
         ),
         (
             "rkv_resp_input_bytes_total",
-            "Bytes that came from Redis clients.",
+            "Bytes received from Redis clients.",
             read.input_bytes,
         ),
         (
@@ -53,28 +53,28 @@ pub(super) fn write_redis(redis: &RedisFigures, text: &mut Text) {
     }
 }
 
-/// The store, and the copies in it.
+/// Writes the metrics of the storage engine and its replicas.
 pub(super) fn write_storage(engine: &Engine, backend: &str, report: &Report, text: &mut Text) {
     let stats = engine.host().store().stats();
     let labels = [("backend", backend)];
     text.family(
         "rkv_storage_bytes",
         Kind::Gauge,
-        "Bytes that the storage engine takes, about.",
+        "Approximate size of the storage engine's data in bytes.",
     );
     text.sample(&labels, stats.bytes as f64);
     if let Some(entries) = stats.entries {
         text.family(
             "rkv_storage_entries",
             Kind::Gauge,
-            "Entries in the storage engine, tombstones and hints among them, about.",
+            "Approximate number of entries in the storage engine, including tombstones and hints.",
         );
         text.sample(&labels, entries as f64);
     }
     text.one(
         "rkv_storage_damaged_total",
         Kind::Counter,
-        "Values whose checksum did not hold: taken for missing, and repaired.",
+        "Values with a checksum mismatch. They are treated as missing and repaired.",
         stats.damaged as f64,
     );
     write_copies(report, text);
@@ -91,7 +91,11 @@ const STATES: [(CopyState, &str); 7] = [
 ];
 
 fn write_copies(report: &Report, text: &mut Text) {
-    text.family("rkv_copies", Kind::Gauge, "Copies on this node by state.");
+    text.family(
+        "rkv_copies",
+        Kind::Gauge,
+        "Replicas on this node, by state.",
+    );
     for (state, word) in STATES {
         let copies = report.copies.iter().filter(|copy| copy.state == state);
         text.sample(&[("state", word)], copies.count() as f64);
@@ -100,20 +104,21 @@ fn write_copies(report: &Report, text: &mut Text) {
     text.one(
         "rkv_copies_entries",
         Kind::Gauge,
-        "Entries in this node's copies, tombstones among them.",
+        "Entries in this node's replicas, including tombstones.",
         all().map(|totals| totals.entries).sum::<u64>() as f64,
     );
     text.one(
         "rkv_copies_bytes",
         Kind::Gauge,
-        "Bytes of keys and values in this node's copies.",
+        "Bytes of keys and values in this node's replicas.",
         all().map(|totals| totals.bytes).sum::<u64>() as f64,
     );
 }
 
-/// The keys in this node's copies: three copies of a key count three times in the cluster.
+/// Writes the key counts of the local replicas. A sum over the cluster counts each key once per
+/// replica.
 pub(super) fn write_keyspaces(engine: &Engine, report: &Report, text: &mut Text) {
-    let help = "Keys in this node's copies by keyspace.";
+    let help = "Keys in this node's replicas, by keyspace.";
     text.family("rkv_copies_keys", Kind::Gauge, help);
     let all: u64 = report.copies.iter().map(|copy| copy.live).sum();
     let counts = || report.copies.iter().flat_map(|copy| &copy.elsewhere);
@@ -128,11 +133,11 @@ pub(super) fn write_keyspaces(engine: &Engine, report: &Report, text: &mut Text)
     }
 }
 
-/// The process. What the system does not tell is left out.
+/// Writes the process metrics, omitting those that the operating system does not provide.
 pub(super) fn write_process(text: &mut Text) {
     text.family("rkv_build_info", Kind::Gauge, "Always 1.");
     text.sample(&[("version", env!("CARGO_PKG_VERSION"))], 1.0);
-    // Ours, and the name that Prometheus' own client libraries give it, which dashboards know.
+    // Also export the names that Prometheus client libraries use, which existing dashboards expect.
     let figures = [
         (
             [
@@ -140,31 +145,31 @@ pub(super) fn write_process(text: &mut Text) {
                 "process_resident_memory_bytes",
             ],
             Kind::Gauge,
-            "Memory that the process has in use.",
+            "Resident memory size in bytes.",
             process::resident_bytes().map(|bytes| bytes as f64),
         ),
         (
             ["rkv_process_open_fds", "process_open_fds"],
             Kind::Gauge,
-            "Files and sockets that the process has open.",
+            "Number of open file descriptors.",
             process::open_files().map(|files| files as f64),
         ),
         (
             ["rkv_process_max_fds", "process_max_fds"],
             Kind::Gauge,
-            "Files and sockets that it may have open.",
+            "Maximum number of open file descriptors.",
             process::most_files().map(|files| files as f64),
         ),
         (
             ["rkv_process_threads", ""],
             Kind::Gauge,
-            "Threads of the process.",
+            "Number of threads in the process.",
             process::threads().map(|threads| threads as f64),
         ),
         (
             ["rkv_process_cpu_seconds_total", "process_cpu_seconds_total"],
             Kind::Counter,
-            "What the process took of the processors.",
+            "Total user and system CPU time in seconds.",
             process::cpu_seconds().map(|(user, system)| user + system),
         ),
     ];

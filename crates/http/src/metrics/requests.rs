@@ -1,31 +1,31 @@
-//! Metrics of requests.
+//! Request metrics.
 
 use rkv_kv::Engine;
 use rkv_kv::figures::{BOUNDS_US, Durations, Figures, Op};
 
 use super::text::{Kind, Text};
 
-/// Requests that this node coordinated, whichever way they came in.
+/// Writes the metrics of the requests that this node coordinated, over all protocols.
 pub(super) fn write(engine: &Engine, text: &mut Text) {
     let figures = engine.figures();
-    write_ends(&figures, text);
+    write_results(&figures, text);
     write_durations(&figures, text);
     text.one(
         "rkv_requests_in_flight",
         Kind::Gauge,
-        "Requests under way at this coordinator.",
+        "Requests in flight at this coordinator.",
         engine.in_flight() as f64,
     );
     text.one(
         "rkv_read_repairs_total",
         Kind::Counter,
-        "Copies that were behind and were given what a read had found.",
+        "Stale replicas updated by read repair.",
         figures.read_repairs as f64,
     );
     text.one(
         "rkv_gets_hedged_total",
         Kind::Counter,
-        "Gets that spared owners and asked them after all: those asked first took long, or could not make r.",
+        "Gets that queried further owners because the first ones were slow or could not satisfy r.",
         figures.hedged_gets as f64,
     );
     write_peers(&figures, text);
@@ -33,22 +33,24 @@ pub(super) fn write(engine: &Engine, text: &mut Text) {
     text.one(
         "rkv_clock_skew_seconds",
         Kind::Gauge,
-        "How far the peers' clocks are ahead of this node's, their median.",
+        "Median offset of the peers' clocks from this node's; positive if they are ahead.",
         ahead_ms as f64 / 1_000.0,
     );
     text.one(
         "rkv_clock_ok",
         Kind::Gauge,
-        "Whether this node's clock is near enough to its peers' to stamp writes (clock.max_drift_ms).",
+        "Whether this node's clock is within clock.max_drift_ms of its peers', so that it can \
+         timestamp writes.",
         f64::from(u8::from(may_coordinate)),
     );
 }
 
-fn write_ends(figures: &Figures, text: &mut Text) {
+fn write_results(figures: &Figures, text: &mut Text) {
     text.family(
         "rkv_requests_total",
         Kind::Counter,
-        "Requests that ended at this coordinator, by operation and result: ok, notfound, or the error's kind.",
+        "Requests completed at this coordinator, by operation and result: ok, notfound, or the \
+         error kind.",
     );
     let mut by_word = std::collections::BTreeMap::new();
     for ((op, end), count) in &figures.requests {
@@ -60,7 +62,7 @@ fn write_ends(figures: &Figures, text: &mut Text) {
     text.family(
         "rkv_quorum_failures_total",
         Kind::Counter,
-        "Requests that ended without their quorum, by reason.",
+        "Requests that failed to reach their quorum, by reason.",
     );
     for ((op, end), count) in &figures.requests {
         if let Some(reason) = end.quorum_failure()
@@ -75,7 +77,7 @@ fn write_durations(figures: &Figures, text: &mut Text) {
     text.family(
         "rkv_request_duration_seconds",
         Kind::Histogram,
-        "From the beginning of a request to its answer. Of requests that this node answered at once a sample, which counts for all.",
+        "Request latency at the coordinator. Requests served inline are sampled and scaled up.",
     );
     for ((op, is_ok), durations) in &figures.durations {
         let result = if *is_ok { "ok" } else { "error" };
@@ -100,7 +102,8 @@ fn write_peers(figures: &Figures, text: &mut Text) {
     text.family(
         "rkv_peer_rtt_seconds",
         Kind::Summary,
-        "From sending a request to a replica on another node to its answer, its work included: a sample of the requests.",
+        "Round-trip time of sampled requests to replicas on other nodes, including their \
+         processing time.",
     );
     for (node, trips) in &figures.peers {
         let labels = [("node", node.as_str())];

@@ -1,39 +1,39 @@
-//! A strict parser of Prometheus' text format, for tests.
+//! A strict parser of the Prometheus text format, for tests.
 //!
-//! What `promtool check metrics` complains about is an error here too.
+//! It rejects what `promtool check metrics` would report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Samples by their name and labels as written: `rkv_members{state="valid"}`.
+/// Sample values by series as written, such as `rkv_members{state="valid"}`.
 pub(in super::super) type Samples = BTreeMap<String, f64>;
 
-/// Reads a text, or says what is wrong with it.
+/// Parses `text`. Fails with a description of the first violation.
 pub(in super::super) fn read(text: &str) -> Result<Samples, String> {
     let mut samples = Samples::new();
     let mut families = BTreeSet::new();
     let mut lines = text.lines().peekable();
     if !text.ends_with('\n') {
-        return Err("the last line does not end".to_owned());
+        return Err("the last line has no newline".to_owned());
     }
     while let Some(line) = lines.next() {
         let (name, help) = heading(line, "# HELP ")?;
         if help.is_empty() || !families.insert(name) {
-            return Err(format!("{name}: no help, or twice"));
+            return Err(format!("{name}: empty help or duplicate family"));
         }
         let (again, kind) = heading(lines.next().unwrap_or_default(), "# TYPE ")?;
         if again != name {
             return Err(format!("{name}: its type is missing"));
         }
-        customs(name, kind)?;
+        check_naming(name, kind)?;
         let mut own = Vec::new();
         while let Some(line) = lines.next_if(|line| !line.starts_with('#')) {
             let (series, value) = sample(line)?;
             if samples.insert(series.to_owned(), value).is_some() {
-                return Err(format!("{series}: twice"));
+                return Err(format!("{series}: duplicate series"));
             }
             own.push((series, value));
         }
-        belongs(name, kind, &own)?;
+        check_family(name, kind, &own)?;
     }
     Ok(samples)
 }
@@ -44,19 +44,21 @@ fn heading<'a>(line: &'a str, start: &str) -> Result<(&'a str, &'a str), String>
     split.ok_or_else(|| format!("`{start}` expected: {line}"))
 }
 
-fn customs(name: &str, kind: &str) -> Result<(), String> {
+fn check_naming(name: &str, kind: &str) -> Result<(), String> {
     let is_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_';
     let units = ["_ms", "_us", "_milliseconds", "_percent", "_kb", "_mb"];
     let is_counter = kind == "counter";
     let is_ours = name.starts_with("rkv_") || name.starts_with("process_");
     if !is_ours || !name.chars().all(is_name) {
-        return Err(format!("{name}: no name of ours"));
+        return Err(format!("{name}: invalid name or prefix"));
     }
     if units.iter().any(|unit| name.ends_with(unit)) {
         return Err(format!("{name}: not in a base unit"));
     }
     if is_counter != name.ends_with("_total") {
-        return Err(format!("{name}: _total is for counters, and they have it"));
+        return Err(format!(
+            "{name}: counters, and only counters, must end in _total"
+        ));
     }
     if !is_counter && !["gauge", "histogram", "summary"].contains(&kind) {
         return Err(format!("{name}: unknown type {kind}"));
@@ -66,16 +68,16 @@ fn customs(name: &str, kind: &str) -> Result<(), String> {
 
 fn sample(line: &str) -> Result<(&str, f64), String> {
     let (series, value) = line.rsplit_once(' ').ok_or("a sample without a value")?;
-    let value: f64 = value.parse().map_err(|_| format!("no number: {line}"))?;
+    let value: f64 = value.parse().map_err(|_| format!("not a number: {line}"))?;
     if !value.is_finite() || value.is_nan() {
         return Err(format!("not finite: {line}"));
     }
     let Some((_, labels)) = series.split_once('{') else {
         return Ok((series, value));
     };
-    let labels = labels.strip_suffix('}').ok_or("labels do not end")?;
+    let labels = labels.strip_suffix('}').ok_or("unterminated labels")?;
     for label in labels.split("\",") {
-        let (name, text) = label.split_once("=\"").ok_or("no label")?;
+        let (name, text) = label.split_once("=\"").ok_or("malformed label")?;
         let text = text.strip_suffix('"').unwrap_or(text);
         if name.is_empty() || text.contains('"') && !text.contains("\\\"") {
             return Err(format!("labels: {line}"));
@@ -84,7 +86,7 @@ fn sample(line: &str) -> Result<(&str, f64), String> {
     Ok((series, value))
 }
 
-fn belongs(name: &str, kind: &str, own: &[(&str, f64)]) -> Result<(), String> {
+fn check_family(name: &str, kind: &str, own: &[(&str, f64)]) -> Result<(), String> {
     let base = |series: &str| series.split('{').next().unwrap_or_default().to_owned();
     let suffixes: &[&str] = match kind {
         "histogram" => &["_bucket", "_sum", "_count"],
@@ -94,20 +96,21 @@ fn belongs(name: &str, kind: &str, own: &[(&str, f64)]) -> Result<(), String> {
     for (series, value) in own {
         let suffix = base(series).strip_prefix(name).map(str::to_owned);
         if !suffix.is_some_and(|suffix| suffixes.contains(&suffix.as_str())) {
-            return Err(format!("{series} among those of {name}"));
+            return Err(format!("{series} does not belong to family {name}"));
         }
         if kind == "counter" && *value < 0.0 {
             return Err(format!("{series} is below 0"));
         }
     }
     if kind == "histogram" {
-        buckets(name, own)?;
+        check_buckets(name, own)?;
     }
     Ok(())
 }
 
-/// Buckets of each series grow, by rising bounds, up to the count.
-fn buckets(name: &str, own: &[(&str, f64)]) -> Result<(), String> {
+/// Checks that the buckets of each series are cumulative, have increasing bounds, and end at its
+/// count.
+fn check_buckets(name: &str, own: &[(&str, f64)]) -> Result<(), String> {
     let mut last: Option<(f64, f64)> = None;
     for (series, value) in own {
         if let Some((_, le)) = series.split_once("le=\"") {
@@ -115,15 +118,17 @@ fn buckets(name: &str, own: &[(&str, f64)]) -> Result<(), String> {
             let bound = if bound == "+Inf" {
                 f64::INFINITY
             } else {
-                bound.parse().map_err(|_| format!("{series}: no bound"))?
+                bound
+                    .parse()
+                    .map_err(|_| format!("{series}: invalid bound"))?
             };
             if last.is_some_and(|(before, count)| bound <= before || *value < count) {
-                return Err(format!("{series}: buckets do not grow"));
+                return Err(format!("{series}: buckets are not cumulative"));
             }
             last = Some((bound, *value));
         } else if series.starts_with(&format!("{name}_count")) {
             if last != Some((f64::INFINITY, *value)) {
-                return Err(format!("{series}: not what is in the last bucket"));
+                return Err(format!("{series}: count differs from the last bucket"));
             }
             last = None;
         }
@@ -131,9 +136,8 @@ fn buckets(name: &str, own: &[(&str, f64)]) -> Result<(), String> {
     Ok(())
 }
 
-/// Lost without it: the reader that judges the text would let everything through.
 #[test]
-fn the_reader_is_strict() {
+fn parser_rejects_malformed_metrics() {
     let good = "# HELP rkv_a_total A.\n# TYPE rkv_a_total counter\nrkv_a_total{op=\"get\"} 1\n";
     assert_eq!(read(good).unwrap()["rkv_a_total{op=\"get\"}"], 1.0);
     for (from, to) in [

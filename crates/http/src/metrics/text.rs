@@ -1,16 +1,16 @@
-//! Writes metrics in Prometheus' text format 0.0.4.
+//! Encodes metrics in the Prometheus text format 0.0.4.
 //!
-//! A `# HELP` and a `# TYPE` line for each family, then its samples. A library would bring a registry of shared handles,
-//! where plain counters are read by name; this writer is all that is needed.
+//! Each family has a `# HELP` line, a `# TYPE` line and its samples. A metrics library would add a
+//! registry of shared handles, which is unnecessary for reading plain counters at scrape time.
 
 use std::fmt::Write as _;
 
-/// What a family's samples are.
+/// The type of a metric family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Only grows, until the process ends; its name ends with `_total`.
+    /// Only increases during the life of the process. Its name ends in `_total`.
     Counter,
-    /// What is so now.
+    /// A current value.
     Gauge,
     /// Counts by upper bound.
     Histogram,
@@ -29,10 +29,10 @@ impl Kind {
     }
 }
 
-/// Labels of a sample, by name.
+/// The labels of a sample, as name and value.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
 
-/// The text so far.
+/// The output buffer and the current family.
 #[derive(Debug, Default)]
 pub(super) struct Text {
     out: String,
@@ -40,7 +40,8 @@ pub(super) struct Text {
 }
 
 impl Text {
-    /// Begins a family: what follows are its samples. Names tell the base unit: `_seconds`, `_bytes`, `_ratio`.
+    /// Starts a family; subsequent samples belong to it. Names end in their base unit: `_seconds`,
+    /// `_bytes`, `_ratio`.
     pub(super) fn family(&mut self, name: &'static str, kind: Kind, help: &str) {
         debug_assert_eq!(kind == Kind::Counter, name.ends_with("_total"), "{name}");
         self.family = name;
@@ -49,18 +50,18 @@ impl Text {
         let _ = writeln!(self.out, "# HELP {name} {help}\n# TYPE {name} {kind}");
     }
 
-    /// A sample of the family.
+    /// Writes a sample of the current family.
     pub(super) fn sample(&mut self, labels: Labels<'_>, value: f64) {
         self.suffixed("", labels, value);
     }
 
-    /// A family of one sample.
+    /// Writes a family with a single unlabelled sample.
     pub(super) fn one(&mut self, name: &'static str, kind: Kind, help: &str, value: f64) {
         self.family(name, kind, help);
         self.sample(&[], value);
     }
 
-    /// A sample with a suffix: `_sum`, `_count`, `_bucket`.
+    /// Writes a sample whose name has a suffix: `_sum`, `_count` or `_bucket`.
     pub(super) fn suffixed(&mut self, suffix: &str, labels: Labels<'_>, value: f64) {
         let _ = write!(self.out, "{}{suffix}", self.family);
         for (at, (name, text)) in labels.iter().enumerate() {
@@ -71,7 +72,7 @@ impl Text {
         let _ = writeln!(self.out, "{after} {value}");
     }
 
-    /// All of it.
+    /// Returns the encoded text.
     pub(super) fn finish(self) -> String {
         self.out
     }
@@ -86,9 +87,8 @@ fn escaped(text: &str) -> String {
 mod tests {
     use super::*;
 
-    /// Lost without it: a node's name with a quote in it would make the whole text unreadable.
     #[test]
-    fn samples_read_as_the_format_wants_them() {
+    fn samples_are_formatted_and_labels_escaped() {
         let mut text = Text::default();
         text.one("rkv_a", Kind::Gauge, "A.", 1.5);
         text.family("rkv_b_total", Kind::Counter, "B.");

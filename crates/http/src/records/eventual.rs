@@ -1,6 +1,7 @@
-//! Reads and writes the records of an eventual keyspace, each key with the quorums of its keyspace.
+//! Reads and writes the records of an eventual keyspace, using the keyspace's quorums.
 //!
-//! Keys are listed by as many owners as SCAN asks, so that whatever was acknowledged is among them, and then read one by one.
+//! Keys are listed from as many owners as SCAN queries, so the list includes every acknowledged
+//! write. Each key is then read individually.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,16 +15,16 @@ use rkv_kv::{Ending, Engine, Keyspace, KvError, Strings, When, Write};
 use rkv_quorum::object::{Birth, Collection};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 
-use super::keyspace::{Piece, Rest, Trouble, answer};
+use super::keyspace::{Piece, RecordError, Rest, await_callback};
 use rkv_api::records::{Content, PIECE_BYTES, Record};
 use rkv_kv::parts::{score_bytes, score_of};
 
-/// How often a key is read anew that becomes something else meanwhile.
-const TRIES: usize = 8;
-/// Keys that are written at once.
-const WRITTEN_AT_ONCE: usize = 128;
-/// Parts of a large collection that are read first; how many follow depends on their size.
-const FIRST_PARTS: u32 = 64;
+/// Maximum attempts to read a key whose type keeps changing.
+const MAX_READ_ATTEMPTS: usize = 8;
+/// Maximum number of keys written concurrently.
+const MAX_CONCURRENT_WRITES: usize = 128;
+/// Elements in the first page of a large collection. Later pages adapt to the element size.
+const INITIAL_PAGE_ELEMENTS: u32 = 64;
 
 /// An eventual keyspace.
 pub(crate) struct Eventual {
@@ -31,23 +32,23 @@ pub(crate) struct Eventual {
     pub(super) keyspace: Arc<Keyspace>,
 }
 
-/// Where the reading of a collection goes on.
-pub(crate) struct Next {
+/// A cursor into a collection.
+pub(crate) struct Cursor {
     birth: Birth,
-    /// The hash of the next part's name.
+    /// The hash of the next element's name.
     from: u64,
     most: u32,
 }
 
 impl Eventual {
-    /// Some keys from a position on.
-    pub(super) async fn page(&self, position: u64, most: u32) -> Result<Page, Trouble> {
+    /// Lists a page of keys starting at `position`.
+    pub(super) async fn page(&self, position: u64, most: u32) -> Result<Page, RecordError> {
         let scan = |done| self.engine.scan(&self.keyspace, position, most, done);
-        Ok(answer(scan).await??)
+        Ok(await_callback(scan).await??)
     }
 
-    /// The first piece of each key; none: it is gone.
-    pub(super) async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, Trouble> {
+    /// Returns the first piece of each key, or `None` for a key that no longer exists.
+    pub(super) async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, RecordError> {
         let mut reading = Vec::with_capacity(keys.len());
         for key in keys {
             reading.push(self.first(key));
@@ -55,11 +56,11 @@ impl Eventual {
         try_join_all(reading).await
     }
 
-    async fn first(&self, key: &Bytes) -> Result<Option<Piece>, Trouble> {
+    async fn first(&self, key: &Bytes) -> Result<Option<Piece>, RecordError> {
         let options = GetOptions::default();
-        for _ in 0..TRIES {
+        for _ in 0..MAX_READ_ATTEMPTS {
             let get = |done| self.engine.get(&self.keyspace, key, &options, done);
-            let got = answer(get).await??;
+            let got = await_callback(get).await??;
             let Some(object) = got.object else {
                 return Ok(None);
             };
@@ -73,18 +74,18 @@ impl Eventual {
             };
             let held = match self.parts(key, Wanted::All).await {
                 Ok(held) => held,
-                Err(Trouble::Kv(KvError::Collection { .. })) => {
-                    let next = Next {
+                Err(RecordError::Kv(KvError::Collection { .. })) => {
+                    let next = Cursor {
                         birth,
                         from: 0,
-                        most: FIRST_PARTS,
+                        most: INITIAL_PAGE_ELEMENTS,
                     };
                     match self.page_of(key, next).await? {
                         Some(piece) => return Ok(Some(piece)),
                         None => continue,
                     }
                 }
-                Err(trouble) => return Err(trouble),
+                Err(error) => return Err(error),
             };
             match held.what {
                 What::Nothing => return Ok(None),
@@ -95,11 +96,11 @@ impl Eventual {
                 What::String => {}
             }
         }
-        Err(Trouble::changes(key))
+        Err(RecordError::changes(key))
     }
 
-    /// A value, and what was written beside it.
-    async fn with_siblings(&self, key: &Bytes, value: Bytes) -> Result<Content, Trouble> {
+    /// Returns `value`, or all siblings of the key, oldest first, if it has several.
+    async fn with_siblings(&self, key: &Bytes, value: Bytes) -> Result<Content, RecordError> {
         if self.keyspace.strings != Strings::Siblings {
             return Ok(Content::String(value));
         }
@@ -108,7 +109,7 @@ impl Eventual {
             self.engine
                 .get_siblings(&self.keyspace, key, &options, done);
         };
-        let mut values = answer(get).await??.values;
+        let mut values = await_callback(get).await??.values;
         values.reverse();
         Ok(match values.len() {
             0 | 1 => Content::String(value),
@@ -116,13 +117,17 @@ impl Eventual {
         })
     }
 
-    async fn parts(&self, key: &Bytes, wanted: Wanted) -> Result<Held, Trouble> {
+    async fn parts(&self, key: &Bytes, wanted: Wanted) -> Result<Held, RecordError> {
         let read = |done| self.engine.parts(&self.keyspace, key, wanted, done);
-        Ok(answer(read).await??)
+        Ok(await_callback(read).await??)
     }
 
-    /// The next piece of a collection. Where that has been begun anew meanwhile it is read from its beginning.
-    pub(super) async fn read_on(&self, key: &Bytes, next: Next) -> Result<Option<Piece>, Trouble> {
+    /// Returns the next piece of a collection. Starts over if the collection has been replaced.
+    pub(super) async fn read_next(
+        &self,
+        key: &Bytes,
+        next: Cursor,
+    ) -> Result<Option<Piece>, RecordError> {
         match self.page_of(key, next).await? {
             Some(mut piece) => {
                 piece.record.continues = true;
@@ -132,9 +137,9 @@ impl Eventual {
         }
     }
 
-    /// A page of a collection; none: it is another one.
-    async fn page_of(&self, key: &Bytes, next: Next) -> Result<Option<Piece>, Trouble> {
-        let Next { birth, from, most } = next;
+    /// Reads one page of a collection. Returns `None` if the collection has been replaced.
+    async fn page_of(&self, key: &Bytes, next: Cursor) -> Result<Option<Piece>, RecordError> {
+        let Cursor { birth, from, most } = next;
         let of = birth.of;
         let held = self.parts(key, Wanted::Page { of, from, most }).await?;
         let wall_ms = self.engine.wall_ms();
@@ -149,17 +154,18 @@ impl Eventual {
             bytes if bytes < PIECE_BYTES / 4 => (most * 2).min(4_096),
             _ => most,
         };
-        let rest = from.map(|from| Rest::Eventual(Next { birth, from, most }));
+        let rest = from.map(|from| Rest::Eventual(Cursor { birth, from, most }));
         Ok(Some(piece(key, content, ends_ms, rest)))
     }
 
-    /// Writes records, those of one key in their order. An error names the first that failed, by its place.
-    pub(super) async fn write(&self, records: Vec<Record>) -> Result<(), (usize, Trouble)> {
-        let mut places = HashMap::new();
+    /// Writes records, preserving their order per key. An error has the index of the first failed
+    /// record.
+    pub(super) async fn write(&self, records: Vec<Record>) -> Result<(), (usize, RecordError)> {
+        let mut indexes = HashMap::new();
         let mut of_keys: Vec<Vec<(usize, Record)>> = Vec::new();
         for (at, record) in records.into_iter().enumerate() {
-            let place = *places.entry(record.key.clone()).or_insert(of_keys.len());
-            match of_keys.get_mut(place) {
+            let index = *indexes.entry(record.key.clone()).or_insert(of_keys.len());
+            match of_keys.get_mut(index) {
                 Some(same) => same.push((at, record)),
                 None => of_keys.push(vec![(at, record)]),
             }
@@ -168,34 +174,35 @@ impl Eventual {
         for all in of_keys {
             writing.push(self.write_in_order(all));
         }
-        let writing = futures::stream::iter(writing).buffer_unordered(WRITTEN_AT_ONCE);
+        let writing = futures::stream::iter(writing).buffer_unordered(MAX_CONCURRENT_WRITES);
         let written: Vec<_> = writing.collect().await;
         let failed = written.into_iter().filter_map(Result::err);
         failed.min_by_key(|(at, _)| *at).map_or(Ok(()), Err)
     }
 
-    async fn write_in_order(&self, all: Vec<(usize, Record)>) -> Result<(), (usize, Trouble)> {
+    async fn write_in_order(&self, all: Vec<(usize, Record)>) -> Result<(), (usize, RecordError)> {
         for (at, record) in all {
             let written = self.write_one(record).await;
-            written.map_err(|trouble| (at, trouble))?;
+            written.map_err(|error| (at, error))?;
         }
         Ok(())
     }
 
-    async fn put(&self, key: &Bytes, write: Write) -> Result<(), Trouble> {
+    async fn put(&self, key: &Bytes, write: Write) -> Result<(), RecordError> {
         let options = PutOptions::default();
         let put = |done| self.engine.put(&self.keyspace, key, write, &options, done);
-        answer(put).await??;
+        await_callback(put).await??;
         Ok(())
     }
 
-    /// Replaces what the key holds by some values, or adds them. Others than keyspaces of rule `siblings` keep the last.
-    async fn put_beside(
+    /// Replaces the key's values with `values`, or adds them if `continues`. A keyspace without
+    /// `rule=siblings` keeps only the last.
+    async fn put_siblings(
         &self,
         key: &Bytes,
         (values, continues): (Vec<Bytes>, bool),
         at_ms: Option<u64>,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), RecordError> {
         let (keyspace, options) = (&self.keyspace, PutOptions::default());
         for (at, body) in values.into_iter().enumerate() {
             let write = Write::Value { body, at_ms };
@@ -208,12 +215,12 @@ impl Eventual {
                 self.engine
                     .put_sibling(keyspace, key, sibling, &options, done);
             };
-            answer(put).await??;
+            await_callback(put).await??;
         }
         Ok(())
     }
 
-    async fn write_one(&self, record: Record) -> Result<(), Trouble> {
+    async fn write_one(&self, record: Record) -> Result<(), RecordError> {
         let Record {
             key,
             content,
@@ -227,7 +234,7 @@ impl Eventual {
                 return self.put(&key, Write::Value { body, at_ms }).await;
             }
             Content::Siblings(values) => {
-                return self.put_beside(&key, (values, continues), ends_ms).await;
+                return self.put_siblings(&key, (values, continues), ends_ms).await;
             }
             Content::Hash(all) => (Collection::Hash, all),
             Content::Set(all) => {
@@ -242,8 +249,9 @@ impl Eventual {
             }
             Content::List(_) | Content::Stream(_) => {
                 let name = &self.keyspace.name;
-                let text = format!("lists and streams need a strong keyspace, and {name} is none");
-                return Err(Trouble::Refused(text));
+                let text =
+                    format!("lists and streams need a strong keyspace, and {name} is not one");
+                return Err(RecordError::Refused(text));
             }
         };
         let mut held = self.head(&key).await?;
@@ -254,7 +262,7 @@ impl Eventual {
         if parts.is_empty() {
             return Ok(());
         }
-        // The last of several values for one field holds.
+        // If a field is repeated, its last value wins.
         let parts: HashMap<Bytes, Bytes> = parts.into_iter().collect();
         let parts = parts.into_iter().map(|(name, value)| (name, Some(value)));
         let change = Change {
@@ -264,21 +272,21 @@ impl Eventual {
         let options = PutOptions::default();
         let (engine, keyspace) = (&self.engine, &self.keyspace);
         let write = |done| engine.change_parts(keyspace, &key, (change, held), &options, done);
-        if answer(write).await?? == Changed::OtherType {
-            return Err(Trouble::changes(&key));
+        if await_callback(write).await?? == Changed::OtherType {
+            return Err(RecordError::changes(&key));
         }
         if ends_ms.is_some() {
             let ending = Ending {
                 at_ms: ends_ms,
                 when: When::Always,
             };
-            answer(|done| engine.end(keyspace, &key, ending, &options, done)).await??;
+            await_callback(|done| engine.end(keyspace, &key, ending, &options, done)).await??;
         }
         Ok(())
     }
 
-    /// What the key is now.
-    async fn head(&self, key: &Bytes) -> Result<Held, Trouble> {
+    /// Reads the key's current type and metadata.
+    async fn head(&self, key: &Bytes) -> Result<Held, RecordError> {
         self.parts(key, Wanted::Any).await
     }
 }
@@ -298,7 +306,7 @@ fn content_of(of: Collection, parts: Vec<(Bytes, Bytes)>) -> Content {
     match of {
         Collection::Hash => Content::Hash(parts.collect()),
         Collection::Set => Content::Set(parts.map(|(member, _)| member).collect()),
-        Collection::Text => unreachable!("the engine puts a string in parts together"),
+        Collection::Text => unreachable!("the node core returns Text collections as strings"),
         Collection::SortedSet => {
             let scored = parts.map(|(member, score)| (member, score_of(&score)));
             Content::SortedSet(scored.collect())

@@ -1,4 +1,4 @@
-//! The records of a keyspace, eventual or strong.
+//! A common interface to the records of eventual and strong keyspaces.
 
 use std::sync::Arc;
 
@@ -14,81 +14,83 @@ use super::eventual::{self, Eventual};
 use super::strong::{self, Strong};
 use rkv_api::records::{Content, PIECE_BYTES, Record};
 
-/// Keys that are listed at once.
-const LISTED: u32 = 2_000;
-/// Keys that are read at once: at first, and at most. The larger they are the fewer go together.
-const READ_FIRST: usize = 32;
-const READ_MOST: usize = 512;
-/// So much is read at once, as far as that is known before.
-const READ_BYTES: usize = 2 << 20;
-/// Lines are handed on when there are so many bytes of them.
+/// Keys requested per page of a listing.
+const KEYS_PER_PAGE: u32 = 2_000;
+/// Initial and maximum number of keys per read batch. Batches shrink when values are large.
+const INITIAL_BATCH_KEYS: usize = 32;
+const MAX_BATCH_KEYS: usize = 512;
+/// Target size of a read batch.
+const TARGET_BATCH_BYTES: usize = 2 << 20;
+/// Buffered lines are sent once they reach this size.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Why keys cannot be read or written.
+/// A failure to read or write records.
 #[derive(Debug)]
-pub(crate) enum Trouble {
-    /// An eventual keyspace says so.
+pub(crate) enum RecordError {
+    /// An error from an eventual keyspace.
     Kv(KvError),
-    /// A strong one found no leader: nothing was done.
+    /// A strong keyspace has no leader. Nothing was applied.
     NoLeader,
-    /// It may have been done.
+    /// The request may have been applied.
     Unknown,
-    /// Yours.
+    /// The request was rejected with this message.
     Refused(String),
-    /// The node ends.
+    /// The node is shutting down.
     Stopping,
 }
 
-impl Trouble {
-    /// A key that becomes something else each time that it is looked at.
-    pub(super) fn changes(key: &Bytes) -> Trouble {
+impl RecordError {
+    /// Returns the error for a key whose type changed during every attempt.
+    pub(super) fn changes(key: &Bytes) -> RecordError {
         let key = key.escape_ascii();
-        Trouble::Refused(format!(
-            "key '{key}' changes its type all the time; try again"
-        ))
+        RecordError::Refused(format!("the type of key '{key}' keeps changing; try again"))
     }
 }
 
-impl From<KvError> for Trouble {
-    fn from(error: KvError) -> Trouble {
-        Trouble::Kv(error)
+impl From<KvError> for RecordError {
+    fn from(error: KvError) -> RecordError {
+        RecordError::Kv(error)
     }
 }
 
-impl From<Failure> for Trouble {
-    fn from(failure: Failure) -> Trouble {
+impl From<Failure> for RecordError {
+    fn from(failure: Failure) -> RecordError {
         match failure {
-            Failure::NoLeader => Trouble::NoLeader,
-            Failure::Unknown => Trouble::Unknown,
-            Failure::Refused(text) => Trouble::Refused(text),
+            Failure::NoLeader => RecordError::NoLeader,
+            Failure::Unknown => RecordError::Unknown,
+            Failure::Refused(text) => RecordError::Refused(text),
         }
     }
 }
 
-impl From<(usize, Failure)> for Trouble {
-    fn from((_, failure): (usize, Failure)) -> Trouble {
+impl From<(usize, Failure)> for RecordError {
+    fn from((_, failure): (usize, Failure)) -> RecordError {
         failure.into()
     }
 }
 
-/// Hands `ask` a callback and waits for it.
-pub(super) async fn answer<T: Send + 'static>(ask: impl FnOnce(Done<T>)) -> Result<T, Trouble> {
-    let (tell, told) = oneshot::channel();
-    // Whoever waited may be gone.
-    ask(Box::new(move |answer| drop(tell.send(answer))));
-    told.await.map_err(|_| Trouble::Stopping)
+/// Calls `ask` with a callback and waits for the result. Fails if the callback is dropped.
+pub(super) async fn await_callback<T: Send + 'static>(
+    start: impl FnOnce(Done<T>),
+) -> Result<T, RecordError> {
+    let (sender, receiver) = oneshot::channel();
+    // The handler may have been cancelled.
+    start(Box::new(move |await_callback| {
+        drop(sender.send(await_callback))
+    }));
+    receiver.await.map_err(|_| RecordError::Stopping)
 }
 
-/// A record that was read, and where the rest of its key is.
+/// A record, with a cursor if more of its key remains to be read.
 pub(crate) struct Piece {
     pub(super) record: Record,
     pub(super) rest: Option<Rest>,
 }
 
-/// Where the reading of a key goes on.
+/// A cursor into a partly read key.
 pub(crate) enum Rest {
-    Eventual(eventual::Next),
-    Strong(strong::Next),
+    Eventual(eventual::Cursor),
+    Strong(strong::Cursor),
 }
 
 /// A keyspace whose records are read or written.
@@ -98,92 +100,94 @@ pub(crate) enum Keyspace {
 }
 
 impl Keyspace {
-    /// The keyspace of this name.
+    /// Looks up a keyspace. Fails if it does not exist or holds a state machine.
     pub(crate) fn named(
         engine: &Arc<Engine>,
         groups: Option<&Arc<Groups>>,
         name: &str,
-    ) -> Result<Keyspace, Trouble> {
+    ) -> Result<Keyspace, RecordError> {
         engine.check_joined()?;
         let engine = engine.clone();
         let view = engine.view();
         let listed = view.ring().keyspaces.named(name);
         if listed.is_some_and(|(_, listed)| listed.rule == Rule::Machine) {
-            let text =
-                format!("{name} holds a machine of the nodes' own program, which has no records");
-            return Err(Trouble::Refused(text));
+            let text = format!("{name} holds a user-defined state machine, which has no records");
+            return Err(RecordError::Refused(text));
         } else if !plain_values::is_strong(&engine, name) {
             let keyspace = engine.keyspace(Some(name))?;
             return Ok(Keyspace::Eventual(Eventual { engine, keyspace }));
         }
         Ok(Keyspace::Strong(Strong {
             engine,
-            groups: groups.cloned().ok_or(Trouble::Stopping)?,
+            groups: groups.cloned().ok_or(RecordError::Stopping)?,
             name: name.to_owned(),
         }))
     }
 
-    /// Some keys from a position on, in the order in which they lie.
-    async fn page(&self, position: u64) -> Result<Page, Trouble> {
+    /// Lists a page of keys starting at `position`, in storage order.
+    async fn page(&self, position: u64) -> Result<Page, RecordError> {
         let mut page = match self {
-            Keyspace::Eventual(of) => of.page(position, LISTED).await?,
-            Keyspace::Strong(of) => of.page(position, LISTED).await?,
+            Keyspace::Eventual(of) => of.page(position, KEYS_PER_PAGE).await?,
+            Keyspace::Strong(of) => of.page(position, KEYS_PER_PAGE).await?,
         };
         page.keys
             .sort_by_cached_key(|key| rkv_api::records::place(key));
         Ok(page)
     }
 
-    async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, Trouble> {
+    async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, RecordError> {
         match self {
             Keyspace::Eventual(of) => of.read(keys).await,
             Keyspace::Strong(of) => of.read(keys).await,
         }
     }
 
-    async fn read_on(&self, key: &Bytes, rest: Rest) -> Result<Option<Piece>, Trouble> {
+    async fn read_next(&self, key: &Bytes, rest: Rest) -> Result<Option<Piece>, RecordError> {
         match (self, rest) {
-            (Keyspace::Eventual(of), Rest::Eventual(next)) => of.read_on(key, next).await,
-            (Keyspace::Strong(of), Rest::Strong(next)) => of.read_on(key, next).await,
-            _ => unreachable!("the rest is of the same keyspace"),
+            (Keyspace::Eventual(of), Rest::Eventual(next)) => of.read_next(key, next).await,
+            (Keyspace::Strong(of), Rest::Strong(next)) => of.read_next(key, next).await,
+            _ => unreachable!("the cursor belongs to this keyspace"),
         }
     }
 
-    /// Writes records, those of one key in their order. An error names the first that failed, by its place: those before it and some
-    /// behind it may be written.
-    pub(crate) async fn write(&self, records: Vec<Record>) -> Result<(), (usize, Trouble)> {
+    /// Writes records, preserving their order per key. An error has the index of the first failed
+    /// record; earlier records and some later ones may have been written.
+    pub(crate) async fn write(&self, records: Vec<Record>) -> Result<(), (usize, RecordError)> {
         match self {
             Keyspace::Eventual(of) => of.write(records).await,
             Keyspace::Strong(of) => of.write(records).await,
         }
     }
 
-    /// Tells all records from a position on as lines, in the order of [`rkv_api::records::place`]. Behind those of each page stands where to go on:
-    /// `{"next": 17}`; null behind the last. Ends early when nobody listens.
-    pub(crate) async fn tell(
+    /// Sends all records from `position` onwards as JSON lines, ordered by
+    /// [`rkv_api::records::place`].
+    ///
+    /// Each page is followed by the position to resume from, such as `{"next": 17}`, which is null
+    /// after the last page. Returns early if the receiver is dropped.
+    pub(crate) async fn export(
         &self,
         mut position: u64,
         to: &mpsc::Sender<Bytes>,
-    ) -> Result<(), Trouble> {
-        let mut at_once = READ_FIRST;
+    ) -> Result<(), RecordError> {
+        let mut batch_keys = INITIAL_BATCH_KEYS;
         loop {
             let page = self.page(position).await?;
             let mut lines = Vec::new();
             let mut keys = &page.keys[..];
             while !keys.is_empty() {
-                let (now, later) = keys.split_at(at_once.min(keys.len()));
+                let (now, later) = keys.split_at(batch_keys.min(keys.len()));
                 let mut bytes = 0;
                 for piece in self.read(now).await?.into_iter().flatten() {
                     bytes += piece.record.content.bytes();
-                    if !self.tell_key(piece, &mut lines, to).await? {
+                    if !self.export_key(piece, &mut lines, to).await? {
                         return Ok(());
                     }
                 }
                 keys = later;
-                at_once = match bytes {
-                    many if many > READ_BYTES => (at_once / 4).max(1),
-                    few if few < READ_BYTES / 4 => (at_once * 2).min(READ_MOST),
-                    _ => at_once,
+                batch_keys = match bytes {
+                    many if many > TARGET_BATCH_BYTES => (batch_keys / 4).max(1),
+                    few if few < TARGET_BATCH_BYTES / 4 => (batch_keys * 2).min(MAX_BATCH_KEYS),
+                    _ => batch_keys,
                 };
             }
             let next = (page.next != 0).then_some(page.next);
@@ -196,13 +200,13 @@ impl Keyspace {
         }
     }
 
-    /// Tells all pieces of a key; false: nobody listens.
-    async fn tell_key(
+    /// Sends all pieces of a key. Returns `false` if the receiver was dropped.
+    async fn export_key(
         &self,
         first: Piece,
         lines: &mut Vec<u8>,
         to: &mpsc::Sender<Bytes>,
-    ) -> Result<bool, Trouble> {
+    ) -> Result<bool, RecordError> {
         let Piece {
             mut record,
             mut rest,
@@ -213,12 +217,12 @@ impl Keyspace {
                     rest = Some(next);
                     break;
                 }
-                match self.read_on(&record.key, next).await? {
+                match self.read_next(&record.key, next).await? {
                     Some(more) if more.record.continues => {
                         record.content.append(more.record.content);
                         (record.ends_ms, rest) = (more.record.ends_ms, more.rest);
                     }
-                    // It is another key by now, whose record replaces what was told.
+                    // The key was replaced, so its new record supersedes the pieces sent so far.
                     Some(other) => (record, rest) = (other.record, other.rest),
                     None => {
                         record.content = Content::Nothing;
@@ -238,7 +242,7 @@ impl Keyspace {
             let Some(next) = rest.take() else {
                 return Ok(true);
             };
-            match self.read_on(&key, next).await? {
+            match self.read_next(&key, next).await? {
                 Some(more) => Piece { record, rest } = more,
                 None => {
                     record = Record {

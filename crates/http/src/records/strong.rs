@@ -1,7 +1,8 @@
-//! Reads and writes the records of a strong keyspace, by Redis commands to the leaders of its shards.
+//! Reads and writes the records of a strong keyspace by sending Redis commands to its shard
+//! leaders.
 //!
-//! What goes in one request takes effect, or is read, at one moment. A request that is refused was not carried out: of several keys it
-//! is sent again in halves, since they may take too much together or have come to lie in different shards.
+//! Each request is atomic, and a rejected request was not applied. A rejected multi-key request is
+//! retried in halves, because it may be too large or its keys may now be in different shards.
 
 use std::sync::Arc;
 
@@ -11,16 +12,16 @@ use rkv_kv::scan::Page;
 use rkv_kv::{Done, Engine};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser, integer};
 
-use super::keyspace::{Piece, Rest, Trouble, answer};
+use super::keyspace::{Piece, RecordError, Rest, await_callback};
 use rkv_api::records::by_command::{Kind, Reading, Stop, failed, text, writes};
 use rkv_api::records::{Content, Record};
 
-/// How often a key is read anew that becomes something else meanwhile.
-const TRIES: usize = 8;
-/// Parts of a collection that are read at once, unless they are large.
-const PARTS: usize = 2_048;
-/// So long a request may take at least: elections on a busy machine take seconds.
-const PATIENCE_MS: u64 = 10_000;
+/// Maximum attempts to read a key whose type keeps changing.
+const MAX_READ_ATTEMPTS: usize = 8;
+/// Elements per page of a collection. Reduced if the elements are large.
+const PAGE_ELEMENTS: usize = 2_048;
+/// Minimum request timeout. Elections can take seconds on a busy host.
+const MIN_TIMEOUT_MS: u64 = 10_000;
 
 /// A strong keyspace.
 pub(crate) struct Strong {
@@ -29,10 +30,10 @@ pub(crate) struct Strong {
     pub(super) name: String,
 }
 
-/// Where the reading of a collection goes on.
-pub(crate) struct Next {
+/// A cursor into a collection.
+pub(crate) struct Cursor {
     reading: Reading,
-    /// What RKV.ID says of it: another collection has another id.
+    /// The reply to `RKV.ID`, which changes when the collection is replaced.
     id: Reply,
     parts: usize,
 }
@@ -44,7 +45,7 @@ fn command<const N: usize>(words: [&str; N], key: &Bytes) -> Vec<Bytes> {
     words.into_iter().chain([key.clone()]).collect()
 }
 
-/// When a key ends, by the reply to PEXPIRETIME.
+/// Returns the expiry time from a PEXPIRETIME reply, or `None` if the key has none.
 fn ends_ms(reply: Option<&Reply>) -> Option<u64> {
     match reply {
         Some(Reply::Integer(at_ms @ 0..)) => Some(at_ms.unsigned_abs()),
@@ -53,18 +54,18 @@ fn ends_ms(reply: Option<&Reply>) -> Option<u64> {
 }
 
 impl Strong {
-    async fn ask(&self, commands: Commands) -> Result<Vec<Reply>, Failure> {
+    async fn execute(&self, commands: Commands) -> Result<Vec<Reply>, Failure> {
         let request = Request {
             protocol: Protocol::Resp2,
             commands,
             waits_ms: None,
         };
         let timeout_ms = self.engine.default_keyspace().defaults.timeout_ms;
-        let until_ms = self.engine.now_ms() + timeout_ms.max(PATIENCE_MS);
+        let until_ms = self.engine.now_ms() + timeout_ms.max(MIN_TIMEOUT_MS);
         let ask = |done: Done<Result<Bytes, Failure>>| {
             self.groups.ask(&self.name, request, until_ms, done);
         };
-        let replies = answer(ask).await.map_err(|_| Failure::Unknown)??;
+        let replies = await_callback(ask).await.map_err(|_| Failure::Unknown)??;
         let replies = Replies::decode(replies).unwrap_or_default().0;
         let read = |reply: Bytes| {
             let mut parser = ReplyParser::new(ReplyLimits::default());
@@ -74,48 +75,54 @@ impl Strong {
         Ok(replies.into_iter().map(read).collect())
     }
 
-    /// Asks the commands of each key, those of many keys together; returns the replies of each.
-    async fn ask_each(&self, of_keys: &[Commands]) -> Result<Vec<Vec<Reply>>, (usize, Failure)> {
-        let (mut told, mut together) = (Vec::new(), of_keys.len());
-        while told.len() < of_keys.len() {
-            let from = told.len();
-            let now = &of_keys[from..(from + together).min(of_keys.len())];
-            match self.ask(now.concat()).await {
+    /// Executes the commands of each key, batching many keys per request. Returns the replies per
+    /// key.
+    async fn execute_per_key(
+        &self,
+        of_keys: &[Commands],
+    ) -> Result<Vec<Vec<Reply>>, (usize, Failure)> {
+        let (mut results, mut batch_keys) = (Vec::new(), of_keys.len());
+        while results.len() < of_keys.len() {
+            let from = results.len();
+            let now = &of_keys[from..(from + batch_keys).min(of_keys.len())];
+            match self.execute(now.concat()).await {
                 Ok(mut replies) => {
                     for commands in now {
-                        let behind = replies.split_off(commands.len().min(replies.len()));
-                        told.push(std::mem::replace(&mut replies, behind));
+                        let remaining = replies.split_off(commands.len().min(replies.len()));
+                        results.push(std::mem::replace(&mut replies, remaining));
                     }
-                    together *= 2;
+                    batch_keys *= 2;
                 }
-                Err(Failure::Refused(_)) if now.len() > 1 => together = now.len() / 2,
+                Err(Failure::Refused(_)) if now.len() > 1 => batch_keys = now.len() / 2,
                 Err(failure) => return Err((from, failure)),
             }
         }
-        Ok(told)
+        Ok(results)
     }
 
-    /// Some keys from a position on.
-    pub(super) async fn page(&self, position: u64, most: u32) -> Result<Page, Trouble> {
+    /// Lists a page of keys starting at `position`.
+    pub(super) async fn page(&self, position: u64, most: u32) -> Result<Page, RecordError> {
         let view = self.engine.view();
         if view.ring().keyspaces.named(&self.name).is_none() {
-            // A request would begin it.
+            // Sending a request would create the keyspace.
             return Ok(Page::default());
         }
         let words = ["SCAN", &position.to_string(), "COUNT"];
         let scan = command(words, &most.to_string().into());
-        let replies = self.ask(vec![scan]).await?;
+        let replies = self.execute(vec![scan]).await?;
         let (cursor, keys) = match replies.first() {
             Some(Reply::Array(page)) if page.len() == 2 => (&page[0], &page[1]),
             other => {
-                return Err(Trouble::Refused(format!(
-                    "a page of keys is expected, not {other:?}"
+                return Err(RecordError::Refused(format!(
+                    "expected a page of keys, got {other:?}"
                 )));
             }
         };
         let next = text(cursor).and_then(|cursor| integer::parse(&cursor));
         let Reply::Array(keys) = keys else {
-            return Err(Trouble::Refused("a page has no keys".to_owned()));
+            return Err(RecordError::Refused(
+                "the SCAN reply has no list of keys".to_owned(),
+            ));
         };
         Ok(Page {
             keys: keys.iter().filter_map(text).collect(),
@@ -123,17 +130,17 @@ impl Strong {
         })
     }
 
-    /// The first piece of each key; none: it is gone.
-    pub(super) async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, Trouble> {
-        let look = |key: &Bytes| {
+    /// Returns the first piece of each key, or `None` for a key that no longer exists.
+    pub(super) async fn read(&self, keys: &[Bytes]) -> Result<Vec<Option<Piece>>, RecordError> {
+        let inspect = |key: &Bytes| {
             ["TYPE", "PEXPIRETIME", "GET"]
                 .map(|name| command([name], key))
                 .to_vec()
         };
-        let of_keys: Vec<Commands> = keys.iter().map(look).collect();
-        let told = self.ask_each(&of_keys).await?;
+        let of_keys: Vec<Commands> = keys.iter().map(inspect).collect();
+        let results = self.execute_per_key(&of_keys).await?;
         let (mut pieces, mut collections) = (Vec::new(), Vec::new());
-        for (key, replies) in keys.iter().zip(&told) {
+        for (key, replies) in keys.iter().zip(&results) {
             let kind = replies.first().and_then(Kind::of);
             match (kind, replies.get(2).and_then(text)) {
                 (Some(Kind::String), Some(value)) => {
@@ -149,21 +156,21 @@ impl Strong {
         }
         let begin = |(at, kind): &(usize, Kind)| {
             let reading = Reading::begin(*kind, true);
-            page_of(&keys[*at], &reading, PARTS)
+            page_of(&keys[*at], &reading, PAGE_ELEMENTS)
         };
         let of_keys: Vec<Commands> = collections.iter().map(begin).collect();
-        let told = match self.ask_each(&of_keys).await {
-            Ok(told) => told,
-            // A page of one of them is too large: each is read by itself.
+        let results = match self.execute_per_key(&of_keys).await {
+            Ok(results) => results,
+            // One of the pages is too large, so read each collection separately.
             Err((_, Failure::Refused(_))) => vec![Vec::new(); collections.len()],
             Err(failure) => return Err(failure.into()),
         };
-        for ((at, kind), replies) in collections.into_iter().zip(told) {
+        for ((at, kind), replies) in collections.into_iter().zip(results) {
             let key = &keys[at];
             let reading = Reading::begin(kind, true);
             let first = match replies.is_empty() {
                 true => None,
-                false => understood(key, reading, PARTS, &replies).ok(),
+                false => parse_page(key, reading, PAGE_ELEMENTS, &replies).ok(),
             };
             let first = first.map(|(piece, _)| piece);
             pieces[at] = match first {
@@ -174,24 +181,28 @@ impl Strong {
         Ok(pieces)
     }
 
-    /// The first piece of one key, however often it changes.
-    async fn first(&self, key: &Bytes) -> Result<Option<Piece>, Trouble> {
-        for _ in 0..TRIES {
-            let told = self.ask(vec![command(["TYPE"], key)]).await?;
-            let Some(kind) = told.first().and_then(Kind::of) else {
+    /// Returns the first piece of one key, retrying if its type changes.
+    async fn first(&self, key: &Bytes) -> Result<Option<Piece>, RecordError> {
+        for _ in 0..MAX_READ_ATTEMPTS {
+            let results = self.execute(vec![command(["TYPE"], key)]).await?;
+            let Some(kind) = results.first().and_then(Kind::of) else {
                 return Ok(None);
             };
             let reading = Reading::begin(kind, true);
-            if let Some((piece, _)) = self.step(key, reading, PARTS).await? {
+            if let Some((piece, _)) = self.step(key, reading, PAGE_ELEMENTS).await? {
                 return Ok(Some(piece));
             }
         }
-        Err(Trouble::changes(key))
+        Err(RecordError::changes(key))
     }
 
-    /// The next piece of a collection. Where that has been begun anew meanwhile it is read from its beginning.
-    pub(super) async fn read_on(&self, key: &Bytes, next: Next) -> Result<Option<Piece>, Trouble> {
-        let Next { reading, id, parts } = next;
+    /// Returns the next piece of a collection. Starts over if the collection has been replaced.
+    pub(super) async fn read_next(
+        &self,
+        key: &Bytes,
+        next: Cursor,
+    ) -> Result<Option<Piece>, RecordError> {
+        let Cursor { reading, id, parts } = next;
         match self.step(key, reading, parts).await? {
             Some((mut piece, same)) if same == id => {
                 piece.record.continues = true;
@@ -201,49 +212,49 @@ impl Strong {
         }
     }
 
-    /// One piece, and what RKV.ID says with it; none: the key is something else now.
+    /// Reads one piece and the key's `RKV.ID`. Returns `None` if the key's type has changed.
     async fn step(
         &self,
         key: &Bytes,
         reading: Reading,
         mut parts: usize,
-    ) -> Result<Option<(Piece, Reply)>, Trouble> {
+    ) -> Result<Option<(Piece, Reply)>, RecordError> {
         loop {
-            match self.ask(page_of(key, &reading, parts)).await {
-                // Of large parts fewer go together.
+            match self.execute(page_of(key, &reading, parts)).await {
+                // The elements are large, so request fewer.
                 Err(Failure::Refused(_)) if parts > 1 => parts = (parts / 8).max(1),
                 Err(failure) => return Err(failure.into()),
                 Ok(replies) => {
-                    return match understood(key, reading, parts, &replies) {
+                    return match parse_page(key, reading, parts, &replies) {
                         Ok(piece) => Ok(Some(piece)),
                         Err(Stop::Changed) => Ok(None),
-                        Err(Stop::Refused(text)) => Err(Trouble::Refused(text)),
+                        Err(Stop::Refused(text)) => Err(RecordError::Refused(text)),
                     };
                 }
             }
         }
     }
 
-    /// Writes records in their order. An error names the first that failed, by its place.
-    pub(super) async fn write(&self, records: Vec<Record>) -> Result<(), (usize, Trouble)> {
+    /// Writes records in order. An error has the index of the first failed record.
+    pub(super) async fn write(&self, records: Vec<Record>) -> Result<(), (usize, RecordError)> {
         let of_keys: Vec<Commands> = records.iter().map(writes).collect();
-        let told = self.ask_each(&of_keys).await;
-        let told = told.map_err(|(at, failure)| (at, failure.into()))?;
-        let mut refused = told.iter().enumerate().filter_map(|(at, replies)| {
+        let results = self.execute_per_key(&of_keys).await;
+        let results = results.map_err(|(at, failure)| (at, failure.into()))?;
+        let mut refused = results.iter().enumerate().filter_map(|(at, replies)| {
             let text = replies.iter().find_map(failed)?;
-            Some((at, Trouble::Refused(text)))
+            Some((at, RecordError::Refused(text)))
         });
         refused.next().map_or(Ok(()), Err)
     }
 }
 
-/// Asks for a piece, and for what tells whether it belongs to those before it.
+/// Returns the commands that read one piece, with the collection's ID and expiry time.
 fn page_of(key: &Bytes, reading: &Reading, parts: usize) -> Commands {
     let [id, ends] = ["RKV.ID", "PEXPIRETIME"].map(|name| command([name], key));
     vec![id, ends, reading.command(key, parts)]
 }
 
-fn understood(
+fn parse_page(
     key: &Bytes,
     reading: Reading,
     parts: usize,
@@ -251,14 +262,14 @@ fn understood(
 ) -> Result<(Piece, Reply), Stop> {
     let [id, ends, page] = replies else {
         return Err(Stop::Refused(
-            "the keyspace answers something else".to_owned(),
+            "unexpected reply from the keyspace".to_owned(),
         ));
     };
     let (content, next) = reading.take(page, parts)?;
     let mut piece = piece(key, content, ends_ms(Some(ends)));
     piece.rest = next.map(|reading| {
         let id = id.clone();
-        Rest::Strong(Next { reading, id, parts })
+        Rest::Strong(Cursor { reading, id, parts })
     });
     Ok((piece, id.clone()))
 }

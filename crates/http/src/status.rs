@@ -1,6 +1,7 @@
-//! Judges the health of each partition, and composes the document of `rkv status`.
+//! Computes the health of each partition and builds the response of `rkv status`.
 //!
-//! It counts places, as requests do: a node that holds two places of a row and is down leaves both empty.
+//! Like request quorums, this counts replica positions: a down node with two positions in a
+//! preference list counts as two missing replicas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,23 +14,23 @@ use rkv_ring::{Epoch, NodeName, Partition};
 use serde::Serialize;
 
 use super::Http;
-use super::busiest::Busy;
+use super::alarms::{Alarm, alarms};
+use super::busiest::PartitionRate;
+use super::cluster_report::ClusterReport;
 use super::error::ApiError;
 use super::members::{Member, members};
 use super::strong::Shards;
-use super::survey::Survey;
 use super::transfers::{Transfer, transfers};
-use super::troubles::{Told, troubles};
 
-/// A partition's health, and the cluster's: that of its worst partition.
+/// The health of a partition or of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Health {
-    /// All its N places are served, also for writes, and nobody holds hints for them.
+    /// All N replicas serve reads and writes, and no hints are pending.
     Ok,
-    /// Most of them are.
+    /// A majority of the replicas serves.
     Degraded,
-    /// Not even that.
+    /// No majority serves.
     NoQuorum,
 }
 
@@ -41,11 +42,12 @@ pub(crate) struct Partitions {
     no_quorum: usize,
 }
 
-/// The cluster's: that of its worst partition or strong keyspace, and not well while something is wrong with a member.
-pub(crate) fn health(partitions: &Partitions, troubles: &[Told]) -> Health {
+/// Returns the cluster's health: that of its worst partition or strong keyspace. Any alarm makes it
+/// at best `Degraded`.
+pub(crate) fn health(partitions: &Partitions, troubles: &[Alarm]) -> Health {
     match partitions {
         Partitions { no_quorum: 1.., .. } => Health::NoQuorum,
-        _ if troubles.iter().any(|told| told.is(Cause::NoLeader)) => Health::NoQuorum,
+        _ if troubles.iter().any(|alarm| alarm.is(Cause::NoLeader)) => Health::NoQuorum,
         Partitions { degraded: 1.., .. } => Health::Degraded,
         _ if !troubles.is_empty() => Health::Degraded,
         _ => Health::Ok,
@@ -53,11 +55,11 @@ pub(crate) fn health(partitions: &Partitions, troubles: &[Told]) -> Health {
 }
 
 /// Counts the partitions by health.
-pub(crate) fn partitions(survey: &Survey) -> Partitions {
-    let hinted = survey.hinted();
+pub(crate) fn partitions(cluster_report: &ClusterReport) -> Partitions {
+    let hinted = cluster_report.hinted();
     let mut partitions = Partitions::default();
-    for partition in survey.ring().partitions.partitions() {
-        match of_one(survey, partition, hinted.contains(&partition)) {
+    for partition in cluster_report.ring().partitions.partitions() {
+        match of_one(cluster_report, partition, hinted.contains(&partition)) {
             Health::Ok => partitions.ok += 1,
             Health::Degraded => partitions.degraded += 1,
             Health::NoQuorum => partitions.no_quorum += 1,
@@ -66,25 +68,27 @@ pub(crate) fn partitions(survey: &Survey) -> Partitions {
     partitions
 }
 
-fn of_one(survey: &Survey, partition: Partition, hinted: bool) -> Health {
-    let row = survey.ring().row(partition);
-    let served = row.iter().filter(|node| survey.is_storing(node, partition));
+fn of_one(cluster_report: &ClusterReport, partition: Partition, hinted: bool) -> Health {
+    let row = cluster_report.ring().row(partition);
+    let served = row
+        .iter()
+        .filter(|node| cluster_report.is_storing(node, partition));
     let served = served.count();
     if served == row.len() && !hinted {
         Health::Ok
-    } else if served >= usize::from(majority(survey.ring().replicas)) {
+    } else if served >= usize::from(majority(cluster_report.ring().replicas)) {
         Health::Degraded
     } else {
         Health::NoQuorum
     }
 }
 
-/// What `rkv status` shows.
+/// The response of `rkv status`.
 #[derive(Debug, Serialize)]
 pub(crate) struct Overview {
     health: Health,
-    /// What is wrong, and with whom: the worst first.
-    troubles: Vec<Told>,
+    /// The alarms of all members, most severe first.
+    troubles: Vec<Alarm>,
     /// Unix time of this document, in milliseconds.
     now_ms: u64,
     node: NodeName,
@@ -92,61 +96,63 @@ pub(crate) struct Overview {
     cluster: String,
     epoch: Epoch,
     claimant: NodeName,
-    /// Keys for which somebody holds a hint, once for each holder.
+    /// The number of hinted keys, summed over all nodes.
     hints: u64,
-    /// Traces of what was deleted or has ended, once for each copy.
+    /// The number of tombstones and expired-value markers, summed over all replicas.
     traces: u64,
-    /// What those that are older than `delete.grace_s` wait for, if it is more than their turn.
+    /// What blocks the reaping of tombstones older than `delete.grace_s`, other than scheduling.
     reaping_waits_for: BTreeSet<String>,
-    /// Whether operators hold transfers.
+    /// Whether an operator has paused transfers.
     handoff_paused: bool,
-    /// What a program must be able to read to be a member: one that reads less cannot come back.
+    /// The ring format version that a program must support to be a member. Older programs cannot
+    /// rejoin.
     ring_version: u16,
     partitions: Partitions,
-    /// Of strong keyspaces, and of machines.
+    /// The shards of strong keyspaces and state machines.
     shards: Shards,
     members: Vec<Member>,
     transfers: Vec<Transfer>,
-    /// The partitions that are asked the most.
-    busiest: Vec<Busy>,
-    /// The member of another cluster that this node has asked to let it join; a person commits it there.
+    /// The partitions with the highest request rates.
+    busiest: Vec<PartitionRate>,
+    /// The peer through which this node has requested to join another cluster. An operator must
+    /// commit the join there.
     joining: Option<String>,
     /// Whether this node rejects data requests because it has no data and is not a member yet.
     awaits_join: bool,
-    /// What members tell of their storage: folders set aside, damaged values.
+    /// The members' warnings, such as quarantined data directories and corrupt values.
     warnings: Vec<String>,
 }
 
-fn overview(survey: &Survey) -> Overview {
-    let ring = survey.ring();
-    let (partitions, troubles) = (partitions(survey), troubles(survey));
-    let (traces, reaping_waits_for) = survey.traces();
+fn overview(cluster_report: &ClusterReport) -> Overview {
+    let ring = cluster_report.ring();
+    let (partitions, troubles) = (partitions(cluster_report), alarms(cluster_report));
+    let (traces, reaping_waits_for) = cluster_report.traces();
     Overview {
         traces,
         reaping_waits_for,
         health: health(&partitions, &troubles),
         troubles,
-        now_ms: survey.wall_ms,
-        node: survey.view.me().clone(),
+        now_ms: cluster_report.wall_ms,
+        node: cluster_report.view.me().clone(),
         cluster: ring.cluster_name.clone(),
         epoch: ring.epoch,
         claimant: ring.claimant.clone(),
-        hints: survey.hints(),
+        hints: cluster_report.hints(),
         handoff_paused: ring.handoff.paused,
         ring_version: ring.version(),
         partitions,
-        shards: survey.shards(),
+        shards: cluster_report.shards(),
         joining: None,
         awaits_join: false,
-        members: members(survey),
-        transfers: transfers(survey),
+        members: members(cluster_report),
+        transfers: transfers(cluster_report),
         busiest: Vec::new(),
-        warnings: survey
+        warnings: cluster_report
             .reports
             .iter()
             .flat_map(|(node, report)| {
-                let told = report.warnings.iter();
-                told.map(move |warning| format!("{node}: {warning}"))
+                let alarm = report.warnings.iter();
+                alarm.map(move |warning| format!("{node}: {warning}"))
             })
             .collect(),
     }
@@ -154,10 +160,10 @@ fn overview(survey: &Survey) -> Overview {
 
 /// `GET /v1/status`
 pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Overview>, ApiError> {
-    let survey = Survey::take(&http).await?;
-    let overview = overview(&survey);
+    let cluster_report = ClusterReport::take(&http).await?;
+    let overview = overview(&cluster_report);
     Ok(Json(Overview {
-        busiest: http.busiest.look(&survey, http.engine.now_ms()),
+        busiest: http.busiest.sample(&cluster_report, http.engine.now_ms()),
         joining: http.engine.asked(),
         awaits_join: http.engine.awaits_join(),
         ..overview
@@ -168,33 +174,35 @@ pub(crate) async fn show(State(http): State<Arc<Http>>) -> Result<Json<Overview>
 mod tests {
     use rkv_messages::message::{CopyState, HintReport};
 
-    use super::super::survey::fixture::*;
+    use super::super::cluster_report::fixture::*;
     use super::*;
 
-    fn counts(survey: &Survey) -> (Health, [usize; 3]) {
-        let p = partitions(survey);
+    fn counts(cluster_report: &ClusterReport) -> (Health, [usize; 3]) {
+        let p = partitions(cluster_report);
         (
-            health(&p, &troubles(survey)),
+            health(&p, &alarms(cluster_report)),
             [p.ok, p.degraded, p.no_quorum],
         )
     }
 
-    /// Lost without it: a cluster that cannot answer would be called healthy, or a whole one ill.
     #[test]
-    fn health_is_that_of_the_worst_partition() {
-        assert_eq!(counts(&survey(founded(), &[])), (Health::Ok, [16, 0, 0]));
-        let three = |down: &[&str]| survey(cluster(3), down);
+    fn cluster_health_is_that_of_the_worst_partition() {
+        assert_eq!(
+            counts(&healthy_report(bootstrapped(), &[])),
+            (Health::Ok, [16, 0, 0])
+        );
+        let three = |down: &[&str]| healthy_report(cluster(3), down);
         assert_eq!(counts(&three(&[])), (Health::Ok, [16, 0, 0]));
         let one_down = (Health::Degraded, [0, 16, 0]);
         assert_eq!(counts(&three(&["node2"])), one_down);
         let two_down = (Health::NoQuorum, [0, 0, 16]);
         assert_eq!(counts(&three(&["node2", "node3"])), two_down);
 
-        let catching_up = reporting(three(&[]), "node3", |report| {
+        let catching_up = with_report(three(&[]), "node3", |report| {
             report.copies[4].state = CopyState::CatchingUp;
         });
         assert_eq!(counts(&catching_up), (Health::Degraded, [15, 1, 0]));
-        let hinted = reporting(three(&[]), "node3", |report| {
+        let hinted = with_report(three(&[]), "node3", |report| {
             report.hints.push(HintReport {
                 copy: copy(5),
                 keys: 2,
@@ -202,15 +210,13 @@ mod tests {
             });
         });
         assert_eq!(counts(&hinted), (Health::Degraded, [15, 1, 0]));
-        let silent = Survey::new(three(&[]).view, Default::default());
+        let silent = ClusterReport::new(three(&[]).view, Default::default());
         assert_eq!(counts(&silent).0, Health::NoQuorum);
     }
 
-    /// Lost without it: a cluster is well by its own account while a disk is full, and the next one that fills up stops all
-    /// writes.
     #[test]
-    fn a_node_in_trouble_counts() {
-        let ill = |cause| troubled(survey(cluster(3), &[]), "node3", cause);
+    fn alarms_degrade_cluster_health() {
+        let ill = |cause| with_alarm(healthy_report(cluster(3), &[]), "node3", cause);
         for cause in Cause::ALL {
             let (health, [ok, degraded, _]) = counts(&ill(cause));
             let expected = match cause {
@@ -221,17 +227,16 @@ mod tests {
             let refuses = cause.refuses_writes();
             assert_eq!((ok, degraded), if refuses { (0, 16) } else { (16, 0) });
         }
-        let two = troubled(ill(Cause::DiskFull), "node2", Cause::DiskFailing);
+        let two = with_alarm(ill(Cause::DiskFull), "node2", Cause::DiskFailing);
         assert_eq!(counts(&two), (Health::NoQuorum, [0, 0, 16]));
         let shown = json(&overview(&two));
         assert_eq!(shown["troubles"][0]["node"], "node2");
         assert_eq!(shown["troubles"][1]["cause"], "disk_full");
     }
 
-    /// Lost without it: scripts that read the promised fields find others.
     #[test]
-    fn the_overview_reads_as_promised() {
-        let shown = json(&overview(&survey(cluster(3), &["node2"])));
+    fn status_matches_the_documented_json() {
+        let shown = json(&overview(&healthy_report(cluster(3), &["node2"])));
         assert_eq!(shown["health"], "degraded");
         let partitions = serde_json::json!({"ok": 0, "degraded": 16, "no_quorum": 0});
         assert_eq!(shown["partitions"], partitions);

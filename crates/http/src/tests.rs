@@ -1,6 +1,7 @@
-//! Tests of the HTTP listener over a real socket.
+//! Tests the HTTP listener over a real socket.
 //!
-//! One engine over a store in memory, one listener on loopback, and a keeper that is stepped by each event it gets.
+//! Each test runs one node core with in-memory storage, a loopback listener, and a ring driver that
+//! is stepped once per event.
 
 use std::sync::Arc;
 use std::time::{Instant, SystemTime};
@@ -21,17 +22,17 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 
-use super::survey::fixture::identity;
+use super::cluster_report::fixture::identity;
 use super::*;
 use rkv_api::documents;
 
-/// A node with nobody around it.
-struct Alone {
+/// The environment of a node without peers.
+struct SingleNode {
     start: Instant,
     keeper: Mutex<std::sync::mpsc::Sender<Event>>,
 }
 
-impl World for Alone {
+impl World for SingleNode {
     fn now_ms(&self) -> u64 {
         self.start.elapsed().as_millis() as u64
     }
@@ -42,13 +43,13 @@ impl World for Alone {
     }
 
     fn send(&self, to: &NodeName, message: Message) {
-        panic!("there is nobody to send {to} {message:?}");
+        panic!("a single node must not send to {to}: {message:?}");
     }
 }
 
-impl Surroundings for Alone {
+impl Surroundings for SingleNode {
     fn tell_keeper(&self, event: Event) {
-        // Ends with the keeper's thread.
+        // Fails once the ring driver's thread has exited.
         let _ = self.keeper.lock().send(event);
     }
     fn send_cluster(&self, _: Target, _: ClusterMessage) {}
@@ -60,9 +61,9 @@ impl Surroundings for Alone {
     }
 }
 
-struct Forgets;
+struct NullRingStore;
 
-impl RingStore for Forgets {
+impl RingStore for NullRingStore {
     fn save(&mut self, _: &Stored) -> Result<(), String> {
         Ok(())
     }
@@ -70,7 +71,7 @@ impl RingStore for Forgets {
 
 fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<Engine> {
     let (keeper, events) = std::sync::mpsc::channel();
-    let world = Arc::new(Alone {
+    let world = Arc::new(SingleNode {
         start: Instant::now(),
         keeper: Mutex::new(keeper),
     });
@@ -114,7 +115,7 @@ fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<Engine> {
     let machine = Cluster::new(me, stored, Config::default(), 0);
     let outward = engine.clone();
     std::thread::spawn(move || {
-        let mut keeper = Keeper::new(machine, Box::new(Forgets));
+        let mut keeper = Keeper::new(machine, Box::new(NullRingStore));
         for event in events {
             keeper.step(world.now_ms(), event, &*outward);
         }
@@ -122,7 +123,7 @@ fn engine(dir: &std::path::Path, faults: rkv_storage::Faults) -> Arc<Engine> {
     engine
 }
 
-pub(crate) struct Served {
+pub(crate) struct TestNode {
     base: String,
     engine: Arc<Engine>,
     state: Arc<NodeState>,
@@ -131,12 +132,12 @@ pub(crate) struct Served {
     _dir: tempfile::TempDir,
 }
 
-/// A node that serves HTTP, with this token.
-pub(crate) async fn served(token: Option<&str>, with_faults: bool) -> Served {
-    served_with(token, with_faults, Patience::default()).await
+/// Starts a node that serves HTTP with the given token.
+pub(crate) async fn start_node(token: Option<&str>, with_faults: bool) -> TestNode {
+    start_node_with(token, with_faults, Patience::default()).await
 }
 
-async fn served_with(token: Option<&str>, with_faults: bool, patience: Patience) -> Served {
+async fn start_node_with(token: Option<&str>, with_faults: bool, patience: Patience) -> TestNode {
     let dir = tempfile::tempdir().unwrap();
     let disk = rkv_storage::Faults::default();
     let engine = engine(dir.path(), disk.clone());
@@ -157,7 +158,7 @@ async fn served_with(token: Option<&str>, with_faults: bool, patience: Patience)
     let (stop, stopped) = oneshot::channel();
     let until = async { drop(stopped.await) };
     let router = router(http, AllowedHosts::Only(Vec::new()));
-    Served {
+    TestNode {
         base,
         engine,
         state,
@@ -167,9 +168,9 @@ async fn served_with(token: Option<&str>, with_faults: bool, patience: Patience)
     }
 }
 
-impl Served {
-    /// Status and document of one request.
-    pub(crate) async fn ask(
+impl TestNode {
+    /// Sends a request and returns the status and body.
+    pub(crate) async fn request(
         &self,
         method: &'static str,
         path: &str,
@@ -177,7 +178,7 @@ impl Served {
         token: Option<&'static str>,
     ) -> (u16, Value) {
         let url = format!("{}{path}", self.base);
-        let asking = tokio::task::spawn_blocking(move || {
+        let task = tokio::task::spawn_blocking(move || {
             let agent: ureq::Agent = ureq::Agent::config_builder()
                 .http_status_as_error(false)
                 .build()
@@ -192,22 +193,21 @@ impl Served {
             let document = serde_json::from_str(&text).unwrap_or(Value::String(text));
             (response.status().as_u16(), document)
         });
-        asking.await.unwrap()
+        task.await.unwrap()
     }
 
     pub(crate) async fn get(&self, path: &str) -> (u16, Value) {
-        self.ask("GET", path, None, None).await
+        self.request("GET", path, None, None).await
     }
 
     async fn post(&self, path: &str, body: Value) -> (u16, Value) {
-        self.ask("POST", path, Some(body), None).await
+        self.request("POST", path, Some(body), None).await
     }
 }
 
-/// Lost without it: each document is right by itself and no path leads to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_node_answers_every_path() {
-    let node = served(None, false).await;
+async fn single_node_serves_health_data_and_cluster_routes() {
+    let node = start_node(None, false).await;
     assert_eq!(node.get("/health/live").await.0, 200);
     let ready = node.get("/health/ready").await;
     assert_eq!((ready.0, &ready.1["reason"]), (503, &json!("starting")));
@@ -251,19 +251,19 @@ async fn one_node_answers_every_path() {
     assert_eq!(node.get("/v1/cluster/status").await.1["settled"], true);
     assert_eq!(node.get("/v1/status").await.1["health"], "ok");
 
-    let Served { stop, serving, .. } = node;
+    let TestNode { stop, serving, .. } = node;
     stop.send(()).unwrap();
     serving.await.unwrap();
 }
 
-/// The requests that `HTTP.md` lists: the first cell of each row.
+/// Returns the requests that `HTTP.md` lists in the first cell of its table rows.
 fn documented() -> Vec<(&'static str, String)> {
     let (mut method, mut prefix) = ("GET", "");
     let mut requests = Vec::new();
     for line in include_str!("../HTTP.md").lines() {
         match line {
-            "## Looking" => (method, prefix) = ("GET", "/v1/"),
-            "## Acting" => (method, prefix) = ("POST", "/v1/"),
+            "## Queries" => (method, prefix) = ("GET", "/v1/"),
+            "## Actions" => (method, prefix) = ("POST", "/v1/"),
             "## Errors" => break,
             _ => {}
         }
@@ -285,23 +285,21 @@ fn documented() -> Vec<(&'static str, String)> {
     requests
 }
 
-/// Lost without it: a script's author follows the page to a path that is not there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_path_of_the_page_is_served() {
-    let node = served(None, true).await;
+async fn every_documented_route_exists() {
+    let node = start_node(None, true).await;
     let requests = documented();
     assert!(requests.len() > 25, "{requests:?}");
     for (method, path) in requests {
         let body = (method == "POST").then(|| json!({}));
-        let (status, answer) = node.ask(method, &path, body, None).await;
+        let (status, answer) = node.request(method, &path, body, None).await;
         assert!(!matches!(status, 404 | 405), "{method} {path}: {answer}");
     }
 }
 
-/// Lost without it: the command line would not understand a document that is right for scripts.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_command_line_reads_every_document() {
-    let node = served(None, false).await;
+async fn responses_deserialize_as_the_cli_types() {
+    let node = start_node(None, false).await;
     reads::<documents::Status>(node.get("/v1/status").await);
     reads::<documents::Members>(node.get("/v1/cluster/members").await);
     reads::<documents::ClusterStatus>(node.get("/v1/cluster/status").await);
@@ -328,7 +326,7 @@ async fn the_command_line_reads_every_document() {
     reads::<documents::PutAnswer>(node.post("/v1/kv/put", operation.clone()).await);
     reads::<documents::GetAnswer>(node.post("/v1/kv/get", operation.clone()).await);
     reads::<documents::PutAnswer>(node.post("/v1/kv/delete", operation).await);
-    // Nothing changes by this, so it waits for no epoch, which nobody here would choose.
+    // A no-op change needs no new epoch, which this test node could not decide.
     let nothing = json!(documents::KeyspaceRequest {
         name: "default".to_owned(),
         properties: std::collections::BTreeMap::new(),
@@ -345,10 +343,9 @@ fn reads<T: serde::de::DeserializeOwned>((status, document): (u16, Value)) {
     }
 }
 
-/// Lost without it: somebody's mistake would be answered with something that no script reads.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_mistake_gets_the_error_document() {
-    let node = served(None, false).await;
+async fn invalid_requests_get_the_json_error_response() {
+    let node = start_node(None, false).await;
     let key = "k".repeat(70_000);
     let padding = "v".repeat(17 << 20);
     for (path, body, status, kind, reason) in [
@@ -447,41 +444,44 @@ async fn every_mistake_gets_the_error_document() {
     assert_eq!(status, 400);
 }
 
-/// Lost without it: the token would guard some paths and not others, and faults would be told to a switch of nobody.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_token_guards_all_but_health() {
-    let node = served(Some("secret"), true).await;
+async fn token_guards_v1_routes_including_fault_injection() {
+    let node = start_node(Some("secret"), true).await;
     assert_eq!(node.get("/health/live").await.0, 200);
     assert_eq!(node.get("/health/cluster").await.0, 200);
     for path in ["/v1/status", "/v1/faults", "/v1/nothing"] {
         assert_eq!(node.get(path).await.0, 401, "{path}");
     }
     let token = Some("secret");
-    assert_eq!(node.ask("GET", "/v1/status", None, token).await.0, 200);
+    assert_eq!(node.request("GET", "/v1/status", None, token).await.0, 200);
 
     let put = || Some(json!({"key": "a", "value": "1", "timeout_ms": 200}));
     let full = Some(json!({"disk": "full"}));
-    assert_eq!(node.ask("POST", "/v1/faults", full, token).await.0, 200);
-    let (_, faults) = node.ask("GET", "/v1/faults", None, token).await;
+    assert_eq!(node.request("POST", "/v1/faults", full, token).await.0, 200);
+    let (_, faults) = node.request("GET", "/v1/faults", None, token).await;
     assert_eq!(faults["disk"], "full");
-    let (status, refused) = node.ask("POST", "/v1/kv/put", put(), token).await;
+    let (status, refused) = node.request("POST", "/v1/kv/put", put(), token).await;
     assert_eq!(status, 503, "{refused}");
-    assert_eq!(node.ask("DELETE", "/v1/faults", None, token).await.0, 200);
-    assert_eq!(node.ask("POST", "/v1/kv/put", put(), token).await.0, 200);
+    assert_eq!(
+        node.request("DELETE", "/v1/faults", None, token).await.0,
+        200
+    );
+    assert_eq!(
+        node.request("POST", "/v1/kv/put", put(), token).await.0,
+        200
+    );
 }
 
-/// What `/metrics` tells, as Prometheus would read it.
-async fn watched(node: &Served) -> super::metrics::strict::Samples {
+/// Scrapes and parses `/metrics`.
+async fn watched(node: &TestNode) -> super::metrics::strict::Samples {
     let (status, text) = node.get("/metrics").await;
     assert_eq!(status, 200);
     super::metrics::strict::read(text.as_str().unwrap()).unwrap_or_else(|fault| panic!("{fault}"))
 }
 
-/// Lost without it: a scraper could not read what a node tells, figures would stand still, or a series a key would fill
-/// the memory of whoever keeps them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn figures_move_and_their_labels_are_bounded() {
-    let node = served(None, false).await;
+async fn metrics_track_requests_with_bounded_label_sets() {
+    let node = start_node(None, false).await;
     let before = watched(&node).await;
     let put = node.post("/v1/kv/put", json!({"key": "a", "value": "1"}));
     assert_eq!(put.await.0, 200);
@@ -508,7 +508,7 @@ async fn figures_move_and_their_labels_are_bounded() {
     assert_eq!(after["rkv_ring_ownership_ratio{node=\"node1\"}"], 1.0);
     assert_eq!(moved("rkv_copies_entries"), 1.0);
     for known in ["resident_memory_bytes", "open_fds", "cpu_seconds_total"] {
-        // The names that dashboards know, and ours.
+        // The standard name and the `rkv_` name must agree.
         let [theirs, ours] = ["process_", "rkv_process_"].map(|start| format!("{start}{known}"));
         assert_eq!(after[&theirs], after[&ours], "{known}");
     }
@@ -530,49 +530,47 @@ async fn figures_move_and_their_labels_are_bounded() {
     assert_eq!(
         series(&before),
         series(&later),
-        "a thousand keys made series"
+        "new keys must not create new series"
     );
     assert!(later["rkv_request_duration_seconds_count{op=\"get\",result=\"ok\"}"] >= 500.0);
 }
 
-/// Lost without it: whoever reaches the port could read what the cluster does; or a load balancer, which has no token,
-/// would take every node for dead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn figures_need_the_token_and_health_does_not() {
-    let node = served(Some("secret"), false).await;
+async fn metrics_need_the_token_and_health_checks_do_not() {
+    let node = start_node(Some("secret"), false).await;
     node.state.set_ready();
     assert_eq!(node.get("/metrics").await.0, 401);
-    let with_token = node.ask("GET", "/metrics", None, Some("secret")).await;
+    let with_token = node.request("GET", "/metrics", None, Some("secret")).await;
     assert_eq!(with_token.0, 200);
     for path in ["live", "ready", "cluster"] {
         assert_eq!(node.get(&format!("/health/{path}")).await.0, 200, "{path}");
     }
 }
 
-/// Speaks as no client library does; returns what came until the connection ended, which it must.
-async fn rude(
-    node: &Served,
-    said: &[u8],
+/// Sends raw bytes, runs `then`, and returns everything received. Panics unless the server closes
+/// the connection.
+async fn send_raw(
+    node: &TestNode,
+    bytes: &[u8],
     then: impl AsyncFnOnce(&mut tokio::net::TcpStream),
 ) -> String {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     let address = node.base.strip_prefix("http://").unwrap();
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
-    stream.write_all(said).await.unwrap();
+    stream.write_all(bytes).await.unwrap();
     then(&mut stream).await;
     let mut text = Vec::new();
     let ended = tokio::time::timeout(
         std::time::Duration::from_secs(30),
         stream.read_to_end(&mut text),
     );
-    // A reset is an end as well.
-    let _ = ended.await.expect("the connection is ended");
+    // A reset also counts as closed.
+    let _ = ended.await.expect("the server closes the connection");
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// Lost without it: a few hundred clients that say nothing, or never the whole, keep everybody else out for ever.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slow_clients_lose_their_places() {
+async fn slow_and_idle_clients_are_disconnected() {
     use tokio::io::AsyncWriteExt;
     let short = std::time::Duration::from_millis(300);
     let patience = Patience {
@@ -580,14 +578,14 @@ async fn slow_clients_lose_their_places() {
         body: short,
         answer: short,
     };
-    let node = served_with(None, false, patience).await;
+    let node = start_node_with(None, false, patience).await;
     let nothing = async |_: &mut tokio::net::TcpStream| {};
-    assert_eq!(rude(&node, b"", nothing).await, "");
-    rude(
+    assert_eq!(send_raw(&node, b"", nothing).await, "");
+    send_raw(
         &node,
         b"GET /health/live HTTP/1.1\r\nHost: localhost\r\nX-Endless: a",
         async |stream| {
-            // byte by byte, until it is not heard any more
+            // Trickle bytes until the server disconnects.
             while stream.write_all(b"a").await.is_ok() {
                 tokio::time::sleep(short / 20).await;
             }
@@ -595,17 +593,17 @@ async fn slow_clients_lose_their_places() {
     )
     .await;
     let endless = vec![b'a'; 1 << 20];
-    let refused = rude(&node, b"GET / HTTP/1.1\r\nX: ", async |stream| {
+    let refused = send_raw(&node, b"GET / HTTP/1.1\r\nX: ", async |stream| {
         let _ = stream.write_all(&endless).await;
     });
     assert!(!refused.await.contains("200 OK"));
     let announced = b"POST /v1/kv/get HTTP/1.1\r\nHost: localhost\r\nContent-Length: 99\r\n\r\n{";
-    let told = rude(&node, announced, nothing).await;
+    let response = send_raw(&node, announced, nothing).await;
     assert!(
-        told.starts_with("HTTP/1.1 400") && told.contains("slow_body"),
-        "{told}"
+        response.starts_with("HTTP/1.1 400") && response.contains("slow_body"),
+        "{response}"
     );
-    let idle = rude(
+    let idle = send_raw(
         &node,
         b"GET /health/live HTTP/1.1\r\nHost: localhost\r\n\r\n",
         nothing,
@@ -614,24 +612,23 @@ async fn slow_clients_lose_their_places() {
     assert_eq!(node.get("/health/live").await.0, 200);
 }
 
-/// Lost without it: clients that ask and never read keep their places, and what they asked for in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn clients_that_never_read_lose_their_places() {
+async fn clients_that_never_read_are_disconnected() {
     use tokio::io::AsyncWriteExt;
     let patience = Patience {
         answer: std::time::Duration::from_millis(300),
         ..Patience::default()
     };
-    let node = served_with(None, false, patience).await;
+    let node = start_node_with(None, false, patience).await;
     let address = node.base.strip_prefix("http://").unwrap();
     let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
-    let asking = tokio::time::timeout(std::time::Duration::from_secs(60), async {
-        // until nothing is taken any more because nothing is answered any more, and then until the end
+    let task = tokio::time::timeout(std::time::Duration::from_secs(60), async {
+        // Write until the buffers are full and the server disconnects.
         while stream
             .write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n")
             .await
             .is_ok()
         {}
     });
-    asking.await.expect("the connection is ended");
+    task.await.expect("the server closes the connection");
 }

@@ -1,4 +1,13 @@
-//! Collects the reports of all members.
+//! Collects the reports of all members into one view of the cluster.
+//!
+//! ```text
+//! request -> ClusterReport::take -> every reachable member (in parallel, 1 s timeout)
+//!                  |
+//!                  +-> pure functions -> status, members, plan, readiness, ...
+//! ```
+//!
+//! A member that does not reply in time is absent from the result. Each document decides how to
+//! treat that: `can_stop` assumes the worst, and `readiness` assumes that the member is only busy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,50 +20,55 @@ use rkv_ring::{NodeName, Partition, Ring};
 use rkv_vnode::View;
 
 use super::Http;
-use super::awaited::answer_to;
+use super::awaited::await_callback;
 use super::error::ApiError;
 
-/// How long members have to report.
-const REPORT_WITHIN_MS: u64 = 1_000;
-/// Gossip speaks of a newcomer within this.
-const NEW_MS: u64 = 5_000;
-/// How often it is looked whether copies are numbered by the latest ring.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// Default timeout for member reports.
+const REPORT_TIMEOUT_MS: u64 = 1_000;
+/// Time within which gossip reports on a new member.
+const NEW_MEMBER_GRACE_MS: u64 = 5_000;
+/// Interval between checks whether the local replicas have been renumbered after a resize.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The ring that this node routes by, who is up, and what those who are say of themselves.
-pub(crate) struct Survey {
+/// This node's ring and liveness view, with the reports of the reachable members.
+pub(crate) struct ClusterReport {
     pub(crate) view: Arc<View>,
     pub(crate) reports: BTreeMap<NodeName, Report>,
-    /// Copies of keys that answer for their places and count, by node; what they hold.
+    /// The sizes of the key-value replicas that serve requests and count towards quorums, by node.
     serving: BTreeMap<NodeName, BTreeMap<Partition, Totals>>,
-    /// Unix time by the clocks of most members, as far as this node knows.
+    /// The cluster's Unix time in milliseconds: the local clock, corrected by its offset from the
+    /// peers.
     pub(crate) wall_ms: u64,
 }
 
-impl Survey {
-    /// Asks all members that can be reached.
-    pub(crate) async fn take(http: &Http) -> Result<Survey, ApiError> {
-        Survey::take_within(http, REPORT_WITHIN_MS).await
+impl ClusterReport {
+    /// Collects reports from all reachable members.
+    pub(crate) async fn take(http: &Http) -> Result<ClusterReport, ApiError> {
+        ClusterReport::take_within(http, REPORT_TIMEOUT_MS).await
     }
 
-    /// The same for who waits for no member any longer than this.
-    pub(crate) async fn take_within(http: &Http, within_ms: u64) -> Result<Survey, ApiError> {
+    /// Like [`take`](Self::take), with a custom timeout.
+    pub(crate) async fn take_within(
+        http: &Http,
+        within_ms: u64,
+    ) -> Result<ClusterReport, ApiError> {
         let stopping = |_| ApiError::internal("stopping", "the node is stopping");
-        let _permit = http.surveys.acquire().await.map_err(stopping)?;
+        let _permit = http.report_permits.acquire().await.map_err(stopping)?;
         let engine = &http.engine;
-        // For a moment it goes by no ring that the others go by.
+        // While it renumbers replicas after a resize, this node's ring briefly differs from the
+        // others'.
         let until_ms = engine.now_ms() + within_ms;
         while engine.host().renumbers() && engine.now_ms() < until_ms {
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let reports = answer_to(|done| engine.reports(within_ms, done)).await?;
-        let mut survey = Survey::new(engine.view(), reports);
-        let ahead_ms = survey.clock_ahead_ms(engine.me());
-        survey.wall_ms = engine.wall_ms().saturating_add_signed(-ahead_ms);
-        Ok(survey)
+        let reports = await_callback(|done| engine.reports(within_ms, done)).await?;
+        let mut cluster_report = ClusterReport::new(engine.view(), reports);
+        let ahead_ms = cluster_report.clock_ahead_ms(engine.me());
+        cluster_report.wall_ms = engine.wall_ms().saturating_add_signed(-ahead_ms);
+        Ok(cluster_report)
     }
 
-    pub(crate) fn new(view: Arc<View>, reports: BTreeMap<NodeName, Report>) -> Survey {
+    pub(crate) fn new(view: Arc<View>, reports: BTreeMap<NodeName, Report>) -> ClusterReport {
         let serves = |state| {
             use CopyState::*;
             matches!(state, Serving | Sending | Forwarding)
@@ -70,7 +84,7 @@ impl Survey {
             .iter()
             .map(|(node, report)| (node.clone(), copies(report)))
             .collect();
-        Survey {
+        ClusterReport {
             view,
             reports,
             serving,
@@ -82,44 +96,46 @@ impl Survey {
         self.view.ring()
     }
 
-    /// Whether `node` does not answer. Of a newcomer nothing is known for a moment.
-    pub(crate) fn is_gone(&self, node: &NodeName) -> bool {
+    /// Returns whether `node` is unreachable. A new member with unknown liveness gets a grace
+    /// period.
+    pub(crate) fn is_unreachable(&self, node: &NodeName) -> bool {
         let missing_ms = self.vitals(self.view.me());
         let missing_ms = missing_ms.and_then(|vitals| vitals.missing_ms.get(node));
-        let is_new = missing_ms.is_none_or(|ms| *ms < NEW_MS);
+        let is_new = missing_ms.is_none_or(|ms| *ms < NEW_MEMBER_GRACE_MS);
         match self.view.known(node) {
             None => !is_new,
             Some(is_up) => !is_up,
         }
     }
 
-    /// Whether `node` is up and its copy of `partition` answers for its places and counts.
+    /// Returns whether `node` is up and its replica of `partition` counts towards quorums.
     pub(crate) fn is_serving(&self, node: &NodeName, partition: Partition) -> bool {
         self.view.is_up(node) && self.serving_totals(node, partition).is_some()
     }
 
-    /// The same, and it takes what is written to it.
+    /// Like [`is_serving`](Self::is_serving), but the node must also accept writes.
     pub(crate) fn is_storing(&self, node: &NodeName, partition: Partition) -> bool {
-        let refuses = self.troubles_of(node).any(|t| t.cause.refuses_writes());
+        let refuses = self.alarms_of(node).any(|t| t.cause.refuses_writes());
         !refuses && self.is_serving(node, partition)
     }
 
-    /// What `node` says is wrong with it.
-    pub(crate) fn troubles_of(&self, node: &NodeName) -> impl Iterator<Item = &Trouble> {
+    /// Returns the alarms that `node` reported.
+    pub(crate) fn alarms_of(&self, node: &NodeName) -> impl Iterator<Item = &Trouble> {
         self.reports.get(node).into_iter().flat_map(|r| &r.troubles)
     }
 
-    /// How `node` is, if it has said so.
+    /// Returns the health data that `node` reported, if any.
     pub(crate) fn vitals(&self, node: &NodeName) -> Option<&Vitals> {
         self.reports.get(node)?.vitals.as_ref()
     }
 
-    /// How far the clock of `node` is ahead of its peers', by its own account.
+    /// Returns how far the clock of `node` is ahead of its peers', as `node` reported it.
     pub(crate) fn clock_ahead_ms(&self, node: &NodeName) -> i64 {
         self.vitals(node).map_or(0, |vitals| vitals.clock_ahead_ms)
     }
 
-    /// Whether `from` gets through to `to`, as far as it has said so, and this node to both.
+    /// Returns whether `from` reaches `to`, according to the report of `from`. Without a report,
+    /// uses this node's liveness view of `to`.
     pub(crate) fn reaches(&self, from: &NodeName, to: &NodeName) -> bool {
         let misses = |vitals: &Vitals| vitals.missing_ms.contains_key(to);
         let is_up = self.view.is_up(to);
@@ -130,12 +146,13 @@ impl Survey {
         }
     }
 
-    /// What `node` holds of `partition`, as far as it has reported.
+    /// Returns the size of the replica of `partition` on `node`, if it was reported as serving.
     pub(crate) fn serving_totals(&self, node: &NodeName, partition: Partition) -> Option<Totals> {
         self.serving.get(node)?.get(&partition).copied()
     }
 
-    /// What the fullest owner of `partition` but `node` holds, as far as they have reported.
+    /// Returns the size of the largest reported replica of `partition` on an owner other than
+    /// `node`.
     pub(crate) fn others_totals(&self, node: &NodeName, partition: Partition) -> Option<Totals> {
         let owners = self.ring().row(partition).iter();
         let others = owners.filter(|owner| *owner != node);
@@ -143,14 +160,15 @@ impl Survey {
         held.max_by_key(|totals| totals.entries)
     }
 
-    /// Partitions of whose keys somebody holds hints.
+    /// Returns the partitions for which any node holds hints.
     pub(crate) fn hinted(&self) -> BTreeSet<Partition> {
         let hints = self.reports.values().flat_map(|report| &report.hints);
         let held = hints.filter(|hint| hint.keys > 0);
         held.map(|hint| hint.copy.partition).collect()
     }
 
-    /// Traces of what was deleted, once for each copy; and what those that are old enough to go wait for.
+    /// Returns the number of tombstones over all replicas, and what blocks the reaping of those
+    /// that are due.
     pub(crate) fn traces(&self) -> (u64, BTreeSet<String>) {
         let traces = self.reports.values().map(|report| report.traces).sum();
         let waits = self.reports.values();
@@ -158,19 +176,19 @@ impl Survey {
         (traces, waits.collect())
     }
 
-    /// Keys for which somebody holds a hint, once for each holder.
+    /// Returns the number of hinted keys, summed over all nodes.
     pub(crate) fn hints(&self) -> u64 {
         let hints = self.reports.values().flat_map(|report| &report.hints);
         hints.map(|hint| hint.keys).sum()
     }
 
-    /// Whether these hints are on their way to somebody who can be reached: others only wait.
+    /// Returns whether these hints have a reachable recipient.
     pub(crate) fn can_drain(&self, hint: &HintReport) -> bool {
         let absent = &hint.waiting_for;
         hint.keys > 0 && (absent.is_empty() || absent.iter().any(|node| self.view.is_up(node)))
     }
 
-    /// Whether every reachable member has reported this node's ring.
+    /// Returns whether every reachable member has reported this node's ring.
     pub(crate) fn agrees(&self) -> bool {
         let (id, digest) = (self.view.id(), self.ring().digest().to_string());
         let mut reachable = self.view.peers_up().chain([self.view.me()]);
@@ -181,7 +199,7 @@ impl Survey {
     }
 }
 
-/// Clusters to make documents of.
+/// Rings and reports for tests.
 #[cfg(test)]
 pub(crate) mod fixture {
     use rkv_messages::message::{CopyId, CopyReport, TransferKind, TransferReport};
@@ -207,14 +225,14 @@ pub(crate) mod fixture {
         }
     }
 
-    /// The ring of node1 alone, 16 partitions and 3 replicas.
-    pub(in super::super) fn founded() -> Ring {
+    /// Returns the ring of node1 alone, with 16 partitions and 3 replicas.
+    pub(in super::super) fn bootstrapped() -> Ring {
         let q = PartitionCount::new(16).unwrap();
         let stored = Stored::found(&identity(1), ClusterId(7), "rkv", q, 3);
         (*stored.ring).clone()
     }
 
-    /// `ring` with the joins of these nodes staged.
+    /// Returns `ring` with the joins of these nodes staged.
     pub(in super::super) fn joining(mut ring: Ring, nodes: &[u32]) -> Ring {
         for &i in nodes {
             let me = identity(i);
@@ -230,15 +248,15 @@ pub(crate) mod fixture {
         ring
     }
 
-    /// node1 to node3, where the moves of the commit have begun.
+    /// Returns the ring of node1 to node3 just after the commit, with handoffs pending.
     pub(in super::super) fn committed() -> Ring {
-        commit(&joining(founded(), &[2, 3]), None, 0).unwrap()
+        commit(&joining(bootstrapped(), &[2, 3]), None, 0).unwrap()
     }
 
-    /// node1 to node3 (more: to node`count`), settled.
+    /// Returns a settled ring of `count` nodes.
     pub(in super::super) fn cluster(count: u32) -> Ring {
         let others: Vec<u32> = (2..=count).collect();
-        let mut ring = commit(&joining(founded(), &others), None, 0).unwrap();
+        let mut ring = commit(&joining(bootstrapped(), &others), None, 0).unwrap();
         while let Some(&partition) = ring.moves.keys().next() {
             moves::complete(&mut ring, partition);
         }
@@ -275,9 +293,9 @@ pub(crate) mod fixture {
         }
     }
 
-    /// As node1 sees it: all members are up but `down`, and each that is has reported that it serves what it owns, 10
-    /// keys and 1000 bytes a copy.
-    pub(in super::super) fn survey(ring: Ring, down: &[&str]) -> Survey {
+    /// Returns node1's report. All members except `down` are up and serve their replicas, each with
+    /// 10 keys and 1000 bytes.
+    pub(in super::super) fn healthy_report(ring: Ring, down: &[&str]) -> ClusterReport {
         let ring = Arc::new(ring);
         let mut view = View::new("node1".into(), ring.clone());
         let mut reports = BTreeMap::new();
@@ -312,45 +330,53 @@ pub(crate) mod fixture {
             };
             reports.insert(name.clone(), report);
         }
-        Survey::new(Arc::new(view), reports)
+        ClusterReport::new(Arc::new(view), reports)
     }
 
-    /// The same survey, one report edited.
-    pub(in super::super) fn reporting(
-        survey: Survey,
+    /// Edits the report of `node`.
+    pub(in super::super) fn with_report(
+        cluster_report: ClusterReport,
         node: &str,
         edit: impl FnOnce(&mut Report),
-    ) -> Survey {
-        let mut reports = survey.reports;
+    ) -> ClusterReport {
+        let mut reports = cluster_report.reports;
         edit(reports.get_mut(&NodeName::from(node)).unwrap());
-        Survey::new(survey.view, reports)
+        ClusterReport::new(cluster_report.view, reports)
     }
 
-    /// The same survey, where `node` has this trouble, since ten seconds after 1970 began.
-    pub(in super::super) fn troubled(survey: Survey, node: &str, cause: Cause) -> Survey {
-        reporting(survey, node, |report| {
+    /// Adds an alarm to `node`, raised at Unix time 10 s.
+    pub(in super::super) fn with_alarm(
+        cluster_report: ClusterReport,
+        node: &str,
+        cause: Cause,
+    ) -> ClusterReport {
+        with_report(cluster_report, node, |report| {
             report.troubles.push(Trouble {
                 cause,
                 what: format!("it has {}", cause.as_str()),
-                remedy: "mend it".to_owned(),
+                remedy: "fix it".to_owned(),
                 since_ms: 10_000,
             });
         })
     }
 
-    /// The same survey, where `from` and `to` get no connection to each other.
-    pub(in super::super) fn cut(survey: Survey, from: &str, to: &str) -> Survey {
-        let mut survey = survey;
+    /// Breaks the link between `from` and `to` in both directions.
+    pub(in super::super) fn cut(
+        cluster_report: ClusterReport,
+        from: &str,
+        to: &str,
+    ) -> ClusterReport {
+        let mut cluster_report = cluster_report;
         for (node, other) in [(from, to), (to, from)] {
-            survey = reporting(survey, node, |report| {
+            cluster_report = with_report(cluster_report, node, |report| {
                 let vitals = report.vitals.get_or_insert_default();
                 vitals.missing_ms.insert(other.into(), 5_000);
             });
         }
-        survey
+        cluster_report
     }
 
-    /// A document as its readers get it.
+    /// Serializes a document as clients receive it.
     pub(in super::super) fn json(document: &impl serde::Serialize) -> serde_json::Value {
         serde_json::to_value(document).unwrap()
     }

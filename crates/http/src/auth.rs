@@ -1,7 +1,7 @@
 //! Authenticates HTTP requests.
 //!
-//! A caller needs `http.token`, if one is set. A browser on another site's page is refused, with a token or without: a
-//! listener on loopback can be reached from every page that its user opens.
+//! Requests must carry `http.token`, if one is set. Cross-origin browser requests are rejected with
+//! or without a token, because any page that the user opens can reach a loopback listener.
 
 use std::sync::Arc;
 
@@ -14,17 +14,17 @@ use subtle::ConstantTimeEq;
 use super::Http;
 use super::error::ApiError;
 
-/// Lets a request through, or answers it.
+/// Middleware that rejects cross-origin and unauthenticated requests.
 pub(crate) async fn check(
     State(http): State<Arc<Http>>,
     request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
-    may_pass(http.token.as_deref(), request.headers())?;
+    authorize(http.token.as_deref(), request.headers())?;
     Ok(next.run(request).await)
 }
 
-fn may_pass(token: Option<&str>, headers: &HeaderMap) -> Result<(), ApiError> {
+fn authorize(token: Option<&str>, headers: &HeaderMap) -> Result<(), ApiError> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
     if headers.contains_key(header::ORIGIN) {
         let origin = text(header::ORIGIN).and_then(|origin| origin.split_once("://"));
@@ -57,12 +57,11 @@ mod tests {
             let name: header::HeaderName = name.parse().unwrap();
             map.insert(name, value.parse().unwrap());
         }
-        may_pass(token, &map).is_ok()
+        authorize(token, &map).is_ok()
     }
 
-    /// Lost without it: anyone who reaches the port could change the cluster.
     #[test]
-    fn only_the_token_opens() {
+    fn only_the_exact_bearer_token_is_accepted() {
         let secret = Some("secret");
         assert!(passes(None, &[]));
         assert!(passes(secret, &[("authorization", "Bearer secret")]));
@@ -78,19 +77,18 @@ mod tests {
             assert!(!passes(secret, &[("authorization", other)]), "{other}");
         }
         assert!(!passes(secret, &[]));
-        let refused = |headers: &HeaderMap| format!("{:?}", may_pass(secret, headers));
+        let refused = |headers: &HeaderMap| format!("{:?}", authorize(secret, headers));
         let mut wrong = HeaderMap::new();
         wrong.insert(header::AUTHORIZATION, "Bearer other".parse().unwrap());
         assert_ne!(
             refused(&wrong),
             refused(&HeaderMap::new()),
-            "who gave one is told that it is wrong"
+            "a wrong token and a missing token must get different errors"
         );
     }
 
-    /// Lost without it: a page in the operator's browser could write to a node on loopback that has no token.
     #[test]
-    fn foreign_pages_stay_out() {
+    fn cross_origin_requests_are_rejected() {
         let host = ("host", "127.0.0.1:8098");
         assert!(passes(None, &[host]));
         assert!(passes(None, &[host, ("origin", "http://127.0.0.1:8098")]));

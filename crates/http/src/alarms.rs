@@ -1,0 +1,204 @@
+//! Lists the cluster's alarms: those that members report, and one for each unreachable member.
+
+use std::fmt;
+
+use rkv_messages::trouble::{Cause, Trouble};
+use rkv_ring::{NodeName, Status};
+use serde::Serialize;
+
+use super::cluster_report::ClusterReport;
+
+/// One alarm.
+#[derive(Debug, Clone, PartialEq, Serialize)]
+pub(crate) struct Alarm {
+    /// The affected node.
+    pub(crate) node: NodeName,
+    /// `unreachable`, or the name of a [`Cause`].
+    cause: &'static str,
+    what: String,
+    remedy: String,
+    /// Unix time in milliseconds at which the alarm began; null if unknown.
+    since_ms: Option<u64>,
+}
+
+impl Alarm {
+    pub(crate) fn is(&self, cause: Cause) -> bool {
+        self.cause == cause.as_str()
+    }
+}
+
+impl fmt::Display for Alarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.node, self.what)
+    }
+}
+
+/// Returns all alarms, ordered by severity and then oldest first.
+pub(crate) fn alarms(cluster_report: &ClusterReport) -> Vec<Alarm> {
+    let members = cluster_report.ring().members.iter();
+    let members = members.filter(|(_, member)| member.status != Status::Joining);
+    let mut all: Vec<(usize, Alarm)> = Vec::new();
+    for (node, _) in members {
+        match cluster_report.reports.contains_key(node) {
+            true => {
+                let alarm = cluster_report.alarms_of(node);
+                all.extend(alarm.map(|trouble| {
+                    (
+                        severity_rank(trouble.cause),
+                        reported(cluster_report, node, trouble),
+                    )
+                }));
+            }
+            false => {
+                all.extend(unreachable(cluster_report, node).map(|alarm| (UNREACHABLE_RANK, alarm)))
+            }
+        }
+    }
+    if !all.iter().any(|(_, alarm)| alarm.is(Cause::NoLeader)) {
+        all.extend(
+            halted_shard(cluster_report).map(|alarm| (severity_rank(Cause::NoLeader), alarm)),
+        );
+    }
+    all.sort_by(|(a, x), (b, y)| {
+        let since = |alarm: &Alarm| alarm.since_ms.unwrap_or(u64::MAX);
+        (a, since(x), &x.node).cmp(&(b, since(y), &y.node))
+    });
+    all.into_iter().map(|(_, alarm)| alarm).collect()
+}
+
+/// The severity rank of an unreachable member. A leaderless keyspace and a lost majority rank
+/// higher, because they describe its consequences.
+const UNREACHABLE_RANK: usize = 3;
+
+fn severity_rank(cause: Cause) -> usize {
+    let index = Cause::ALL.iter().position(|known| *known == cause);
+    2 * index.unwrap_or(Cause::ALL.len())
+}
+
+fn reported(cluster_report: &ClusterReport, node: &NodeName, trouble: &Trouble) -> Alarm {
+    // Convert to cluster time, because the node's own clock may be the problem.
+    let own_ms = cluster_report
+        .vitals(node)
+        .map_or(cluster_report.wall_ms, |it| it.wall_ms);
+    let age_ms = own_ms.saturating_sub(trouble.since_ms);
+    Alarm {
+        node: node.clone(),
+        cause: trouble.cause.as_str(),
+        what: trouble.what.clone(),
+        remedy: trouble.remedy.clone(),
+        since_ms: Some(cluster_report.wall_ms.saturating_sub(age_ms)),
+    }
+}
+
+/// Returns the alarm for a shard whose replicas have stopped. They cannot raise it themselves,
+/// because a stopped replica does not know whether the others have a leader.
+fn halted_shard(cluster_report: &ClusterReport) -> Option<Alarm> {
+    let shard = cluster_report.strong().find(|shard| shard.is_halted())?;
+    Some(Alarm {
+        node: (*shard.stopped.first()?).clone(),
+        cause: Cause::NoLeader.as_str(),
+        what: format!("keyspace {} has no leader", shard.what),
+        remedy: "recover its stopped replicas; see their alarms for instructions".to_owned(),
+        since_ms: None,
+    })
+}
+
+/// Returns the alarm for a member that did not report. `None` if other members reach it and this
+/// node already reports a broken link.
+fn unreachable(cluster_report: &ClusterReport, node: &NodeName) -> Option<Alarm> {
+    let me = cluster_report.view.me();
+    let others = cluster_report.reports.keys().filter(|other| *other != me);
+    let reaches_node = |other: &&NodeName| {
+        // Older versions do not report which peers they cannot reach, so ignore them.
+        cluster_report.vitals(other).is_some() && cluster_report.reaches(other, node)
+    };
+    let reached_by: Vec<&str> = others.filter(reaches_node).map(NodeName::as_str).collect();
+    let knows_cut = cluster_report
+        .alarms_of(me)
+        .any(|t| t.cause == Cause::CutLinks);
+    if knows_cut && !reached_by.is_empty() {
+        return None;
+    }
+    let is_marked = cluster_report
+        .ring()
+        .members
+        .get(node)
+        .map(|member| member.status);
+    let (what, remedy) = match reached_by.as_slice() {
+        [] if is_marked == Some(Status::Down) => (
+            "unreachable, and marked as down".to_owned(),
+            format!("start it, or remove it: rkv cluster remove {node}"),
+        ),
+        [] => (
+            "unreachable".to_owned(),
+            format!("start it or fix its network; if lost forever: rkv cluster remove {node}"),
+        ),
+        names => (
+            format!(
+                "unreachable from {me}, but reachable from {}",
+                names.join(", ")
+            ),
+            format!("check the network between {me} and {node}"),
+        ),
+    };
+    Some(Alarm {
+        node: node.clone(),
+        cause: "unreachable",
+        what,
+        remedy,
+        since_ms: unreachable_since(cluster_report, node),
+    })
+}
+
+/// Returns the Unix time in milliseconds since which this node cannot reach `node`.
+pub(crate) fn unreachable_since(cluster_report: &ClusterReport, node: &NodeName) -> Option<u64> {
+    let missing = &cluster_report.vitals(cluster_report.view.me())?.missing_ms;
+    Some(cluster_report.wall_ms.saturating_sub(*missing.get(node)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::cluster_report::fixture::*;
+    use super::*;
+
+    #[test]
+    fn alarms_are_ordered_by_severity() {
+        let cluster_report =
+            with_report(healthy_report(cluster(4), &["node4"]), "node1", |report| {
+                let vitals = report.vitals.get_or_insert_default();
+                vitals.missing_ms.insert("node4".into(), 20_000);
+            });
+        let cluster_report = with_alarm(cluster_report, "node2", Cause::DiskSlow);
+        let mut cluster_report = with_alarm(cluster_report, "node3", Cause::DiskFull);
+        cluster_report.wall_ms = 60_000;
+        let shown = json(&alarms(&cluster_report));
+        assert_eq!(
+            shown,
+            json!([
+                {"node": "node4", "cause": "unreachable", "what": "unreachable", "since_ms": 40_000,
+                 "remedy": "start it or fix its network; if lost forever: rkv cluster remove node4"},
+                {"node": "node3", "cause": "disk_full", "what": "it has disk_full", "remedy": "fix it", "since_ms": 10_000},
+                {"node": "node2", "cause": "disk_slow", "what": "it has disk_slow", "remedy": "fix it", "since_ms": 10_000},
+            ])
+        );
+    }
+
+    #[test]
+    fn uncommitted_joiner_raises_no_alarm() {
+        let cluster_report = healthy_report(joining(bootstrapped(), &[2]), &["node2"]);
+        assert_eq!(alarms(&cluster_report), []);
+    }
+
+    #[test]
+    fn alarm_times_are_corrected_for_clock_skew() {
+        let off = with_report(healthy_report(cluster(3), &[]), "node3", |report| {
+            report.vitals.get_or_insert_default().wall_ms = 14_000;
+        });
+        let mut off = with_alarm(off, "node3", Cause::ClockOff);
+        off.wall_ms = 60_000;
+        let alarm = alarms(&off);
+        assert_eq!(alarm.first().and_then(|alarm| alarm.since_ms), Some(56_000));
+    }
+}
