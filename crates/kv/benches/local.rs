@@ -1,4 +1,4 @@
-//! Benchmarks of a put and a get on one node in memory, from the engine's call to its answer.
+//! Benchmarks put and get on one in-memory node, from the call into the node core to the reply.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -16,17 +16,17 @@ use rkv_ring::{Addresses, ClusterId, Incarnation, Member, NodeName, PartitionCou
 use rkv_storage::{BackendKind, Durability, Faults};
 use rkv_vnode::{Beginning, Fault, Host, Service, Settings, World};
 
-/// As in the program.
+/// The allocator that the `rkv` binary uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const KEYS: u64 = 100_000;
 
-struct Alone {
+struct NullWorld {
     started: Instant,
 }
 
-impl World for Alone {
+impl World for NullWorld {
     fn now_ms(&self) -> u64 {
         self.now_us() / 1_000
     }
@@ -40,7 +40,7 @@ impl World for Alone {
     fn send(&self, _: &NodeName, _: Message) {}
 }
 
-impl Surroundings for Alone {
+impl Surroundings for NullWorld {
     fn tell_keeper(&self, _: Event) {}
     fn send_cluster(&self, _: Target, _: ClusterMessage) {}
     fn publish(&self, _: Facts) {}
@@ -49,8 +49,8 @@ impl Surroundings for Alone {
     fn warn(&self, _: String) {}
 }
 
-fn engine(folder: &std::path::Path) -> Arc<Engine> {
-    let world = Arc::new(Alone {
+fn engine(dir: &std::path::Path) -> Arc<Engine> {
+    let world = Arc::new(NullWorld {
         started: Instant::now(),
     });
     let member = Member {
@@ -62,7 +62,8 @@ fn engine(folder: &std::path::Path) -> Arc<Engine> {
     };
     let q = PartitionCount::new(64).expect("a power of two");
     let ring = Ring::found(ClusterId(1), "bench", q, 3, "n1".into(), member);
-    let opened = rkv_storage::open(BackendKind::Memory, folder).expect("memory opens");
+    let opened =
+        rkv_storage::open(BackendKind::Memory, dir).expect("failed to open the memory backend");
     let faults = Faults::default();
     let store = rkv_storage::start(opened.backend, Durability::Os, Duration::MAX, faults);
     let settings = Settings {
@@ -81,13 +82,13 @@ fn engine(folder: &std::path::Path) -> Arc<Engine> {
         "n1".into(),
         Arc::new(ring),
         services,
-        store.expect("memory starts"),
+        store.expect("failed to start the store"),
         world.clone(),
         settings,
         Beginning::Founded,
     );
     Engine::start(
-        host.unwrap_or_else(|error| panic!("an empty store opens: {error}")),
+        host.unwrap_or_else(|error| panic!("failed to open the vnode host: {error}")),
         world,
         Arc::new(Clock::new(257, 500)),
         Drift::new(500),
@@ -98,8 +99,8 @@ fn engine(folder: &std::path::Path) -> Arc<Engine> {
 }
 
 fn local(c: &mut Criterion) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let engine = engine(folder.path());
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    let engine = engine(dir.path());
     let keyspace = engine.default_keyspace().clone();
     let value = Bytes::from(vec![7; 100]);
     let answered = Arc::new(AtomicU64::new(0));
@@ -111,7 +112,7 @@ fn local(c: &mut Criterion) {
             at_ms: None,
         };
         let done = Box::new(move |result: Result<_, _>| {
-            drop(result.expect("one node is enough"));
+            drop(result.expect("put failed"));
             answered.fetch_add(1, Ordering::Relaxed);
         });
         let key = key(number);
@@ -127,7 +128,7 @@ fn local(c: &mut Criterion) {
     assert_eq!(
         answered.load(Ordering::Relaxed),
         KEYS,
-        "memory answers at once"
+        "in-memory puts must complete inline"
     );
     let mut number = 0;
     c.bench_function("one node in memory/put 100 B", |b| {
@@ -140,7 +141,7 @@ fn local(c: &mut Criterion) {
         b.iter(|| {
             number += 7_919;
             let done = Box::new(|result: Result<_, _>| {
-                drop(black_box(result.expect("one node is enough")));
+                drop(black_box(result.expect("get failed")));
             });
             let key = key(number);
             engine.get(&keyspace, key.as_bytes(), &GetOptions::default(), done);

@@ -1,4 +1,5 @@
-//! Benchmarks of a put and a get on three nodes in memory, on one thread; messages pass the codec and no socket.
+//! Benchmarks put and get on three in-memory nodes that share one thread. Messages go through the
+//! codec but not through sockets.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -21,29 +22,29 @@ use rkv_ring::{
 use rkv_storage::{BackendKind, Durability, Faults};
 use rkv_vnode::{Beginning, Fault, Host, Service, Settings, World};
 
-/// As in the program.
+/// The allocator that the `rkv` binary uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const KEYS: u64 = 100_000;
 const NODES: u64 = 3;
-/// Requests under way together: those of a pipeline.
-const TOGETHER: u64 = 16;
+/// Number of concurrent requests, as in a client pipeline.
+const PIPELINE_DEPTH: u64 = 16;
 
-/// What leaves a node, by the number of whom it is for.
+/// A node's outgoing messages, indexed by destination.
 #[derive(Default)]
 struct Sent {
     batches: [Batch; NODES as usize],
 }
 
-/// The world of one of the three.
-struct Beside {
+/// The environment of one of the three nodes.
+struct NodeWorld {
     started: Instant,
     clock: Arc<Clock>,
     sent: Mutex<Sent>,
 }
 
-impl World for Beside {
+impl World for NodeWorld {
     fn now_ms(&self) -> u64 {
         self.now_us() / 1_000
     }
@@ -60,11 +61,13 @@ impl World for Beside {
             message,
         };
         let batch = &mut self.sent.lock().batches[number(to)];
-        batch.push(&envelope).expect("within its bounds");
+        batch
+            .push(&envelope)
+            .expect("message exceeds the codec limits");
     }
 }
 
-impl Surroundings for Beside {
+impl Surroundings for NodeWorld {
     fn tell_keeper(&self, _: Event) {}
     fn send_cluster(&self, _: Target, _: ClusterMessage) {}
     fn publish(&self, _: Facts) {}
@@ -102,7 +105,8 @@ fn ring() -> Ring {
     let q = PartitionCount::new(64).expect("a power of two");
     let mut ring = Ring::found(ClusterId(u128::MAX / 3), "bench", q, 3, name(0), member(0));
     for number in 1..NODES {
-        ring = stage_join(&ring, name(number), member(number), false).expect("it is new");
+        ring = stage_join(&ring, name(number), member(number), false)
+            .expect("failed to stage the join");
     }
     let mut ring = commit(&ring, None, 0).expect("joins are staged");
     while let Some(&partition) = ring.moves.keys().next() {
@@ -111,16 +115,16 @@ fn ring() -> Ring {
     ring
 }
 
-/// Three nodes, and what is on its way between them.
+/// Three nodes and the messages in transit between them.
 struct Cluster {
-    worlds: Vec<Arc<Beside>>,
+    worlds: Vec<Arc<NodeWorld>>,
     engines: Vec<Arc<Engine>>,
     buffer: BytesMut,
     decoder: Decoder,
 }
 
 impl Cluster {
-    fn new(folder: &std::path::Path) -> Cluster {
+    fn new(dir: &std::path::Path) -> Cluster {
         let ring = Arc::new(ring());
         let mut cluster = Cluster {
             worlds: Vec::new(),
@@ -130,13 +134,14 @@ impl Cluster {
         };
         for number in 0..NODES {
             let clock = Arc::new(Clock::new(boot(number), 500));
-            let world = Arc::new(Beside {
+            let world = Arc::new(NodeWorld {
                 started: Instant::now(),
                 clock: clock.clone(),
                 sent: Mutex::default(),
             });
-            let folder = folder.join(name(number).as_str());
-            let opened = rkv_storage::open(BackendKind::Memory, &folder).expect("memory opens");
+            let dir = dir.join(name(number).as_str());
+            let opened = rkv_storage::open(BackendKind::Memory, &dir)
+                .expect("failed to open the memory backend");
             let store = rkv_storage::start(
                 opened.backend,
                 Durability::Os,
@@ -159,13 +164,13 @@ impl Cluster {
                 name(number),
                 ring.clone(),
                 services,
-                store.expect("memory starts"),
+                store.expect("failed to start the store"),
                 world.clone(),
                 settings,
                 Beginning::Founded,
             );
             let engine = Engine::start(
-                host.unwrap_or_else(|error| panic!("an empty store opens: {error}")),
+                host.unwrap_or_else(|error| panic!("failed to open the vnode host: {error}")),
                 world.clone(),
                 clock,
                 Drift::new(500),
@@ -182,7 +187,7 @@ impl Cluster {
         cluster
     }
 
-    /// Delivers until nothing is on its way.
+    /// Delivers messages until none are in transit.
     fn settle(&mut self) {
         let mut is_over = false;
         while !is_over {
@@ -195,7 +200,8 @@ impl Cluster {
         }
     }
 
-    /// What has left one node for another, as one write; whether there was anything.
+    /// Delivers one node's pending messages to another as a single write. Returns whether there
+    /// were any.
     fn deliver(&mut self, from: u64, to: u64) -> bool {
         {
             let batch = &mut self.worlds[from as usize].sent.lock().batches[to as usize];
@@ -221,8 +227,8 @@ fn boot(number: u64) -> u64 {
 }
 
 fn quorum(c: &mut Criterion) {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut cluster = Cluster::new(folder.path());
+    let dir = tempfile::tempdir().expect("failed to create a temporary directory");
+    let mut cluster = Cluster::new(dir.path());
     let engine = cluster.engines[0].clone();
     let keyspace = engine.default_keyspace().clone();
     let value = Bytes::from(vec![7; 100]);
@@ -235,19 +241,23 @@ fn quorum(c: &mut Criterion) {
             at_ms: None,
         };
         let done = Box::new(move |result: Result<_, _>| {
-            drop(result.expect("all three are there"));
+            drop(result.expect("put failed"));
             answered.fetch_add(1, Ordering::Relaxed);
         });
         let options = PutOptions::default();
         engine.put(&keyspace, key(number).as_bytes(), write, &options, done);
     };
-    for first in (0..KEYS).step_by(TOGETHER as usize) {
-        (first..first + TOGETHER).for_each(put);
+    for first in (0..KEYS).step_by(PIPELINE_DEPTH as usize) {
+        (first..first + PIPELINE_DEPTH).for_each(put);
         cluster.settle();
     }
-    assert_eq!(answered.load(Ordering::Relaxed), KEYS, "all are answered");
+    assert_eq!(
+        answered.load(Ordering::Relaxed),
+        KEYS,
+        "all puts must complete"
+    );
     let mut group = c.benchmark_group("three nodes in memory, 16 at once");
-    group.throughput(Throughput::Elements(TOGETHER));
+    group.throughput(Throughput::Elements(PIPELINE_DEPTH));
     let mut number = 0;
     let mut next = || {
         number += 7_919;
@@ -255,15 +265,15 @@ fn quorum(c: &mut Criterion) {
     };
     group.bench_function("put 100 B", |b| {
         b.iter(|| {
-            (0..TOGETHER).for_each(|_| put(next()));
+            (0..PIPELINE_DEPTH).for_each(|_| put(next()));
             cluster.settle();
         });
     });
     group.bench_function("get 100 B", |b| {
         b.iter(|| {
-            for _ in 0..TOGETHER {
+            for _ in 0..PIPELINE_DEPTH {
                 let done = Box::new(|result: Result<_, _>| {
-                    drop(black_box(result.expect("all three are there")));
+                    drop(black_box(result.expect("get failed")));
                 });
                 let options = GetOptions::default();
                 engine.get(&keyspace, key(next()).as_bytes(), &options, done);

@@ -1,4 +1,4 @@
-//! A request that begins while a ring is adopted.
+//! Tests a request that races with the adoption of a ring.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, TryRecvError};
@@ -8,13 +8,13 @@ use rkv_quorum::policy::{GetOptions, GetPolicy};
 use rkv_ring::Epoch;
 use rkv_ring::keeper::Outward as _;
 
-use crate::alone::{engine, ring};
 use crate::coordinate::{Place, Times};
+use crate::test_node::{engine, ring};
 
 #[test]
-fn a_request_that_begins_just_after_a_ring_was_adopted_is_not_forgotten() {
-    // Lost without it: after a claimant's death, when another ring is chosen, a request now and then takes all its time
-    // and fails, though every copy that it asks is there.
+fn request_started_with_stale_ring_is_rerouted_on_tick() {
+    // Otherwise a request could time out after a ring change, such as a claimant failover, although
+    // all of its replicas are up.
     let mut ring = ring();
     let engine = engine(&ring);
     let (slot, key) = engine.default_keyspace().locate(b"k");
@@ -29,14 +29,18 @@ fn a_request_that_begins_just_after_a_ring_was_adopted_is_not_forgotten() {
         now: engine.now(),
         until_ms: engine.now_ms() + 60_000,
     };
-    let (tell, told) = mpsc::channel();
+    let (tx, rx) = mpsc::channel();
     let done = Box::new(move |got: Result<_, _>| {
-        tell.send(got.is_ok()).expect("somebody waits");
+        tx.send(got.is_ok()).expect("receiver dropped");
     });
     let get = Get::new(policy, preflist);
     let place = Place { slot, key };
     engine.coordinator().get(get, policy.r, place, times, done);
-    assert_eq!(told.try_recv(), Err(TryRecvError::Empty), "not owner by it");
+    assert_eq!(
+        rx.try_recv(),
+        Err(TryRecvError::Empty),
+        "the stale ring must be rejected"
+    );
     engine.tick();
-    assert_eq!(told.try_recv(), Ok(true));
+    assert_eq!(rx.try_recv(), Ok(true));
 }

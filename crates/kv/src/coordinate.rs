@@ -1,13 +1,24 @@
-//! Coordinates requests: carries each from its first message to its last answer.
+//! Coordinates requests, from the first message to the last reply.
 //!
-//! Any node coordinates. The state machine of a request (`rkv_quorum::Put`, `Get`) decides; the coordinator sends its
-//! messages, feeds it the answers, and calls the caller back once. A machine steps under the lock of its table. Everything else happens
-//! after that lock is released, so the messages of two steps may overtake each other, as they may in the network.
+//! Any node can coordinate. A request's state machine (`rkv_quorum::Put` or `Get`) makes the
+//! decisions. The coordinator sends its messages, feeds it the replies and calls the caller back
+//! exactly once.
 //!
-//! Its parts: `asked` the request as it was asked · `in_flight` one request in flight · `translate` conversion to and from wire messages.
+//! ```text
+//! caller --put/get--> Coordinator --commands--> Router --> local and remote vnodes
+//!    ^                  |     ^                                       |
+//!    +------done--------+     +----------------replies----------------+
+//! ```
+//!
+//! A state machine steps under the lock of its table. Its effects run after the lock is released,
+//! so the messages of two steps may be reordered, just as they may be in the network.
+//!
+//! - `request`: the parameters of a request.
+//! - `in_flight`: the state of an in-flight request.
+//! - `translate`: conversion to and from wire messages.
 
-mod asked;
 mod in_flight;
+mod request;
 mod translate;
 
 use std::collections::BTreeMap;
@@ -26,30 +37,31 @@ use smallvec::SmallVec;
 
 use crate::engine::Done;
 use crate::error::KvError;
-use crate::figures::{Counters, End, Op, SAMPLED};
+use crate::figures::{Counters, End, Op, SAMPLE_INTERVAL};
 use crate::replica::KV;
 
 use in_flight::{Event, InFlight, Machine, ONLY_ASK, Output, Table};
 use translate::{number_and_ask, wire_id, wire_role, within};
 
-pub use asked::{Now, Place, Question, Reply, Times};
+pub use request::{Now, Place, Question, Reply, Times};
 
-/// Requests are spread over this many tables.
+/// Number of independently locked request tables.
 const SHARDS: usize = 16;
-/// At most this many are under way; one more is answered with BUSY at once.
+/// Maximum number of in-flight requests. Further requests fail immediately with BUSY.
 pub const MOST_REQUESTS: usize = 32_768;
-/// At most so many bytes of keys and values, but always one in each table.
+/// Maximum total size of the keys and values of in-flight requests. An empty table accepts a
+/// request of any size.
 pub const MOST_REQUEST_BYTES: usize = 512 << 20;
-/// So long an owner that was slow to answer a get that spared others is relied on by none.
+/// How long gets avoid relying on an owner after it was slow enough to trigger a hedge.
 const SLOW_MS: u64 = 1_000;
-/// Low bits of a request id that number the asks of one request.
+/// Number of low bits of a request ID that identify the sub-request ([`Ask`]).
 const ASK_BITS: u32 = 12;
-/// The ask whose answer nobody waits for: hints and repairs after the fact.
-const UNHEARD: Ask = Ask((1 << ASK_BITS) - 1);
-/// How long a replica may take over those.
-const UNHEARD_WITHIN_MS: u32 = 5_000;
+/// The sub-request number of fire-and-forget commands: hints and read repairs.
+const FIRE_AND_FORGET: Ask = Ask((1 << ASK_BITS) - 1);
+/// Timeout that replicas apply to fire-and-forget commands.
+const FIRE_AND_FORGET_TIMEOUT_MS: u32 = 5_000;
 
-/// Carries the requests of one node.
+/// Drives the requests that this node coordinates.
 pub struct Coordinator {
     me: NodeName,
     router: Router,
@@ -58,12 +70,12 @@ pub struct Coordinator {
     shards: Vec<Mutex<Table>>,
     next: AtomicU64,
     in_flight: AtomicUsize,
-    /// Nodes that were slow of late, until when they count as that.
+    /// Recently slow nodes, with the time until which each counts as slow.
     slow: ArcSwap<BTreeMap<NodeName, u64>>,
 }
 
 impl Coordinator {
-    /// A coordinator whose request ids begin at a place that differs in each boot.
+    /// Creates a coordinator. `boot` seeds the request IDs, so that they differ between boots.
     pub fn new(me: NodeName, router: Router, clock: Arc<Clock>, boot: u64) -> Coordinator {
         Coordinator {
             me,
@@ -77,7 +89,7 @@ impl Coordinator {
         }
     }
 
-    /// A request id that no other request of this boot has.
+    /// Returns a request ID that is unique within this boot.
     pub fn fresh_id(&self) -> RequestId {
         wire_id(self.fresh_number(), ONLY_ASK)
     }
@@ -86,17 +98,18 @@ impl Coordinator {
         self.next.fetch_add(1, Ordering::Relaxed) & (u64::MAX >> (ASK_BITS + 1))
     }
 
-    /// Requests under way.
+    /// Returns the number of in-flight requests.
     pub fn in_flight(&self) -> usize {
         self.in_flight.load(Ordering::Relaxed)
     }
 
-    /// What is counted of requests.
+    /// Returns the request counters.
     pub fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// Makes a get that is about to begin spare owners, if at least `many` other requests are under way.
+    /// Restricts a get that has not started yet to r owners if at least `many` other requests are
+    /// in flight.
     pub fn spare(&self, get: &mut Get, many: usize, now_ms: u64) {
         if self.in_flight() >= many {
             let turn = self.next.load(Ordering::Relaxed) as usize;
@@ -107,7 +120,7 @@ impl Coordinator {
         }
     }
 
-    /// Begins a put.
+    /// Starts a put.
     pub fn put(
         &self,
         (draft, stamp): (Draft, Stamp),
@@ -134,7 +147,7 @@ impl Coordinator {
         self.begin(Box::new(request), policy.w);
     }
 
-    /// Begins a get that needs `r` answers.
+    /// Starts a get that needs `r` replies.
     pub fn get(
         &self,
         get: Get,
@@ -154,8 +167,8 @@ impl Coordinator {
         self.begin(Box::new(request), r);
     }
 
-    /// Sends one command to `to`'s vnode of a service and waits for its answer; `None`: none came in time, or `to` was
-    /// lost.
+    /// Sends one command to a vnode on `to`. Calls `done` with the reply, or with `None` if the
+    /// request times out, `to` becomes unreachable or the request table is full.
     pub fn ask(&self, to: &NodeName, question: Question, now: Now, done: Done<Option<Reply>>) {
         let (slot, key) = (question.slot, Bytes::new());
         let until_ms = now.ms() + question.timeout_ms;
@@ -186,17 +199,18 @@ impl Coordinator {
         }
     }
 
-    // ---- what happens ----------------------------------------------------------------------------------------------
+    // ---- events ----
 
-    /// A replica answered.
+    /// Handles a replica's reply.
     pub fn answered(&self, id: RequestId, from: &NodeName, answer: Answer, body: Bytes, now: Now) {
         let (number, ask) = number_and_ask(id);
-        if ask != UNHEARD {
+        if ask != FIRE_AND_FORGET {
             self.handle(number, Event::Answer(from.clone(), ask, answer, body), now);
         }
     }
 
-    /// `node` cannot be reached any more; of these requests it is known that they never left.
+    /// Handles the loss of `node`. `undelivered` lists the requests that are known not to have been
+    /// sent.
     pub fn node_lost(&self, node: &NodeName, undelivered: &[RequestId], now_ms: u64) {
         let lost = self.select(|request| {
             let of_node = request.awaited().into_iter().filter(|(to, _)| *to == node);
@@ -209,11 +223,11 @@ impl Coordinator {
         }
     }
 
-    /// A ring was adopted: requests that go by another are routed anew.
+    /// Reroutes the requests that do not use the current ring. Call it after adopting a ring.
     pub fn rerouted(&self, now_ms: u64) {
         let current = self.router.view().id();
         let behind = self.select(|it| (it.ring()? != current).then_some(it.place.slot));
-        // Read after the requests: it is no older than what any of them is routed by.
+        // Read the view after the requests, so that it is at least as new as any of their rings.
         let view = self.router.view();
         for (number, slot) in behind {
             let preflist = view.preflist(view.ring().partition_of(slot));
@@ -221,8 +235,8 @@ impl Coordinator {
         }
     }
 
-    /// Time passed. A request that looked at the ring just before another was adopted, and began just after, was not
-    /// there to be routed anew: it is now.
+    /// Processes timeouts. Also reroutes requests that read the ring just before an adoption but
+    /// entered the table just after it.
     pub fn tick(&self, now_ms: u64) {
         self.rerouted(now_ms);
         for (number, ()) in self.select(|it| it.is_due(now_ms).then_some(())) {
@@ -230,20 +244,22 @@ impl Coordinator {
         }
     }
 
-    // ---- carrying ----------------------------------------------------------------------------------------------------
+    // ---- driver ----
 
-    /// Takes a request's first step. Its messages leave once it is in the table, where their answers find it.
+    /// Runs a request's first step. Its messages are sent only after it is in the table, so that
+    /// replies can find it.
     fn begin(&self, mut request: Box<InFlight>, quorum: u8) {
         let (number, op, times) = (self.fresh_number(), request.op, request.times);
         let mut output = Output::default();
         request.step(times.now.ms(), Event::Begin, &self.clock, &mut output);
         request.first_asks = output.sends.len() as u32;
         if output.is_finished || self.admit(number, request, quorum) {
-            self.carry_out(number, op, times, &mut output, times.now);
+            self.execute(number, op, times, &mut output, times.now);
         }
     }
 
-    /// Puts a request into its table. False: that is full, and the caller was told at once, so that it can go elsewhere or slow down.
+    /// Inserts a request into its table. If the table is full, fails the request immediately, so
+    /// that the caller can back off or use another node, and returns `false`.
     fn admit(&self, number: u64, request: Box<InFlight>, quorum: u8) -> bool {
         let mut table = self.shard(number).lock();
         if table.has_room() {
@@ -259,14 +275,14 @@ impl Coordinator {
         false
     }
 
-    /// Hands an event to a request, if that is still in flight.
+    /// Passes an event to a request, if it is still in flight.
     fn handle(&self, number: u64, event: Event<'_>, now: Now) {
         let mut table = self.shard(number).lock();
         let Some(request) = table.get_mut(number) else {
             return;
         };
         let (op, times) = (request.op, request.times);
-        if number.is_multiple_of(SAMPLED)
+        if number.is_multiple_of(SAMPLE_INTERVAL)
             && let Event::Answer(node, ask, ..) = &event
             && (1..=request.first_asks).contains(&ask.0)
             && *node != self.me
@@ -281,10 +297,10 @@ impl Coordinator {
         if finished.is_some() {
             self.in_flight.fetch_sub(1, Ordering::Relaxed);
         }
-        self.carry_out(number, op, times, &mut output, now);
+        self.execute(number, op, times, &mut output, now);
     }
 
-    fn carry_out(&self, number: u64, op: Op, times: Times, output: &mut Output, now: Now) {
+    fn execute(&self, number: u64, op: Op, times: Times, output: &mut Output, now: Now) {
         if let Some(slow) = &output.hedged {
             self.hedged(slow, now.ms());
         }
@@ -298,7 +314,8 @@ impl Coordinator {
         }
     }
 
-    /// Delivers a step's commands. What this node's own copy answers at once is handled when all have left.
+    /// Sends a step's commands. Inline replies from the local replica are handled after all
+    /// commands have been sent.
     fn send(&self, number: u64, times: Times, output: &mut Output, now: Now) {
         let encoded = output.objects.iter().map(Object::encode).map(Bytes::from);
         let bodies: SmallVec<[Bytes; 1]> = encoded.collect();
@@ -311,7 +328,7 @@ impl Coordinator {
                 ring: send.ring,
                 role: wire_role(send.role),
                 within_ms: match send.ask {
-                    UNHEARD => UNHEARD_WITHIN_MS,
+                    FIRE_AND_FORGET => FIRE_AND_FORGET_TIMEOUT_MS,
                     _ => within(times.until_ms, now.ms()),
                 },
             };
@@ -321,7 +338,7 @@ impl Coordinator {
             let (to, command) = (send.to, send.command);
             let body = send.object.map_or_else(Bytes::new, |at| bodies[at].clone());
             if let Some((answer, body)) = self.router.deliver(&self.me, &to, route, command, body)
-                && send.ask != UNHEARD
+                && send.ask != FIRE_AND_FORGET
             {
                 at_once.push(Event::Answer(to, send.ask, answer, body));
             }
@@ -331,7 +348,8 @@ impl Coordinator {
         }
     }
 
-    /// A get has asked the owners that it spared, because these were slow or for another reason.
+    /// Records a hedged get and marks `nodes` as slow. `nodes` is empty if the hedge had another
+    /// cause.
     fn hedged(&self, nodes: &[NodeName], now_ms: u64) {
         self.counters.hedged();
         if nodes.is_empty() {
@@ -345,14 +363,15 @@ impl Coordinator {
         });
     }
 
-    /// A request has ended. One that ends in the call that began it is timed now and then: see [`crate::figures`].
+    /// Records a completed request. Requests that complete inline are timed by sampling; see
+    /// [`crate::figures`].
     fn count(&self, number: u64, op: Op, began: Now, end: End, now: Now) {
         self.counters.ended(op, end);
         if now > began {
             self.counters.took(op, end, now.us() - began.us(), 1);
-        } else if number.is_multiple_of(SAMPLED) {
+        } else if number.is_multiple_of(SAMPLE_INTERVAL) {
             let us = self.router.now_us().saturating_sub(began.us());
-            self.counters.took(op, end, us, SAMPLED);
+            self.counters.took(op, end, us, SAMPLE_INTERVAL);
         }
     }
 
@@ -360,7 +379,8 @@ impl Coordinator {
         &self.shards[number as usize % SHARDS]
     }
 
-    /// All that `pick` finds in the requests in flight, each with its request's number.
+    /// Returns all items that `pick` yields for the in-flight requests, each with its request
+    /// number.
     fn select<I: IntoIterator>(&self, pick: impl Fn(&InFlight) -> I) -> Vec<(u64, I::Item)> {
         let mut picked = Vec::new();
         for shard in &self.shards {

@@ -1,8 +1,8 @@
-//! EXPIRE and PERSIST: changes a key's deadline and nothing else.
+//! EXPIRE and PERSIST: changes a key's expiry time without rewriting its value.
 //!
-//! The version is read with the quorum of a get; then only the deadline is written, for the value that was read. A value
-//! that is written meanwhile is not touched, since the deadline belongs to the earlier one. A collection's deadline is for all that
-//! was begun before it.
+//! The coordinator reads the version with a quorum, then writes only an expiry time that is bound
+//! to the value it read. A value written in the meantime is therefore unaffected. The expiry time
+//! of a collection covers every version of it that was created earlier.
 
 use std::sync::Arc;
 
@@ -19,35 +19,37 @@ use crate::figures::Op;
 use crate::keyspace::{Keyspace, Strings};
 use crate::parts::What;
 
-/// A change of a key's deadline.
+/// A change to a key's expiry time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ending {
-    /// When the value is to end, in unix milliseconds, perhaps in the past: then it is gone. None: never.
+    /// The new expiry time in Unix milliseconds. A time in the past deletes the key, and `None`
+    /// removes the expiry.
     pub at_ms: Option<u64>,
-    /// Whether to write it at all.
+    /// The condition under which the change applies.
     pub when: When,
 }
 
-/// On which condition a deadline is written, judged by the version that was read: somebody else may write in between.
+/// A condition for changing an expiry time. It is checked against the version that was read, so it
+/// is not atomic with the write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum When {
-    /// On none.
+    /// Unconditionally.
     #[default]
     Always,
-    /// Only where none is.
+    /// Only if the key has no expiry (`NX`).
     Unset,
-    /// Only where one is.
+    /// Only if the key has an expiry (`XX`).
     Set,
-    /// Only where one is, and earlier: without one a value lives for ever.
+    /// Only if the key has an expiry and the new one is later (`GT`).
     Later,
-    /// Only where none is, or a later one.
+    /// Only if the key has no expiry or the new one is earlier (`LT`).
     Sooner,
-    /// Only where a later one is.
+    /// Only if the key has an expiry and the new one is earlier (`XX LT`).
     SetAndSooner,
 }
 
 impl When {
-    /// Whether a deadline `new` is written over `old`.
+    /// Returns whether the expiry time `new` may replace `old`.
     pub fn admits(self, old: Option<u64>, new: Option<u64>) -> bool {
         let last = |at: Option<u64>| at.unwrap_or(u64::MAX);
         match self {
@@ -61,17 +63,17 @@ impl When {
     }
 }
 
-/// What came of it.
+/// The result of an expiry change.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Ended {
-    /// What was read, as it was before; none where nothing lived.
+    /// The object before the change. `None` if the key did not exist.
     pub object: Option<Object>,
-    /// The write of the deadline; none where nothing lived, or the condition did not hold.
+    /// The outcome of the write. `None` if the key did not exist or the condition did not hold.
     pub put: Option<PutOutcome>,
 }
 
 impl Engine {
-    /// Reads `key` and, if it lives and the condition holds, writes its deadline.
+    /// Reads `key` and changes its expiry time if the key exists and the condition holds.
     pub fn end(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -83,7 +85,7 @@ impl Engine {
         self.end_if(keyspace, key, (ending, |_| true), options, done);
     }
 
-    /// The same, if it is a string.
+    /// Like [`Engine::end`], but changes only strings.
     pub fn end_string(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -97,7 +99,7 @@ impl Engine {
         if keyspace.strings == Strings::Whole {
             return self.end_if(keyspace, key, (ending, is_string), options, done);
         }
-        // What is returned is more than the object that gets the deadline.
+        // The caller needs the assembled string, not just the record that carries the expiry.
         let (engine, space, name, options) =
             (self.clone(), keyspace.clone(), key.to_vec(), *options);
         let and_end = Box::new(move |got: Result<GetOutcome, KvError>| {
@@ -105,13 +107,13 @@ impl Engine {
                 Ok(got) => got.object,
                 Err(error) => return done(Err(error)),
             };
-            let told = Box::new(move |ended: Result<Ended, KvError>| {
+            let callback = Box::new(move |ended: Result<Ended, KvError>| {
                 done(ended.map(|ended| Ended {
                     object: ended.object.and(read),
                     ..ended
                 }));
             });
-            engine.end_if(&space, &name, (ending, is_string), &options, told);
+            engine.end_if(&space, &name, (ending, is_string), &options, callback);
         });
         self.get(keyspace, key, &GetOptions::default(), and_end);
     }
@@ -131,7 +133,7 @@ impl Engine {
         });
         let policy = match checked {
             Ok(policy) => policy,
-            Err(error) => return self.refuse(Op::Put, error, done),
+            Err(error) => return self.reject(Op::Put, error, done),
         };
         let read = GetOptions {
             n: Some(u32::from(policy.n)),
@@ -155,27 +157,27 @@ impl Engine {
                 return done(Ok(Ended { object, put: None }));
             };
             if let Err(error) = engine.clock_agrees() {
-                return engine.refuse(Op::Put, error, done);
+                return engine.reject(Op::Put, error, done);
             }
             let stamp = engine.stamp_above(version);
-            // The read took its part of the time.
+            // The read has used part of the timeout.
             let left_ms = until_ms.saturating_sub(engine.now_ms());
             let policy = PutPolicy {
                 timeout_ms: left_ms,
                 ..policy
             };
-            let told = Box::new(move |put: Result<PutOutcome, KvError>| {
+            let callback = Box::new(move |put: Result<PutOutcome, KvError>| {
                 done(put.map(|put| Ended {
                     object,
                     put: Some(put),
                 }));
             });
-            engine.start_put(&space, &name, (draft, stamp), policy, told);
+            engine.start_put(&space, &name, (draft, stamp), policy, callback);
         });
         self.get_living(keyspace, key, &read, and_write);
     }
 
-    /// Reads the object of a key that is there.
+    /// Reads a key's object. The result is `None` if the key does not exist.
     fn get_living(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -190,12 +192,12 @@ impl Engine {
                 Err(error) => return done(Err(error)),
             };
             let held = object.clone();
-            let told = Box::new(move |what: Result<What, KvError>| {
+            let callback = Box::new(move |what: Result<What, KvError>| {
                 done(what.map(|what| object.filter(|_| what != What::Nothing)));
             });
-            engine.what(&space, &name, held.as_ref(), told);
+            engine.what(&space, &name, held.as_ref(), callback);
         });
-        self.get_itself(keyspace, key, options, looked);
+        self.get_record(keyspace, key, options, looked);
     }
 
     fn draft(&self, object: &Object, of: Stamp, at_ms: Option<u64>) -> Draft {
@@ -207,7 +209,8 @@ impl Engine {
         Draft::Deadline { at_ms, of, value }
     }
 
-    /// Above the deadline that was read, which a clock that is behind would otherwise be refused for, and above a collection's birth.
+    /// Returns a timestamp above the stored expiry's timestamp and above the collection version.
+    /// Replicas would otherwise reject the write of a coordinator whose clock is behind.
     fn stamp_above(&self, version: &Version) -> Stamp {
         let now = self.stamp(&self.host().view_now());
         let held = version.deadline().map(|held| held.stamp);
@@ -223,10 +226,8 @@ impl Engine {
 mod tests {
     use super::*;
 
-    /// Lost without it: a lease that is only ever to be prolonged is cut short; a key without a deadline counts as one that
-    /// ends at once instead of never.
     #[test]
-    fn conditions_take_no_deadline_for_the_latest() {
+    fn conditions_treat_missing_expiry_as_infinite() {
         let (none, soon, late) = (None, Some(5), Some(9));
         let admitted = |when: When| {
             let pairs = [(none, soon), (soon, late), (late, soon), (soon, soon)];

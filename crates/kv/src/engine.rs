@@ -1,8 +1,21 @@
-//! Connects the state machines of one node.
+//! The node core, which connects the state machines of one node.
 //!
-//! The engine has the host with its vnodes, the coordinator of requests, the clock that stamps them, and the way to the
-//! ring's keeper. It has no thread and no socket: its surroundings bring messages, time and completions, from sockets in a
-//! program and from a seed in a simulator.
+//! [`Engine`] owns the vnode host, the request coordinator and the hybrid logical clock (HLC), and
+//! exchanges events with the ring driver. It has no threads or sockets. Its environment supplies
+//! messages, time and completions: from the network in production, and from a seed in the
+//! simulator.
+//!
+//! ```text
+//! client requests   peer messages   gossip   ticks
+//!        |                |           |        |
+//!        v                v           v        v
+//! +-----------------------------------------------+  events
+//! | Engine:  Coordinator <--> Host (vnodes)       | -------> ring driver
+//! +-----------------------------------------------+ <------- (`Outward`)
+//!                         |                          effects
+//!                         v
+//!                   Surroundings
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -21,40 +34,41 @@ use rkv_ring::plan::Refusal;
 use rkv_ring::{Incarnation, NodeName, Partition, Ring, RingId, boot};
 use rkv_vnode::{Fault, Host, Router, Upward, View, World};
 
-use crate::asked::Asked;
+use crate::admin_requests::AdminRequests;
 use crate::coordinate::{Coordinator, Now};
 use crate::error::KvError;
 use crate::figures::Figures;
 use crate::flush::Flush;
 use crate::gather::Gatherer;
+use crate::health::SharedHealthMonitor;
 use crate::joining::Joining;
-use crate::key_count::Counting;
+use crate::key_count::KeyCountCache;
 use crate::keyspace::{Keyspace, KeyspaceTable};
 use crate::newcomers::Newcomers;
-use crate::parts::Numbers;
+use crate::parts::CounterQueues;
 use crate::repair::Told;
 use crate::untried::Untried;
-use crate::vitals::Watching;
 
-/// What the engine asks of the program around it, beyond the [`World`].
+/// The services that the node core needs from its environment, in addition to [`World`].
 pub trait Surroundings: World {
-    /// An event for the ring's keeper; it is stepped later, never within this call.
+    /// Queues an event for the ring driver. The event must not be processed within this call.
     fn tell_keeper(&self, event: Event);
-    /// Sends a message about rings, perhaps to somebody who is no member.
+    /// Sends a ring protocol message. The target need not be a member.
     fn send_cluster(&self, to: Target, message: ClusterMessage);
-    /// Gossip this of this node.
+    /// Publishes this node's state by gossip.
     fn publish(&self, facts: Facts);
-    /// The members and their addresses may have changed.
+    /// Called when a ring is adopted. The members and their addresses may have changed.
     fn adopted(&self, ring: &Arc<Ring>);
-    /// The cluster let this node go: finish and stop.
+    /// Called when this node has been removed from the cluster and should shut down.
     fn left(&self);
-    /// Another process was started from this node's folder or a copy of it, and took its place: stop. The node `may_return` with a new
-    /// incarnation.
+    /// Called when a process started from this node's data directory, or from a clone of it, has
+    /// taken over its identity. The node must stop. If `may_return` is set, it may rejoin with a
+    /// new incarnation.
     fn superseded(&self, may_return: bool) {
         let _ = may_return;
         self.left();
     }
-    /// This node takes no writes to strong keyspaces, or takes them again.
+    /// Starts or stops rejecting writes to strong keyspaces.
     fn hold_strong_writes(&self, hold: bool) {
         let _ = hold;
     }
@@ -62,23 +76,24 @@ pub trait Surroundings: World {
     fn reject_strong_requests(&self, reject: bool) {
         let _ = reject;
     }
-    /// Tells in which strong keyspaces this node has keys, by all writes that were taken before.
+    /// Calls `done` with the strong keyspaces in which this node has keys, taking all previously
+    /// accepted writes into account.
     fn strong_keys(&self, done: Done<Vec<String>>) {
         done(Vec::new());
     }
-    /// A line for the log.
+    /// Logs a warning.
     fn warn(&self, text: String);
 }
 
-/// What keys and values may measure, and from when on requests are many.
+/// Size limits for keys and values, and the load threshold for reading from fewer replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
     /// `limits.key_bytes`.
     pub key_bytes: usize,
     /// `limits.value_bytes`.
     pub value_bytes: usize,
-    /// While fewer requests than these are under way at this node a get asks all owners, and has the quickest answers and
-    /// all repairs; otherwise only as many as it needs, and the node does more of them.
+    /// Number of in-flight requests from which a get queries only r owners, for higher throughput.
+    /// Below it, a get queries all owners, for the lowest latency and complete read repair.
     pub sparing_from: usize,
 }
 
@@ -92,68 +107,69 @@ impl Default for Bounds {
     }
 }
 
-/// Called once with what came of a request.
+/// A callback that is called once with the result of a request.
 pub type Done<T> = Box<dyn FnOnce(T) + Send>;
 
-/// Something that is tried again.
-pub(crate) type Later = Box<dyn FnOnce(&Arc<Engine>) + Send>;
+/// A task that is deferred to the next tick.
+pub(crate) type DeferredTask = Box<dyn FnOnce(&Arc<Engine>) + Send>;
 
-/// One node.
+/// The core of one node.
 pub struct Engine {
     me: NodeName,
     host: Arc<Host>,
     world: Arc<dyn Surroundings>,
     clock: Arc<Clock>,
     drift: Mutex<Drift>,
-    /// What `drift` says of that.
+    /// Lock-free copy of `drift.may_stamp()`.
     may_stamp: AtomicBool,
     coordinator: Coordinator,
-    asked: Asked,
-    /// How far this node is on its way into another cluster.
+    admin_requests: AdminRequests,
+    /// The progress of a join to another cluster.
     joining: Joining,
     /// Members that were admitted recently and have not been seen with the new ring.
     newcomers: Mutex<Newcomers>,
-    /// Members that were asked for their report.
+    /// Pending queries for member reports.
     reports: Gatherer<Report>,
-    /// What is tried again at the next tick.
-    later: Mutex<Vec<Later>>,
-    /// Flushes that wait.
+    /// Tasks to run on the next tick.
+    later: Mutex<Vec<DeferredTask>>,
+    /// Flushes that are waiting for a retry or for ring adoption.
     flushes: Mutex<Vec<Flush>>,
-    /// How many keys there were when they were counted last.
-    counting: Mutex<Counting>,
-    /// Members that were asked how their copies compare.
+    /// The cached key counts, and the callers waiting for new ones.
+    counting: Mutex<KeyCountCache>,
+    /// Pending queries for anti-entropy status.
     repairs: Gatherer<Told>,
-    /// The life of its folder, and the start of it, in which each node was heard of last.
-    starts: RwLock<BTreeMap<NodeName, (Incarnation, u64)>>,
-    /// Members of which nothing was heard yet.
+    /// The latest known incarnation and boot ID of each node.
+    boots: RwLock<BTreeMap<NodeName, (Incarnation, u64)>>,
+    /// Members whose liveness is still unknown.
     untried: Mutex<Untried>,
-    /// When the connection to a node was last lost, or refused.
+    /// The time at which the connection to each node was last lost or refused.
     lost_ms: Mutex<BTreeMap<NodeName, u64>>,
-    /// What is wrong between this node and the others.
-    watch: Watching,
-    /// The keyspace `default` by the node's `default.*`.
+    /// The state behind the health alarms.
+    watch: SharedHealthMonitor,
+    /// The keyspace `default` according to this node's `default.*` settings.
     default: Keyspace,
     keyspaces: ArcSwap<KeyspaceTable>,
-    /// Numbers that are being counted.
-    numbers: Numbers,
+    /// Counter increments in progress.
+    numbers: CounterQueues,
     bounds: Bounds,
     myself: Weak<Engine>,
 }
 
-/// As whom a node is heard that says something.
+/// How to treat a message, given the identity of its sender.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heard {
-    /// As the node of its name.
+    /// Accept it as coming from the named node.
     Itself,
-    /// As somebody else of that name: one who asks to be let in, or is to be told that it is out of date. Its clock and
-    /// its address are not that node's.
+    /// Accept it, but the sender is a different process with the same name: one that wants to join,
+    /// or that must learn that it is outdated. Do not attribute its clock or address to the named
+    /// node.
     Stranger,
-    /// Not at all.
+    /// Discard it.
     Not,
 }
 
 impl Engine {
-    /// Puts a node together and starts its vnodes.
+    /// Assembles the node core and starts its vnodes.
     pub fn start(
         host: Arc<Host>,
         world: Arc<dyn Surroundings>,
@@ -174,7 +190,7 @@ impl Engine {
             clock,
             may_stamp: AtomicBool::new(drift.may_stamp()),
             drift: Mutex::new(drift),
-            asked: Asked::default(),
+            admin_requests: AdminRequests::default(),
             joining: Joining::default(),
             newcomers: Mutex::default(),
             reports: Gatherer::default(),
@@ -182,54 +198,56 @@ impl Engine {
             flushes: Mutex::new(Vec::new()),
             counting: Mutex::default(),
             repairs: Gatherer::default(),
-            starts: RwLock::default(),
+            boots: RwLock::default(),
             untried: Mutex::default(),
             lost_ms: Mutex::new(BTreeMap::new()),
-            watch: Watching::default(),
+            watch: SharedHealthMonitor::default(),
             default,
             keyspaces: ArcSwap::from_pointee(keyspaces),
-            numbers: Numbers::default(),
+            numbers: CounterQueues::default(),
             bounds,
             myself: myself.clone(),
         });
-        engine.host.start(Arc::new(FromBelow {
+        engine.host.start(Arc::new(HostEvents {
             engine: Arc::downgrade(&engine),
         }));
         engine
     }
 
-    /// This node's name.
+    /// Returns this node's name.
     pub fn me(&self) -> &NodeName {
         &self.me
     }
 
-    /// Its vnodes.
+    /// Returns the vnode host.
     pub fn host(&self) -> &Arc<Host> {
         &self.host
     }
 
-    /// The view that requests are routed by now.
+    /// Returns the current routing view.
     pub fn view(&self) -> Arc<View> {
         self.host.view()
     }
 
-    /// The keyspace `default` as this node's configuration has it, whatever the ring says of it.
+    /// Returns the keyspace `default` as configured on this node, ignoring its properties in the
+    /// ring.
     pub fn default_keyspace(&self) -> &Keyspace {
         &self.default
     }
 
-    /// The keyspace of this name; none is `default`.
+    /// Returns the named keyspace, or `default` for `None`. Fails if there is no such eventual
+    /// keyspace.
     pub fn keyspace(&self, name: Option<&str>) -> Result<Arc<Keyspace>, KvError> {
         let name = name.unwrap_or(DEFAULT_NAME);
         self.keyspaces.load().named(name).cloned()
     }
 
-    /// All keyspaces: another table as soon as something of them has changed.
+    /// Returns the keyspace table. It is replaced whenever a keyspace changes.
     pub fn keyspaces(&self) -> Arc<KeyspaceTable> {
         self.keyspaces.load_full()
     }
 
-    /// Whether `table` is what [`Engine::keyspaces`] gives now.
+    /// Returns whether `table` is still the current result of [`Engine::keyspaces`].
     pub fn has_keyspaces(&self, table: &Arc<KeyspaceTable>) -> bool {
         Arc::ptr_eq(&self.keyspaces.load(), table)
     }
@@ -241,7 +259,7 @@ impl Engine {
         }
     }
 
-    /// Itself, for what is done later.
+    /// Returns a weak reference for use in callbacks.
     pub(crate) fn myself(&self) -> &Weak<Engine> {
         &self.myself
     }
@@ -254,7 +272,7 @@ impl Engine {
         &*self.world
     }
 
-    pub(crate) fn numbers(&self) -> &Numbers {
+    pub(crate) fn numbers(&self) -> &CounterQueues {
         &self.numbers
     }
 
@@ -270,12 +288,12 @@ impl Engine {
         &self.repairs
     }
 
-    pub(crate) fn watch(&self) -> &Watching {
+    pub(crate) fn watch(&self) -> &SharedHealthMonitor {
         &self.watch
     }
 
-    /// A line for the log.
-    pub(crate) fn tell_people(&self, text: String) {
+    /// Logs a warning.
+    pub(crate) fn log_warning(&self, text: String) {
         self.world.warn(text);
     }
 
@@ -284,12 +302,12 @@ impl Engine {
         self.world.send(to, message);
     }
 
-    /// What keys and values may measure, and from when on requests are many.
+    /// Returns the size limits and the load threshold.
     pub fn bounds(&self) -> Bounds {
         self.bounds
     }
 
-    /// Now, monotonic.
+    /// Returns the monotonic time in milliseconds.
     pub fn now_ms(&self) -> u64 {
         self.world.now_ms()
     }
@@ -298,58 +316,61 @@ impl Engine {
         self.world.now_us()
     }
 
-    /// Unix time, by which it is judged what has ended: see [`Host::wall_ms`].
+    /// Returns the Unix time in milliseconds that decides whether a key has expired; see
+    /// [`Host::wall_ms`].
     pub fn wall_ms(&self) -> u64 {
         self.host.wall_ms()
     }
 
-    /// Requests under way.
+    /// Returns the number of in-flight requests.
     pub fn in_flight(&self) -> usize {
         self.coordinator.in_flight()
     }
 
-    /// How many requests there were, how they ended and how long they took.
+    /// Returns the request counts and latencies.
     pub fn figures(&self) -> Figures {
         self.coordinator.counters().read()
     }
 
-    /// This node's hybrid time, for the messages that it sends.
+    /// Returns the HLC reading to attach to outgoing messages.
     pub fn clock_reading(&self) -> u64 {
         self.clock.reading(self.world.wall_ms())
     }
 
-    /// The next stamp off this node's clock. By its own wall, also where others say that it is off: hybrid time that followed a
-    /// majority of wrong clocks would make it one more of them.
+    /// Returns the next HLC timestamp. It uses the uncorrected wall clock even if the peers
+    /// disagree with it: following a majority of wrong clocks would add this node to that majority.
     pub(crate) fn next_stamp(&self) -> Stamp {
         self.clock.now(self.world.wall_ms())
     }
 
-    /// How far the peers' clocks are ahead, and whether this node's agrees with them.
+    /// Returns the median offset of the peers' clocks in milliseconds (positive if they are ahead),
+    /// and whether this node's clock agrees with them.
     pub fn drift(&self) -> (i64, bool) {
         let drift = self.drift.lock();
         (drift.median_ms(), drift.may_coordinate())
     }
 
-    /// How far the peers' median is ahead of this node's wall clock.
+    /// Returns how far the peers' median is ahead of this node's wall clock.
     pub(crate) fn clock_behind_ms(&self) -> i64 {
         self.drift.lock().behind_ms()
     }
 
-    /// Whether this node's clock is fit to stamp writes.
+    /// Returns whether this node's clock is accurate enough to timestamp writes.
     pub(crate) fn may_stamp(&self) -> bool {
         self.may_stamp.load(Ordering::Acquire)
     }
 
     fn drifts<T>(&self, how: impl FnOnce(&mut Drift) -> T) -> T {
         let mut drift = self.drift.lock();
-        let told = how(&mut drift);
+        let output = how(&mut drift);
         self.may_stamp.store(drift.may_stamp(), Ordering::Release);
         self.host.correct_clock(drift.correction_ms());
-        told
+        output
     }
 
-    /// Looks whether this node's wall clock was set. Then its peers are asked for theirs, which every answer bears.
-    fn look_at_the_clock(&self, now_ms: u64) {
+    /// Checks whether the wall clock has been stepped. If so, queries the peers, because every
+    /// reply carries a clock reading.
+    fn check_clock_step(&self, now_ms: u64) {
         let wall_ms = self.world.wall_ms();
         let own = self.clock.reading(wall_ms);
         let is_set = self.drifts(|drift| drift.passes(now_ms, wall_ms, own));
@@ -364,15 +385,16 @@ impl Engine {
         }
     }
 
-    // ---- what happens ----------------------------------------------------------------------------------------------
+    // ---- events ----
 
-    /// A message came from another node.
+    /// Handles a message from another node, including its clock reading.
     pub fn message(&self, from: &NodeName, envelope: Envelope) {
         self.hears_clock(from, envelope.clock);
         self.take_in(from, envelope);
     }
 
-    /// The hybrid time of another node, the latest of what it said together; 0: it is not to be learnt from.
+    /// Observes another node's HLC reading, the latest in a batch of messages. A value of 0 is
+    /// ignored.
     pub fn hears_clock(&self, from: &NodeName, clock: u64) {
         if clock != 0 {
             let wall_ms = self.world.wall_ms();
@@ -382,7 +404,7 @@ impl Engine {
         }
     }
 
-    /// A message of another node, whose clock has been heard.
+    /// Handles a message whose clock reading has already been passed to [`Engine::hears_clock`].
     pub fn take_in(&self, from: &NodeName, envelope: Envelope) {
         match envelope.message {
             Message::Cluster(message) => self.world.tell_keeper(Event::Message {
@@ -391,28 +413,30 @@ impl Engine {
             }),
             Message::ReportIs { id, mut report } => {
                 report.clock = envelope.clock;
-                self.reports.came(from, id, *report);
+                self.reports.record_reply(from, id, *report);
             }
             Message::RepairIs { id, begun, copies } => {
-                self.repairs.came(from, id, Told { begun, copies });
+                self.repairs.record_reply(from, id, Told { begun, copies });
             }
             message => self.host.message(from, message),
         }
     }
 
-    /// Notes whether the cluster that this node would join refuses it, since a member of its name is up.
+    /// Raises or clears the alarm that a join was rejected because a member with this node's name
+    /// is up.
     pub fn has_namesake(&self, has: bool) {
         if !has {
             self.host.recovered(Cause::NameTaken);
             return;
         }
         let what = format!("cannot join: a member named {} is up already", self.me);
-        let remedy = "start this node with a node.name of its own, on an empty node.data_dir, and join again";
+        let remedy =
+            "restart this node with a unique node.name and an empty node.data_dir, then join again";
         self.world.warn(format!("{what}; {remedy}"));
         self.host.troubled(Cause::NameTaken, what, remedy);
     }
 
-    /// Gossip told these facts of `node`.
+    /// Handles the state that `node` has published by gossip.
     pub fn facts(&self, node: &NodeName, facts: Facts) {
         self.is_itself(node, facts.incarnation, facts.boot);
         self.host.heard_ring(
@@ -429,19 +453,21 @@ impl Engine {
         });
     }
 
-    /// Whether what a node says is listened to, in this life of its folder and this start of it. Entries are taken from members
-    /// alone, or from who was removed so lately that nothing it holds can have been deleted and forgotten: by this node's
-    /// clock, for the other's may have stood still with it.
+    /// Decides how to treat a message from a sender with the given incarnation and boot ID.
+    ///
+    /// Stored entries are accepted only from members, and from nodes that were removed so recently
+    /// that no tombstone for their data can have been reaped. This node's clock decides that,
+    /// because the sender's clock may have been paused along with the sender.
     pub fn hears(&self, from: &NodeName, start: (Incarnation, u64), message: &Message) -> Heard {
-        let is_other_life = self.is_other_life(from, start.0);
-        if !is_other_life && self.is_latest(from, start) {
+        let is_other_incarnation = self.is_other_incarnation(from, start.0);
+        if !is_other_incarnation && self.is_latest(from, start) {
             return self.hears_itself(from, start.0, message);
         }
         match message {
             Message::Cluster(_) => Heard::Stranger,
-            // It waits for that ring, which may list this life.
+            // The command waits for its ring, which may list this incarnation.
             Message::Command { ring, .. }
-                if is_other_life && ring.supersedes(&self.host.view_now().id()) =>
+                if is_other_incarnation && ring.supersedes(&self.host.view_now().id()) =>
             {
                 Heard::Stranger
             }
@@ -449,52 +475,61 @@ impl Engine {
         }
     }
 
-    /// The same of one that is the node of its name ([`Engine::is_itself`]).
-    pub fn hears_itself(&self, from: &NodeName, life: Incarnation, message: &Message) -> Heard {
+    /// Like [`Engine::hears`], for a sender that has already passed [`Engine::is_itself`].
+    pub fn hears_itself(
+        &self,
+        from: &NodeName,
+        incarnation: Incarnation,
+        message: &Message,
+    ) -> Heard {
         let brings_entries = matches!(
             message,
             Message::Fill { .. } | Message::HandoffItems { .. } | Message::HandoffForward { .. }
         );
-        match !brings_entries || self.host.takes_entries_of(from, life) {
+        match !brings_entries || self.host.takes_entries_of(from, incarnation) {
             true => Heard::Itself,
             false => Heard::Not,
         }
     }
 
-    /// Whether who calls itself `node`, in this life of its folder and this start of it, is the node of that name: not if
-    /// the ring lists that in another life, nor if a later start was heard of (an older state of its disk was put back).
+    /// Returns whether a process with this incarnation and boot ID is the legitimate `node`. It is
+    /// not if the ring lists another incarnation, or if a later boot is known, which means that its
+    /// disk was restored from an older state.
     pub fn is_itself(&self, node: &NodeName, incarnation: Incarnation, number: u64) -> bool {
-        !self.is_other_life(node, incarnation) && self.is_latest(node, (incarnation, number))
+        !self.is_other_incarnation(node, incarnation) && self.is_latest(node, (incarnation, number))
     }
 
-    fn is_other_life(&self, node: &NodeName, incarnation: Incarnation) -> bool {
+    fn is_other_incarnation(&self, node: &NodeName, incarnation: Incarnation) -> bool {
         let view = self.host.view_now();
         let member = view.ring().members.get(node);
         member.is_some_and(|member| member.incarnation != incarnation)
     }
 
-    /// Whether no start of that life was heard of which this one cannot have come after; then it is the one heard of last.
+    /// Returns whether this boot can follow the last known boot of the same incarnation. If so,
+    /// records it as the latest.
     fn is_latest(&self, node: &NodeName, start: (Incarnation, u64)) -> bool {
-        if self.starts.read().get(node) == Some(&start) {
+        if self.boots.read().get(node) == Some(&start) {
             return true;
         }
-        let mut starts = self.starts.write();
-        let seen = starts.get(node).filter(|(life, _)| *life == start.0);
+        let mut boots = self.boots.write();
+        let seen = boots
+            .get(node)
+            .filter(|(incarnation, _)| *incarnation == start.0);
         let is_outdated = seen.is_some_and(|(_, seen)| boot::is_outdated(start.1, *seen));
         if is_outdated && self.host.fault() != Fault::DeadIdentityReused {
             return false;
         }
-        starts.insert(node.clone(), start);
+        boots.insert(node.clone(), start);
         true
     }
 
-    /// Asks `node` for its ring if that is later. A node whose folder was copied or put back hears by this that a later start of it
-    /// is known.
+    /// Requests the ring of `node` if it is newer. This is how a node with a cloned or restored
+    /// data directory learns that a later boot of it is known.
     pub fn looks_for_ring(&self, node: &NodeName) {
         self.world.tell_keeper(Event::Behind(node.clone()));
     }
 
-    /// Gossip suspects `node`, or no longer.
+    /// Records that the failure detector considers `node` up or down.
     pub fn suspect(&self, node: &NodeName, up: bool) {
         if !up {
             self.drifts(|drift| drift.forget(node));
@@ -512,8 +547,9 @@ impl Engine {
         });
     }
 
-    /// Whether this node can do what is asked of it since its start: most members are known to be up, and its own copies have
-    /// what was written while it was away. A node alone can at once.
+    /// Returns whether this node is ready after startup: a majority of the members is known to be
+    /// up, and the local replicas have caught up on missed writes. A single node is ready
+    /// immediately.
     pub fn has_arrived(&self) -> bool {
         self.host.view_now().hears_majority() && self.host.is_caught_up()
     }
@@ -524,7 +560,7 @@ impl Engine {
         self.newcomers.lock().names()
     }
 
-    /// The transport could not deliver; `undelivered` are known never to have left.
+    /// Handles a delivery failure. The messages in `undelivered` are known not to have been sent.
     pub fn unreachable(&self, node: &NodeName, undelivered: &[Envelope]) {
         let requests: Vec<RequestId> = undelivered
             .iter()
@@ -537,8 +573,8 @@ impl Engine {
         self.coordinator.node_lost(node, &requests, now_ms);
     }
 
-    /// The connection to `node` was lost, or refused: nothing routes by that, for gossip decides who is up; but clients
-    /// that ask where to go are not sent there meanwhile.
+    /// Records that the connection to `node` was lost or refused. Routing is unaffected, because
+    /// gossip decides liveness, but clients are not directed to the node for a while.
     pub fn connection_lost(&self, node: &NodeName) {
         if self.view().ring().members.contains_key(node) {
             let now_ms = self.world.now_ms();
@@ -547,7 +583,7 @@ impl Engine {
         }
     }
 
-    /// Nodes to which the connection was lost or refused within the last `within_ms`.
+    /// Returns the nodes whose connection was lost or refused within the last `within_ms`.
     pub fn lost_lately(&self, within_ms: u64) -> Vec<NodeName> {
         let now_ms = self.world.now_ms();
         let mut lost_ms = self.lost_ms.lock();
@@ -555,10 +591,10 @@ impl Engine {
         lost_ms.keys().cloned().collect()
     }
 
-    /// Time passed; to be called some twenty times a second.
+    /// Runs timers and periodic work. Call it about twenty times per second.
     pub fn tick(self: &Arc<Self>) {
         let now_ms = self.world.now_ms();
-        self.look_at_the_clock(now_ms);
+        self.check_clock_step(now_ms);
         let silent = self.untried.lock().tick(&self.view());
         for node in silent {
             self.suspect(&node, false);
@@ -569,18 +605,18 @@ impl Engine {
         later.into_iter().for_each(|run| run(self));
         self.host.clock_fits(self.drift().1);
         self.host.tick();
-        self.watch_itself(now_ms);
-        self.reports.due(now_ms);
-        self.repairs.due(now_ms);
+        self.check_health(now_ms);
+        self.reports.expire(now_ms);
+        self.repairs.expire(now_ms);
         self.run_flushes();
-        self.asked.refuse_late(now_ms);
+        self.admin_requests.fail_overdue(now_ms);
         self.world.tell_keeper(Event::Tick);
         if !self.view().serves() && self.host.is_drained() {
             self.world.tell_keeper(Event::Drained);
         }
     }
 
-    /// Lets transfers go on that gave way to requests; whether there were any.
+    /// Resumes transfers that yielded to requests. Returns whether there were any.
     pub fn go_on(&self) -> bool {
         self.host.go_on()
     }
@@ -593,36 +629,37 @@ impl Engine {
         std::mem::take(&mut *self.flushes.lock())
     }
 
-    pub(crate) fn counting(&self) -> MutexGuard<'_, Counting> {
+    pub(crate) fn counting(&self) -> MutexGuard<'_, KeyCountCache> {
         self.counting.lock()
     }
 
-    /// Has this done at the next tick.
-    pub(crate) fn later(&self, run: Later) {
+    /// Defers `run` to the next tick.
+    pub(crate) fn later(&self, run: DeferredTask) {
         self.later.lock().push(run);
     }
 
-    // ---- operators ---------------------------------------------------------------------------------------------------
+    // ---- operator requests ----
 
-    /// Asks the ring's machine something, here or at the claimant.
+    /// Submits an operator request to the ring state machine, on this node or on the claimant.
     pub fn admin(&self, request: AdminRequest, done: Done<Result<AdminReply, Refusal>>) {
         if matches!(request, AdminRequest::Join { .. }) && self.view().ring().members.len() == 1 {
             return self.join(request, done);
         }
-        self.ask_keeper(request, done);
+        self.submit_to_ring_driver(request, done);
     }
 
-    pub(crate) fn ask_keeper(
+    pub(crate) fn submit_to_ring_driver(
         &self,
         request: AdminRequest,
         done: Done<Result<AdminReply, Refusal>>,
     ) {
         let id = self.coordinator.fresh_id().0;
-        self.asked.add(id, self.world.now_ms(), done);
+        self.admin_requests.add(id, self.world.now_ms(), done);
         self.world.tell_keeper(Event::Admin { id, request });
     }
 
-    /// Asks every reachable member for its report; calls `done` when all have answered or time is up.
+    /// Requests a report from every reachable member. Calls `done` when all have replied or the
+    /// timeout expires.
     pub fn reports(&self, timeout_ms: u64, done: Done<BTreeMap<NodeName, Report>>) {
         let waiting_for: BTreeSet<NodeName> = self.view().peers_up().cloned().collect();
         let own = BTreeMap::from([(self.me.clone(), self.host.report())]);
@@ -636,7 +673,7 @@ impl Engine {
     }
 }
 
-/// What the keeper wishes for, on its way to the engine and out.
+/// Executes the effects of the ring driver.
 impl Outward for Engine {
     fn send(&self, to: Target, message: ClusterMessage) {
         self.world.send_cluster(to, message);
@@ -652,7 +689,7 @@ impl Outward for Engine {
     }
 
     fn answer(&self, id: u64, result: Result<AdminReply, Refusal>) {
-        self.asked.answer(id, result);
+        self.admin_requests.answer(id, result);
     }
 
     fn publish(&self, facts: Facts) {
@@ -673,11 +710,12 @@ impl Outward for Engine {
 
     fn not_saved(&self, why: &str) {
         let what = format!("the ring cannot be saved: {why}");
-        let remedy =
-            "free some space on the disk of node.data_dir, or mend it: this node goes on by itself";
+        let remedy = "free some space on the disk of node.data_dir, or repair it; the node recovers \
+             automatically";
         if self.host.troubled(Cause::RingNotSaved, what, remedy) {
             let text = format!(
-                "the ring cannot be saved, and this node takes no part in changes until it can be: {why}; {remedy}"
+                "the ring cannot be saved, so this node does not take part in cluster changes: \
+                 {why}; {remedy}"
             );
             self.world.warn(text);
         }
@@ -685,18 +723,18 @@ impl Outward for Engine {
 
     fn saved_again(&self) {
         if self.host.recovered(Cause::RingNotSaved) {
-            let text = "the ring is saved again, and this node takes part in changes";
+            let text = "saved the ring; this node takes part in cluster changes again";
             self.world.warn(text.to_owned());
         }
     }
 }
 
-/// What the host tells, on its way to the engine.
-struct FromBelow {
+/// Forwards the vnode host's events to the node core.
+struct HostEvents {
     engine: Weak<Engine>,
 }
 
-impl Upward for FromBelow {
+impl Upward for HostEvents {
     fn answered(&self, id: RequestId, from: &NodeName, answer: Answer, body: Bytes) {
         if let Some(engine) = self.engine.upgrade() {
             let now = Now::at_us(engine.world.now_us());
@@ -707,8 +745,9 @@ impl Upward for FromBelow {
     fn move_ready(&self, partition: Partition, attempt: u32, to: &NodeName) {
         if let Some(engine) = self.engine.upgrade() {
             let view = engine.view();
-            let life = |node: &NodeName| view.ring().members.get(node).map(|m| m.incarnation);
-            if let (Some(mine), Some(theirs)) = (life(&engine.me), life(to)) {
+            let incarnation_of =
+                |node: &NodeName| view.ring().members.get(node).map(|m| m.incarnation);
+            if let (Some(mine), Some(theirs)) = (incarnation_of(&engine.me), incarnation_of(to)) {
                 engine.world.tell_keeper(Event::MoveReady {
                     partition,
                     attempt,
@@ -748,8 +787,8 @@ impl Upward for FromBelow {
 }
 
 #[cfg(test)]
-#[path = "hearing_tests.rs"]
-mod hearing;
+#[path = "sender_identity_tests.rs"]
+mod sender_identity;
 
 #[cfg(test)]
 #[path = "adoption_tests.rs"]

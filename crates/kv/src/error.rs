@@ -6,103 +6,112 @@ use rkv_quorum::policy::PolicyError;
 
 use crate::parts::MOST_SIBLINGS;
 
-/// Why a request came to nothing, named by remedy: *yours* is to be changed, *again* may be tried again as it is, and
-/// *unknown* may have been applied.
+/// The reason why a request failed. Each variant belongs to one of three classes:
+///
+/// - *Usage*: the caller must change the request.
+/// - *Retryable*: the same request may be sent again.
+/// - *Unknown*: the request may have been applied.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum KvError {
-    /// Yours: a number that no request can have.
+    /// Usage: an invalid quorum parameter or timeout.
     #[error(transparent)]
     Policy(#[from] PolicyError),
-    /// Yours: the key is too long, or empty where a service is asked.
+    /// Usage: the key is too long, or is empty in a service call.
     #[error("a key has {} {most} bytes (limits.key_bytes), not {length}", if *.length == 0 { "from 1 to" } else { "at most" })]
     Key {
-        /// Its length.
+        /// The key's length in bytes.
         length: usize,
-        /// The most.
+        /// The maximum length in bytes.
         most: usize,
     },
-    /// Yours: the value is too large.
+    /// Usage: the value is too large.
     #[error("a value has at most {most} bytes (limits.value_bytes), not {length}")]
     Value {
-        /// Its length.
+        /// The value's length in bytes.
         length: usize,
-        /// The most.
+        /// The maximum length in bytes.
         most: usize,
     },
-    /// Yours: all of a collection is too much at once.
+    /// Usage: the collection is too large for a single reply.
     #[error(
-        "all of this takes {length} bytes or more, and a reply at most {most} (limits.value_bytes): HSCAN, SSCAN and ZSCAN return it in pages"
+        "the collection has at least {length} bytes, but a reply is limited to {most} \
+         (limits.value_bytes); read it in pages with HSCAN, SSCAN or ZSCAN"
     )]
     Collection {
-        /// What it takes.
+        /// A lower bound on the collection's size in bytes.
         length: usize,
-        /// The most.
+        /// The maximum reply size in bytes.
         most: usize,
     },
-    /// Again, when all members run a version that has them.
+    /// Retryable once all members run a version that supports collections.
     #[error(
-        "hashes, sets and sorted sets cannot be written here yet: {why}. SELECT 1 chooses a keyspace that has them"
+        "hashes, sets and sorted sets cannot be written in this keyspace yet: {why}. Use SELECT 1 \
+         for a keyspace that supports them"
     )]
     NoCollections {
-        /// Why not.
+        /// The reason why collections could not be enabled.
         why: String,
     },
-    /// Yours: numbers do not merge in this keyspace.
+    /// Usage: counters are not enabled in this keyspace.
     #[error(
-        "counts would be lost in keyspace '{0}': SELECT 1 chooses one that loses none, and `rkv keyspace set {0} counters=true` lets them merge here"
+        "concurrent increments would be lost in keyspace '{0}'; use SELECT 1 for a strong \
+         keyspace, or enable counters with `rkv keyspace set {0} counters=true`"
     )]
     NotCounted(String),
-    /// Yours: too many values lie side by side.
+    /// Usage: the key has too many siblings.
     #[error(
-        "this key has {MOST_SIBLINGS} values that were written side by side: read them all, and write one with the context that came with them"
+        "this key has reached the limit of {MOST_SIBLINGS} siblings; read them, then write one \
+         value with the returned context"
     )]
     Siblings,
-    /// Yours: no such keyspace.
+    /// Usage: the keyspace does not exist.
     #[error("there is no keyspace '{0}': `rkv keyspace list` has them all")]
     Keyspace(String),
-    /// Again, elsewhere or later: this node is on its way into another cluster.
+    /// Retryable later or on another node: this node is joining another cluster.
     #[error(
-        "this node is joining another cluster and takes no writes to keyspace '{0}' until it is a member there or `rkv cluster clear` \
-         lets it stay"
+        "this node is joining another cluster and rejects writes to keyspace '{0}' until the join \
+         is committed, or cancelled with `rkv cluster clear`"
     )]
     Joins(String),
-    /// Again, elsewhere or later: this node has no data and is not a member of its cluster yet.
+    /// Retryable later or on another node: this node has no data and has not joined its cluster
+    /// yet.
     #[error(
         "this node is joining a cluster and has none of its data yet; use another node, or complete the join with `rkv cluster commit` on a member"
     )]
     AwaitsJoin,
-    /// Again, elsewhere: this node is no full member any more.
-    #[error("this node is no longer a member of its cluster; ask another")]
+    /// Retryable on another node: this node is no longer a full member.
+    #[error("this node is no longer a member of its cluster; use another node")]
     NotServing,
-    /// Again, elsewhere: this node's clock is off.
+    /// Retryable on another node: this node's clock has drifted too far.
     #[error(
-        "this node's clock is {} its peers', which is more than clock.max_drift_ms; ask another node, or set this one's clock",
+        "this node's clock is {} its peers', which exceeds clock.max_drift_ms; use another node, \
+         or correct the clock",
         apart(median_ms.saturating_neg())
     )]
     Drift {
         /// How far the peers' clocks are ahead of this node's.
         median_ms: i64,
     },
-    /// Again: nothing was flushed.
-    #[error("nothing was flushed: {why}; try again when the members answer")]
+    /// Retryable: nothing was flushed.
+    #[error("nothing was flushed: {why}; retry when the members are reachable")]
     NotFlushed {
-        /// Why not.
+        /// The cause.
         why: String,
     },
-    /// Unknown: the flush is on its way and not everywhere, or may still be decided.
+    /// Unknown: the flush has not reached all members, or may still be committed.
     #[error("the flush may have been applied: {why}")]
     MaybeFlushed {
-        /// What is not known.
+        /// The step that could not be confirmed.
         why: String,
     },
-    /// Again: the keys could not be listed.
-    #[error("the keys cannot be listed now: {why}; try again")]
+    /// Retryable: the keys could not be listed.
+    #[error("failed to list the keys: {why}; try again")]
     NotListed {
-        /// Why not.
+        /// The cause.
         why: String,
     },
-    /// See [`QuorumError`]: again, or unknown.
+    /// Retryable or unknown; see [`QuorumError`].
     #[error(transparent)]
     Quorum(Box<QuorumError>),
 }
@@ -114,7 +123,7 @@ impl From<QuorumError> for KvError {
 }
 
 impl KvError {
-    /// The kind as documents name it.
+    /// Returns the error kind used in JSON documents.
     pub fn kind(&self) -> &'static str {
         match self {
             KvError::Policy(_) | KvError::Key { .. } | KvError::Value { .. } => "usage",
@@ -129,7 +138,7 @@ impl KvError {
         }
     }
 
-    /// A word for why.
+    /// Returns the machine-readable reason.
     pub fn reason(&self) -> &'static str {
         match self {
             KvError::Policy(_) => "bad_quorum",
@@ -149,7 +158,7 @@ impl KvError {
         }
     }
 
-    /// Whether a write may have been applied all the same.
+    /// Returns whether the write may have been applied despite the error.
     pub fn was_maybe_applied(&self) -> bool {
         match self {
             KvError::Quorum(error) => error.maybe_applied,
@@ -158,7 +167,7 @@ impl KvError {
         }
     }
 
-    /// How each replica that was asked stood.
+    /// Returns the status of each replica that was queried.
     pub fn replicas(&self) -> Replicas {
         match self {
             KvError::Quorum(error) => error.replicas.clone(),
@@ -166,7 +175,7 @@ impl KvError {
         }
     }
 
-    /// What a Redis client is told: the remedy first.
+    /// Returns the Redis error text. Its leading code tells the client how to react.
     pub fn redis_text(&self) -> String {
         match self {
             KvError::Quorum(error) if is_store_full(error) => format!("OOM {}", error.message),
@@ -182,7 +191,7 @@ impl KvError {
         }
     }
 
-    /// Whether the deadline came first.
+    /// Returns whether the quorum request timed out.
     pub fn is_timeout(&self) -> bool {
         matches!(self, KvError::Quorum(error) if error.kind == ErrorKind::Timeout)
     }

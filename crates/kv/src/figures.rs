@@ -1,8 +1,8 @@
-//! Counts requests by result, and measures their time.
+//! Request metrics: counts by result, and latency histograms.
 //!
-//! For metrics only. Each thread has counters of its own ([`PerThread`]), so that requests on several threads do not
-//! contend. Times come from clock readings that are taken anyway. A request that was answered within its call has no second
-//! reading: of these one in `SAMPLED` is timed and counts for all.
+//! Each thread has its own counters ([`PerThread`]) to avoid contention. Latencies come from clock
+//! readings that are needed anyway. A request that completes inline has no second reading, so one
+//! in `SAMPLE_INTERVAL` of those is timed and weighted accordingly.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -17,27 +17,27 @@ use rkv_ring::NodeName;
 use crate::error::KvError;
 use crate::per_thread::PerThread;
 
-/// Of requests that are answered at once one in so many is timed. A power of two.
-pub(crate) const SAMPLED: u64 = 16;
-/// Nodes whose answers are timed; a ring has fewer members than that.
-const PEERS: usize = 1024;
+/// One in this many inline requests is timed. Must be a power of two.
+pub(crate) const SAMPLE_INTERVAL: u64 = 16;
+/// Maximum number of peers whose round trips are tracked. A ring has fewer members.
+const MAX_PEERS: usize = 1024;
 
-/// What was asked.
+/// The type of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "they are words")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Op {
     Get,
     Put,
     Delete,
-    /// A command to one vnode: ping, and what one replica holds.
+    /// A command for a single vnode, such as a ping or a replica inspection.
     Other,
 }
 
 impl Op {
-    /// All of them.
+    /// All operations.
     pub const ALL: [Op; 4] = [Op::Get, Op::Put, Op::Delete, Op::Other];
 
-    /// Its name.
+    /// Returns the metric label.
     pub fn as_str(self) -> &'static str {
         match self {
             Op::Get => "get",
@@ -48,31 +48,31 @@ impl Op {
     }
 }
 
-/// How a request ended.
+/// The result of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
-    /// It was done.
+    /// The request succeeded.
     Ok,
-    /// It was done, and there is nothing.
+    /// The request succeeded, and the key does not exist.
     NotFound,
-    /// It was none that can be done.
+    /// The request was invalid.
     Usage,
-    /// This node does not do it now.
+    /// This node cannot serve the request at present.
     Refused,
     /// Too few nodes are up.
     NoReplicas,
-    /// Not even a majority is.
+    /// Fewer than a majority of the replicas are up.
     NoQuorum,
-    /// Time was up.
+    /// The request timed out.
     Timeout,
     /// Too many replicas failed.
     QuorumNotMet,
-    /// Replicas had too much to do.
+    /// The coordinator or the replicas were overloaded.
     Busy,
 }
 
 impl End {
-    /// All of them.
+    /// All results.
     pub const ALL: [End; 9] = [
         End::Ok,
         End::NotFound,
@@ -85,7 +85,7 @@ impl End {
         End::Busy,
     ];
 
-    /// The result's name: `ok`, `notfound`, or the error's kind.
+    /// Returns the metric label: `ok`, `notfound` or the error kind.
     pub fn as_str(self) -> &'static str {
         match self {
             End::Ok => "ok",
@@ -99,7 +99,7 @@ impl End {
         }
     }
 
-    /// Why there was no quorum, where that was it.
+    /// Returns the reason why no quorum was reached. `None` for all other results.
     pub fn quorum_failure(self) -> Option<&'static str> {
         let kind = match self {
             End::NoReplicas => ErrorKind::NoReplicas,
@@ -112,7 +112,7 @@ impl End {
         Some(kind.reason())
     }
 
-    /// Whether it was done.
+    /// Returns whether the request succeeded.
     pub fn is_ok(self) -> bool {
         matches!(self, End::Ok | End::NotFound)
     }
@@ -141,7 +141,7 @@ impl End {
         }
     }
 
-    /// Of a get.
+    /// Classifies the result of a successful get.
     pub(crate) fn of_object(object: Option<&Object>, wall_ms: impl Fn() -> u64) -> End {
         let version = object.map(Object::version);
         let is_there =
@@ -153,54 +153,56 @@ impl End {
     }
 }
 
-/// Upper bounds of a histogram's buckets, in microseconds; one more bucket takes what is longer.
+/// Inclusive upper bounds of the histogram buckets, in microseconds. One more bucket counts longer
+/// durations.
 pub const BOUNDS_US: [u64; 21] = [
     1, 2, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000,
     250_000, 500_000, 1_000_000, 2_500_000, 5_000_000,
 ];
 
-/// How long requests took, as they are told.
+/// A snapshot of a latency histogram.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Durations {
-    /// How many, by the bucket whose bound is the first that is not below; the last is without a bound.
+    /// Non-cumulative counts for the buckets of [`BOUNDS_US`]. The last bucket is unbounded.
     pub buckets: [u64; BOUNDS_US.len() + 1],
-    /// All of them together.
+    /// The sum of all durations.
     pub sum_us: u64,
 }
 
 impl Durations {
-    /// How many there were.
+    /// Returns the number of observations.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 }
 
-/// What was counted.
+/// A snapshot of the request metrics.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Figures {
-    /// By operation and end.
+    /// Request counts by operation and result.
     pub requests: BTreeMap<(Op, End), u64>,
-    /// By operation, and whether it was done. Of requests that were answered at once a sample, which counts for all.
+    /// Latencies by operation and success. Inline requests are sampled and weighted.
     pub durations: BTreeMap<(Op, bool), Durations>,
-    /// Copies that were behind and got what a read had found.
+    /// Number of read repairs sent to stale replicas.
     pub read_repairs: u64,
-    /// Gets that spared owners and asked them after all, for those asked first took long or could not make r.
+    /// Number of gets that queried the remaining owners because the first ones were slow or could
+    /// not provide r replies.
     pub hedged_gets: u64,
-    /// How long replicas on other nodes took to answer: a sample.
+    /// Sampled round-trip times of remote replicas.
     pub peers: BTreeMap<NodeName, RoundTrips>,
 }
 
-/// How long one node's answers took, its work included.
+/// Round-trip times to one node, including its processing time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RoundTrips {
-    /// How many were timed.
+    /// Number of samples.
     pub count: u64,
-    /// All of them together.
+    /// The sum of all samples.
     pub sum_us: u64,
 }
 
 #[derive(Debug, Default)]
-struct Timed {
+struct Histogram {
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
     sum_us: AtomicU64,
 }
@@ -209,8 +211,8 @@ struct Timed {
 #[derive(Debug, Default)]
 struct Shard {
     requests: [[AtomicU64; End::ALL.len()]; Op::ALL.len()],
-    /// Those that failed, those that were done.
-    durations: [[Timed; 2]; Op::ALL.len()],
+    /// Per operation: index 0 for failures, 1 for successes.
+    durations: [[Histogram; 2]; Op::ALL.len()],
     read_repairs: AtomicU64,
     hedged_gets: AtomicU64,
 }
@@ -228,22 +230,22 @@ pub struct Counters {
     peers: ArcSwap<BTreeMap<NodeName, Arc<Peer>>>,
 }
 
-/// Whether the next request of this thread that may be answered at once is one of those that are timed.
+/// Returns whether this thread's next inline request should be timed.
 pub(crate) fn is_sampled() -> bool {
     thread_local!(static COUNT: Cell<u64> = const { Cell::new(0) });
     COUNT.with(|count| {
         count.set(count.get().wrapping_add(1));
-        count.get().is_multiple_of(SAMPLED)
+        count.get().is_multiple_of(SAMPLE_INTERVAL)
     })
 }
 
 impl Counters {
-    /// A request has ended.
+    /// Counts a completed request.
     pub(crate) fn ended(&self, op: Op, end: End) {
         add(&self.shards.mine().requests[op as usize][end as usize], 1);
     }
 
-    /// It took so long, and stands for so many.
+    /// Records a latency of `us` that represents `weight` requests.
     pub(crate) fn took(&self, op: Op, end: End, us: u64, weight: u64) {
         let timed = &self.shards.mine().durations[op as usize][usize::from(end.is_ok())];
         let bucket = BOUNDS_US.partition_point(|bound| *bound < us);
@@ -251,20 +253,20 @@ impl Counters {
         add(&timed.sum_us, us * weight);
     }
 
-    /// A copy that was behind is given what a read found.
+    /// Counts a read repair.
     pub(crate) fn repaired(&self) {
         add(&self.shards.mine().read_repairs, 1);
     }
 
-    /// A get asks whom it spared after all.
+    /// Counts a hedged get.
     pub(crate) fn hedged(&self) {
         add(&self.shards.mine().hedged_gets, 1);
     }
 
-    /// `peer` took so long to answer.
+    /// Records a round trip to `peer`.
     pub(crate) fn answered(&self, peer: &NodeName, us: u64) {
         let mut peers = self.peers.load();
-        if !peers.contains_key(peer) && peers.len() < PEERS {
+        if !peers.contains_key(peer) && peers.len() < MAX_PEERS {
             self.peers.rcu(|peers| {
                 let mut peers = BTreeMap::clone(peers);
                 peers.entry(peer.clone()).or_default();
@@ -278,7 +280,7 @@ impl Counters {
         }
     }
 
-    /// What was counted so far.
+    /// Returns a snapshot of all counters.
     pub fn read(&self) -> Figures {
         let mut figures = Figures::default();
         for shard in self.shards.all() {
@@ -327,15 +329,14 @@ mod tests {
     use super::*;
     use crate::per_thread::THREADS;
 
-    /// Lost without it: requests of some threads, or some durations, would be missing in what is told.
     #[test]
-    fn what_threads_count_adds_up() {
+    fn snapshot_sums_the_counters_of_all_threads() {
         let counters = Counters::default();
         std::thread::scope(|scope| {
             for _ in 0..2 * THREADS {
                 scope.spawn(|| {
                     counters.ended(Op::Get, End::NotFound);
-                    counters.took(Op::Get, End::NotFound, 2, SAMPLED);
+                    counters.took(Op::Get, End::NotFound, 2, SAMPLE_INTERVAL);
                     counters.took(Op::Put, End::Busy, 6_000_000, 1);
                     counters.answered(&"b".into(), 40);
                 });
@@ -348,7 +349,7 @@ mod tests {
         let got = figures.durations[&(Op::Get, true)];
         assert_eq!(
             (got.buckets[1], got.count()),
-            (all * SAMPLED, all * SAMPLED)
+            (all * SAMPLE_INTERVAL, all * SAMPLE_INTERVAL)
         );
         let failed = figures.durations[&(Op::Put, false)];
         assert_eq!(
@@ -362,13 +363,13 @@ mod tests {
         assert_eq!(figures.peers, BTreeMap::from([("b".into(), trips)]));
     }
 
-    /// Lost without it: names that come in messages could fill the memory.
+    /// Peer names come from messages, so an unbounded map could exhaust memory.
     #[test]
-    fn peers_are_bounded() {
+    fn number_of_tracked_peers_is_bounded() {
         let counters = Counters::default();
-        for number in 0..PEERS + 10 {
+        for number in 0..MAX_PEERS + 10 {
             counters.answered(&format!("node{number}").into(), 1);
         }
-        assert_eq!(counters.read().peers.len(), PEERS);
+        assert_eq!(counters.read().peers.len(), MAX_PEERS);
     }
 }

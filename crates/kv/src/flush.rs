@@ -1,10 +1,16 @@
-//! FLUSHALL: empties a keyspace by raising its floor.
+//! FLUSHALL: empties a keyspace by raising its flush watermark (`floor`).
 //!
-//! Whatever is stamped at or below the floor, a hybrid time, is deleted. The node that is asked gathers what every
-//! reachable member holds and could have stamped, has the highest of it put into the next ring, and answers when every
-//! reachable member has adopted that ring. Both times n - w + 1 owners of each row must be among them. Such a set meets
-//! every set of w, so no write acknowledged before lies above the floor, and none that begins after the answer lies below
-//! it. See `Flush` in `quorum/ALGORITHM.md`.
+//! The watermark is an HLC time. Everything with a timestamp at or below it counts as deleted. The
+//! coordinating node:
+//!
+//! - collects the newest stored timestamp and the clock of every reachable member;
+//! - commits the maximum as the watermark in the next ring;
+//! - replies once every reachable member has adopted that ring.
+//!
+//! The first and last steps must each include n - w + 1 owners of every partition. Such a set
+//! intersects every write quorum. No write acknowledged before the flush is therefore above the
+//! watermark, and no write that starts after the reply is below it. See `Flush` in
+//! `quorum/ALGORITHM.md`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -22,34 +28,36 @@ use crate::engine::{Done, Engine};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::replica::KV;
-use crate::store::is_there;
+use crate::store::check_exists;
 
-/// How long a flush may take, and [`ASK_MS`] more to find out who is in its way: an epoch is at most a second away, and one that is not agreed on takes five to say so.
-const WITHIN_MS: u64 = 12_000;
-/// How long members may take to say what they hold.
-const ASK_MS: u64 = 1_000;
-/// How long is waited before they are asked again.
-const AGAIN_MS: u64 = 100;
+/// Timeout for a flush. Diagnosing a failure may take another [`REPORT_TIMEOUT_MS`]. A new epoch
+/// takes at most a second, and a failure to agree on one takes five seconds to detect.
+const FLUSH_TIMEOUT_MS: u64 = 12_000;
+/// Timeout for the members' reports.
+const REPORT_TIMEOUT_MS: u64 = 1_000;
+/// Delay before reports are requested again.
+const RETRY_DELAY_MS: u64 = 100;
 
-/// A flush under way that waits for time to pass.
+/// A flush in progress.
 pub(crate) struct Flush {
     keyspace: u32,
-    /// How many places acknowledge a write of it.
+    /// The keyspace's write quorum.
     w: u8,
     until_ms: u64,
-    waits: Waits,
+    state: FlushState,
     done: Done<Result<u64, KvError>>,
 }
 
-enum Waits {
-    /// To ask again what is held.
-    ToAsk { not_before_ms: u64, why: String },
-    /// Until all go by this ring, which has this floor.
-    ForAll { ring: RingId, floor: u64 },
+enum FlushState {
+    /// Waiting to request the reports again. `why` describes the last failure.
+    AwaitingRetry { not_before_ms: u64, why: String },
+    /// Waiting for the members to adopt `ring`, which contains the watermark `floor`.
+    AwaitingAdoption { ring: RingId, floor: u64 },
 }
 
 impl Engine {
-    /// Kills everything in `keyspace` that was acknowledged before this call; tells the floor.
+    /// Deletes everything in `keyspace` that was acknowledged before this call. Calls `done` with
+    /// the new watermark.
     pub fn flush(self: &Arc<Self>, keyspace: &Keyspace, done: Done<Result<u64, KvError>>) {
         if !self.view().serves() {
             return done(Err(KvError::NotServing));
@@ -59,16 +67,16 @@ impl Engine {
         }
         let n = self.view().ring().replicas;
         let policy = PutPolicy::new(&PutOptions::default(), &keyspace.defaults, n);
-        let checked = is_there(&self.view(), keyspace).and_then(|()| Ok(policy?));
+        let checked = check_exists(&self.view(), keyspace).and_then(|()| Ok(policy?));
         let w = match checked {
             Ok(policy) => policy.w,
             Err(error) => return done(Err(error)),
         };
-        self.ask_what_is_held(Flush {
+        self.request_reports(Flush {
             keyspace: keyspace.id,
             w,
-            until_ms: self.now_ms() + WITHIN_MS,
-            waits: Waits::ToAsk {
+            until_ms: self.now_ms() + FLUSH_TIMEOUT_MS,
+            state: FlushState::AwaitingRetry {
                 not_before_ms: 0,
                 why: String::new(),
             },
@@ -76,7 +84,8 @@ impl Engine {
         });
     }
 
-    /// The same of all keyspaces; the first error, if there is one, when all have ended.
+    /// Flushes all eventual keyspaces. When all flushes have completed, calls `done` with the first
+    /// error, if any.
     pub fn flush_all(self: &Arc<Self>, done: Done<Result<(), KvError>>) {
         let keyspaces = self.keyspaces();
         let left = keyspaces.all().len();
@@ -87,7 +96,7 @@ impl Engine {
                 let mut of_all = all.lock();
                 let (left, result, done) = &mut *of_all;
                 *left -= 1;
-                // One that was dropped meanwhile is empty too.
+                // A keyspace that was dropped in the meantime is empty too.
                 if let Err(error) = flushed
                     && !matches!(error, KvError::Keyspace(_))
                     && result.is_ok()
@@ -106,26 +115,22 @@ impl Engine {
         }
     }
 
-    fn ask_what_is_held(self: &Arc<Self>, flush: Flush) {
+    fn request_reports(self: &Arc<Self>, flush: Flush) {
         let engine = Arc::downgrade(self);
-        let heard = move |reports| {
+        let on_reports = move |reports| {
             if let Some(engine) = Weak::upgrade(&engine) {
-                engine.heard_what_is_held(flush, &reports);
+                engine.handle_reports(flush, &reports);
             }
         };
-        self.reports(ASK_MS, Box::new(heard));
+        self.reports(REPORT_TIMEOUT_MS, Box::new(on_reports));
     }
 
-    fn heard_what_is_held(
-        self: &Arc<Self>,
-        mut flush: Flush,
-        reports: &BTreeMap<NodeName, Report>,
-    ) {
+    fn handle_reports(self: &Arc<Self>, mut flush: Flush, reports: &BTreeMap<NodeName, Report>) {
         match self.floor_above(reports, flush.w) {
             Ok(floor) => self.raise(flush, floor),
             Err(why) => {
-                flush.waits = Waits::ToAsk {
-                    not_before_ms: self.now_ms() + AGAIN_MS,
+                flush.state = FlushState::AwaitingRetry {
+                    not_before_ms: self.now_ms() + RETRY_DELAY_MS,
                     why,
                 };
                 self.flush_later(flush);
@@ -133,7 +138,8 @@ impl Engine {
         }
     }
 
-    /// The hybrid time that everything acknowledged so far lies at or below; or why that cannot be told.
+    /// Returns an HLC time at or above every acknowledged write. Fails if too few complete replicas
+    /// of some partition have reported.
     fn floor_above(&self, reports: &BTreeMap<NodeName, Report>, w: u8) -> Result<u64, String> {
         let view = self.view();
         let ring = view.ring();
@@ -147,10 +153,10 @@ impl Engine {
         };
         for partition in ring.partitions.partitions() {
             let row = ring.row(partition);
-            let told = row.iter().filter(|node| is_whole(node, partition)).count();
-            if told < needed(row.len(), w) {
+            let reported = row.iter().filter(|node| is_whole(node, partition)).count();
+            if reported < needed(row.len(), w) {
                 return Err(format!(
-                    "{told} of {} replicas of partition {partition} tell what they hold",
+                    "only {reported} of {} replicas of partition {partition} reported their state",
                     row.len()
                 ));
             }
@@ -158,10 +164,10 @@ impl Engine {
         if self.host().fault() == Fault::FloorOfOneClock {
             return Ok(self.clock_reading());
         }
-        let told = reports
+        let reported = reports
             .values()
             .map(|report| report.newest.max(report.clock));
-        Ok(told.max().unwrap_or(0).max(self.clock_reading()))
+        Ok(reported.max().unwrap_or(0).max(self.clock_reading()))
     }
 
     fn raise(self: &Arc<Self>, flush: Flush, floor: u64) {
@@ -176,8 +182,8 @@ impl Engine {
             };
             match result {
                 Ok(AdminReply::Done { ring }) => {
-                    let waits = Waits::ForAll { ring, floor };
-                    engine.flush_later(Flush { waits, ..flush });
+                    let state = FlushState::AwaitingAdoption { ring, floor };
+                    engine.flush_later(Flush { state, ..flush });
                 }
                 Ok(AdminReply::Plan(_)) | Err(Refusal::NoMajority) => {
                     let why = Refusal::NoMajority.message();
@@ -192,34 +198,36 @@ impl Engine {
         self.admin(request, Box::new(chosen));
     }
 
-    /// Looks after the flushes that wait.
+    /// Advances the waiting flushes.
     pub(crate) fn run_flushes(self: &Arc<Self>) {
         let now_ms = self.now_ms();
         for flush in self.flushes_due() {
             let is_late = now_ms >= flush.until_ms;
-            match &flush.waits {
-                Waits::ToAsk { why, .. } if is_late => {
+            match &flush.state {
+                FlushState::AwaitingRetry { why, .. } if is_late => {
                     let why = why.clone();
                     self.give_up(flush, why, |why| KvError::NotFlushed { why });
                 }
-                Waits::ToAsk { not_before_ms, .. } if now_ms >= *not_before_ms => {
-                    self.ask_what_is_held(flush);
+                FlushState::AwaitingRetry { not_before_ms, .. } if now_ms >= *not_before_ms => {
+                    self.request_reports(flush);
                 }
-                Waits::ToAsk { .. } => self.flush_later(flush),
-                Waits::ForAll { ring, floor } => match self.lacks(*ring, flush.w) {
-                    None => (flush.done)(Ok(*floor)),
-                    Some(why) if is_late => {
-                        self.give_up(flush, why, |why| KvError::MaybeFlushed { why });
+                FlushState::AwaitingRetry { .. } => self.flush_later(flush),
+                FlushState::AwaitingAdoption { ring, floor } => {
+                    match self.missing_adopters(*ring, flush.w) {
+                        None => (flush.done)(Ok(*floor)),
+                        Some(why) if is_late => {
+                            self.give_up(flush, why, |why| KvError::MaybeFlushed { why });
+                        }
+                        Some(_) => self.flush_later(flush),
                     }
-                    Some(_) => self.flush_later(flush),
-                },
+                }
             }
         }
     }
 
-    /// Ends `flush` with an error: `why`, and which members cannot follow the ring.
+    /// Fails `flush` with the reason `why`, followed by the members that cannot save the ring.
     fn give_up(&self, flush: Flush, why: String, error: fn(String) -> KvError) {
-        let heard = move |reports: BTreeMap<NodeName, Report>| {
+        let on_reports = move |reports: BTreeMap<NodeName, Report>| {
             let unable = reports.iter().filter_map(|(node, report)| {
                 let mut troubles = report.troubles.iter();
                 let not_saved = troubles.find(|trouble| trouble.cause == Cause::RingNotSaved)?;
@@ -228,29 +236,31 @@ impl Engine {
             let why: Vec<String> = std::iter::once(why).chain(unable).collect();
             (flush.done)(Err(error(why.join("; "))));
         };
-        self.reports(ASK_MS, Box::new(heard));
+        self.reports(REPORT_TIMEOUT_MS, Box::new(on_reports));
     }
 
-    /// Who has not adopted `ring` yet of those who must have, in words; `None`: nobody.
-    fn lacks(&self, ring: RingId, w: u8) -> Option<String> {
+    /// Describes the members that must still adopt `ring`. `None` if there are none.
+    fn missing_adopters(&self, ring: RingId, w: u8) -> Option<String> {
         let view = self.view();
         let has = |node: &NodeName| {
             let seen = view.seen(node);
             seen.is_some_and(|seen| seen == ring || seen.supersedes(&ring))
         };
         if let Some(node) = view.peers_up().find(|node| !has(node)) {
-            return Some(format!("{node} does not know of it yet"));
+            return Some(format!("{node} has not adopted the new ring yet"));
         }
         let rows = &view.ring().rows;
         let few = |row: &&Vec<NodeName>| {
             row.iter().filter(|node| has(node)).count() < needed(row.len(), w)
         };
         let row = rows.iter().find(few)?;
-        Some(format!("too few of {row:?} are known to know of it"))
+        Some(format!(
+            "too few of {row:?} are known to have adopted the new ring"
+        ))
     }
 }
 
-/// How many of the `n` places of a row meet every set of places that acknowledges a write: n - w + 1.
+/// Returns how many of `n` replicas intersect every write quorum: n - w + 1.
 fn needed(n: usize, w: u8) -> usize {
     let n = u8::try_from(n).unwrap_or(u8::MAX);
     usize::from(n - w.clamp(1, majority(n)) + 1)

@@ -1,6 +1,7 @@
-//! Gathers what several members answer to one question.
+//! Collects the replies of several members to one query.
 //!
-//! Each question ends once: when all have answered whom nobody suspects meanwhile, or when its time is up.
+//! Each query completes exactly once: when every member has replied or is suspected, or when its
+//! timeout expires.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,10 +11,10 @@ use rkv_ring::NodeName;
 
 use crate::engine::Done;
 
-/// Questions of one kind that are under way.
-pub(crate) struct Gatherer<T>(Mutex<BTreeMap<RequestId, Question<T>>>);
+/// The in-flight queries of one type.
+pub(crate) struct Gatherer<T>(Mutex<BTreeMap<RequestId, Query<T>>>);
 
-struct Question<T> {
+struct Query<T> {
     waiting_for: BTreeSet<NodeName>,
     until_ms: u64,
     answers: BTreeMap<NodeName, T>,
@@ -27,7 +28,8 @@ impl<T> Default for Gatherer<T> {
 }
 
 impl<T> Gatherer<T> {
-    /// Waits for what these members answer to the question `id`, beside the `answers` that are there.
+    /// Waits for the replies of `waiting_for` to query `id`. `answers` holds the replies that are
+    /// already known.
     pub(crate) fn wait(
         &self,
         id: RequestId,
@@ -39,47 +41,47 @@ impl<T> Gatherer<T> {
         if waiting_for.is_empty() {
             return done(answers);
         }
-        let question = Question {
+        let query = Query {
             waiting_for,
             until_ms,
             answers,
             done,
         };
-        self.0.lock().insert(id, question);
+        self.0.lock().insert(id, query);
     }
 
-    /// A member answered.
-    pub(crate) fn came(&self, from: &NodeName, id: RequestId, answer: T) {
-        if let Some(question) = self.0.lock().get_mut(&id) {
-            question.waiting_for.remove(from);
-            question.answers.insert(from.clone(), answer);
+    /// Records a member's reply.
+    pub(crate) fn record_reply(&self, from: &NodeName, id: RequestId, answer: T) {
+        if let Some(query) = self.0.lock().get_mut(&id) {
+            query.waiting_for.remove(from);
+            query.answers.insert(from.clone(), answer);
         }
-        self.end(|question| question.waiting_for.is_empty());
+        self.end(|query| query.waiting_for.is_empty());
     }
 
-    /// A member is suspected: nobody waits for it.
+    /// Stops waiting for a suspected member.
     pub(crate) fn suspect(&self, node: &NodeName) {
-        for question in self.0.lock().values_mut() {
-            question.waiting_for.remove(node);
+        for query in self.0.lock().values_mut() {
+            query.waiting_for.remove(node);
         }
-        self.end(|question| question.waiting_for.is_empty());
+        self.end(|query| query.waiting_for.is_empty());
     }
 
-    /// Whoever has not answered by now is not waited for.
-    pub(crate) fn due(&self, now_ms: u64) {
-        self.end(|question| question.until_ms <= now_ms);
+    /// Completes the queries that have timed out.
+    pub(crate) fn expire(&self, now_ms: u64) {
+        self.end(|query| query.until_ms <= now_ms);
     }
 
-    /// Ends the questions of which `is_over` holds.
-    fn end(&self, is_over: impl Fn(&Question<T>) -> bool) {
-        let ended: Vec<Question<T>> = {
+    /// Completes the queries for which `is_over` returns `true`.
+    fn end(&self, is_over: impl Fn(&Query<T>) -> bool) {
+        let ended: Vec<Query<T>> = {
             let mut all = self.0.lock();
-            let over = all.iter().filter(|(_, question)| is_over(question));
+            let over = all.iter().filter(|(_, query)| is_over(query));
             let over: Vec<RequestId> = over.map(|(id, _)| *id).collect();
             over.iter().filter_map(|id| all.remove(id)).collect()
         };
-        for question in ended {
-            (question.done)(question.answers);
+        for query in ended {
+            (query.done)(query.answers);
         }
     }
 }
@@ -90,9 +92,8 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: `rkv status` waits for a node that is down, or answers without one that is up.
     #[test]
-    fn a_question_ends_once_with_all_that_came() {
+    fn query_completes_once_with_all_replies_received() {
         let gatherer = Gatherer::default();
         let ended: Arc<Mutex<Vec<Vec<u32>>>> = Arc::default();
         let ask = |id, until_ms| {
@@ -105,14 +106,14 @@ mod tests {
             gatherer.wait(RequestId(id), members, until_ms, own, done);
         };
         ask(1, 100);
-        gatherer.came(&"c".into(), RequestId(1), 3);
-        gatherer.due(99);
+        gatherer.record_reply(&"c".into(), RequestId(1), 3);
+        gatherer.expire(99);
         assert!(ended.lock().is_empty());
-        gatherer.came(&"b".into(), RequestId(1), 2);
+        gatherer.record_reply(&"b".into(), RequestId(1), 2);
         ask(2, 100);
         gatherer.suspect(&"b".into());
-        gatherer.due(100);
-        gatherer.came(&"b".into(), RequestId(2), 2);
+        gatherer.expire(100);
+        gatherer.record_reply(&"b".into(), RequestId(2), 2);
         assert_eq!(*ended.lock(), [vec![1, 2, 3], vec![1]]);
     }
 }

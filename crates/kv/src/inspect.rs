@@ -1,4 +1,4 @@
-//! Asks each replica of a key what it holds, and repairs nothing.
+//! Reports the contents of each replica of a key, without read repair.
 
 use std::sync::Arc;
 
@@ -14,40 +14,41 @@ use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::replica::KV;
 
-/// What one replica holds now.
+/// The current contents of one replica of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplicaView {
-    /// Who.
+    /// The node that holds the replica.
     pub node: NodeName,
-    /// For which partition.
+    /// The key's partition.
     pub partition: Partition,
-    /// Which place of the row.
+    /// The position in the replica set.
     pub replica: u8,
-    /// What it holds, in a word: value, tombstone, missing, filling, unreachable.
+    /// One of `value`, `tombstone`, `missing`, `filling` (being rebuilt) and `unreachable`.
     pub state: &'static str,
-    /// The version held.
+    /// The stored version.
     pub version: String,
-    /// A hash of the value held.
+    /// A hash of the stored value.
     pub digest: String,
 }
 
-/// One key whose replicas are asked.
+/// An inspection in progress.
 struct Inspection {
     place: Place,
     until_ms: u64,
     done: Done<Result<Vec<ReplicaView>, KvError>>,
 }
 
-/// The answers of one round.
+/// The replies of one round.
 struct Round {
     inspection: Inspection,
     views: Vec<Option<ReplicaView>>,
-    /// A replica goes by another ring than this node did.
+    /// Set if a replica uses a different ring than this round did.
     is_outdated: bool,
 }
 
 impl Engine {
-    /// What each replica of `key` holds now. If the ring changes meanwhile, its owners by the new one are asked.
+    /// Calls `done` with the contents of each replica of `key`. If the ring changes in the
+    /// meantime, queries the new owners.
     pub fn replicas(
         &self,
         keyspace: &Keyspace,
@@ -80,7 +81,7 @@ impl Engine {
             let (node, partition, replica) =
                 (place.node.clone(), preflist.partition, place.replica);
             let (round, engine) = (round.clone(), self.myself().clone());
-            let tell = move |reply: Option<Reply>| {
+            let on_reply = move |reply: Option<Reply>| {
                 let answer = reply.as_ref().map(|reply| &reply.answer);
                 let is_outdated = matches!(answer, Some(Answer::NotOwner(_) | Answer::Behind(_)));
                 let view = replica_view(node, partition, replica, wall_ms, reply);
@@ -90,7 +91,7 @@ impl Engine {
                 }
             };
             if !place.up {
-                tell(None);
+                on_reply(None);
                 continue;
             }
             let question = Question {
@@ -102,20 +103,20 @@ impl Engine {
                 timeout_ms,
             };
             self.coordinator()
-                .ask(&place.node, question, self.now(), Box::new(tell));
+                .ask(&place.node, question, self.now(), Box::new(on_reply));
         }
     }
 }
 
 impl Round {
-    /// Notes an answer; true if it was the last.
+    /// Records a reply. Returns whether it was the last one.
     fn add(&mut self, at: usize, view: ReplicaView, is_outdated: bool) -> bool {
         self.views[at] = Some(view);
         self.is_outdated |= is_outdated;
         self.views.iter().all(Option::is_some)
     }
 
-    /// Answers the caller, or leaves an outdated round to the next tick.
+    /// Replies to the caller, or defers an outdated round to the next tick.
     fn end(self, engine: Option<&Engine>) {
         match engine {
             Some(engine) if self.is_outdated => engine.later(Box::new(|it| self.repeat(it))),
@@ -123,7 +124,7 @@ impl Round {
         }
     }
 
-    /// Asks all again if there is time; otherwise the answers of this round stand.
+    /// Starts another round if there is time left. Otherwise replies with the results of this one.
     fn repeat(self, engine: &Engine) {
         match engine.now_ms() < self.inspection.until_ms {
             true => engine.inspect(self.inspection),

@@ -151,7 +151,7 @@ impl Engine {
         }
         let is_empty = !self.has_entries();
         self.update_join(|state| state.is_empty = is_empty);
-        self.ask_keeper(request, Box::new(done));
+        self.submit_to_ring_driver(request, Box::new(done));
     }
 
     fn update_join(&self, change: impl FnOnce(&mut JoinState)) {

@@ -1,8 +1,9 @@
 //! Counts and lists the keys of the whole cluster.
 //!
-//! Each key counts once: the first live replica of each partition counts. While copies move or catch up the count is
-//! approximate. A caller gets a count that began after its call, so a client finds what it has just written; callers who
-//! ask during a count share the next one.
+//! Each key is counted once, on the first live replica of its partition. The count is approximate
+//! while replicas are being handed off or are catching up. A caller always gets a count that
+//! started after its call, so a client sees its own writes. Callers that arrive during a count
+//! share the next one.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,36 +23,36 @@ use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::replica::KV;
 
-/// How old a count may be that nobody waits for.
-const FRESH_MS: u64 = 200;
-/// How long members may take to report.
-const ASK_MS: u64 = 1_000;
-/// How long a replica may take over one page of its keys.
-pub(crate) const PAGE_MS: u64 = 2_000;
-/// How many pages are asked for at most: bounds what one command costs.
-const PAGES: u32 = 4_096;
-/// Keys named by one command at most.
+/// Age at which a cached count is refreshed in the background.
+const MAX_AGE_MS: u64 = 200;
+/// Timeout for the members' reports.
+const REPORT_TIMEOUT_MS: u64 = 1_000;
+/// Timeout for one page of keys from a replica.
+pub(crate) const PAGE_TIMEOUT_MS: u64 = 2_000;
+/// Maximum number of pages per command, which bounds its cost.
+const MAX_PAGES: u32 = 4_096;
+/// Maximum number of keys that one command returns.
 pub const MOST_KEYS: u32 = 100_000;
 
-/// Live keys of each partition, by its first live replica.
+/// The live key counts of each partition, taken from its first live replica.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Census {
+pub(crate) struct KeyCounts {
     at_ms: u64,
     partitions: Vec<Vec<KeyCount>>,
-    /// Keys of each strong group by its number, and how many of them end at some time.
+    /// For each Raft group number, its key count and how many of those keys have a TTL.
     groups: BTreeMap<u64, (u64, u64)>,
 }
 
-/// The last count, and who waits for the next.
+/// The last count, and the callers waiting for the next one.
 #[derive(Default)]
-pub(crate) struct Counting {
-    known: Option<Arc<Census>>,
-    is_under_way: bool,
-    waiting: Vec<Done<Arc<Census>>>,
+pub(crate) struct KeyCountCache {
+    known: Option<Arc<KeyCounts>>,
+    is_in_progress: bool,
+    waiting: Vec<Done<Arc<KeyCounts>>>,
 }
 
-impl Census {
-    fn of(view: &View, reports: &BTreeMap<NodeName, Report>, at_ms: u64) -> Census {
+impl KeyCounts {
+    fn of(view: &View, reports: &BTreeMap<NodeName, Report>, at_ms: u64) -> KeyCounts {
         let of_copy = |node: &NodeName, partition: Partition| {
             let mut copies = reports.get(node)?.copies.iter();
             let copy = copies.find(|c| (c.copy.service, c.copy.partition) == (KV, partition))?;
@@ -60,8 +61,8 @@ impl Census {
         };
         let live = |partition| {
             let row = view.ring().row(partition).iter();
-            let told = row.filter_map(|node| of_copy(node, partition));
-            let best = told.reduce(|best, next| if best.0 && !next.0 { next } else { best });
+            let reported = row.filter_map(|node| of_copy(node, partition));
+            let best = reported.reduce(|best, next| if best.0 && !next.0 { next } else { best });
             best.map_or(Vec::new(), |(_, copy)| by_keyspace(copy))
         };
         let mut groups = BTreeMap::<u64, (u64, u64)>::new();
@@ -70,14 +71,14 @@ impl Census {
             *keys = report.keys.max(*keys);
             *ending = report.led.as_ref().map_or(*ending, |led| led.ending);
         }
-        Census {
+        KeyCounts {
             at_ms,
             partitions: view.ring().partitions.partitions().map(live).collect(),
             groups,
         }
     }
 
-    /// How many live keys a keyspace has, and how many of these end at some time.
+    /// Returns the number of live keys in a keyspace, and how many of them have a TTL.
     fn total(&self, keyspace: u32) -> (u64, u64) {
         let counts = self.partitions.iter().flatten();
         let counts = counts.filter(|keys| keys.keyspace == keyspace);
@@ -86,7 +87,7 @@ impl Census {
         })
     }
 
-    /// The partition in which its live key number `nth` lies.
+    /// Returns the partition that contains the keyspace's `nth` live key.
     fn find(&self, keyspace: u32, mut nth: u64) -> Option<Partition> {
         for (partition, counts) in (0u16..).zip(&self.partitions) {
             let mut counts = counts.iter().filter(|keys| keys.keyspace == keyspace);
@@ -100,7 +101,8 @@ impl Census {
     }
 }
 
-/// The keys of a copy: those of `default` are what is left of all.
+/// Returns a replica's key counts by keyspace. The count of `default` is the total minus all
+/// others.
 fn by_keyspace(copy: &CopyReport) -> Vec<KeyCount> {
     let elsewhere = copy.elsewhere.iter();
     let (live, ending) = elsewhere.fold((0, 0), |(live, ending), keys| {
@@ -116,95 +118,102 @@ fn by_keyspace(copy: &CopyReport) -> Vec<KeyCount> {
     all
 }
 
-/// Keys of a stretch of one partition, gathered page by page.
+/// A paged search for keys within one partition.
 struct Search {
     slot: Slot,
-    /// Stretches that are still to be looked at, the next one last.
-    stretches: Vec<(Bytes, Bytes)>,
-    /// Keys of others that lie in a stretch are passed over.
+    /// The key ranges that remain to be searched, in reverse order.
+    ranges: Vec<(Bytes, Bytes)>,
+    /// Keys of other keyspaces within a range are skipped.
     keyspace: u32,
-    /// Stop when so many were found; the most that are named.
+    /// The search stops after `enough` live keys and returns at most `named` of them.
     enough: u64,
     named: u32,
     live: u64,
     keys: Vec<Bytes>,
     pages: u32,
-    /// Replicas that did not answer for this page.
+    /// Replicas that have already been queried for the current page.
     asked: Vec<NodeName>,
     done: Done<Result<(u64, Vec<Bytes>), KvError>>,
 }
 
 impl Engine {
-    /// How many live keys a keyspace has.
+    /// Calls `done` with the number of live keys in `keyspace`.
     pub fn size(self: &Arc<Self>, keyspace: &Keyspace, done: Done<u64>) {
         let keyspace = keyspace.id;
-        self.census(Box::new(move |census| done(census.total(keyspace).0)));
+        self.fresh_counts(Box::new(move |key_counts| {
+            done(key_counts.total(keyspace).0)
+        }));
     }
 
-    /// How many there were when they were counted last, and how many of these end at some time; sees to it that they are counted
-    /// again if that was long ago.
+    /// Returns the cached number of live keys, and how many of them have a TTL. Starts a new count
+    /// if the cached one is stale.
     pub fn size_known(self: &Arc<Self>, keyspace: &Keyspace) -> (u64, u64) {
-        let is_old = |known: &Arc<Census>| self.now_ms() >= known.at_ms + FRESH_MS;
-        if self.census_known().as_ref().is_none_or(is_old) && !self.counting().is_under_way {
-            self.census(Box::new(|_| ()));
+        let is_old = |known: &Arc<KeyCounts>| self.now_ms() >= known.at_ms + MAX_AGE_MS;
+        if self.cached_counts().as_ref().is_none_or(is_old) && !self.counting().is_in_progress {
+            self.fresh_counts(Box::new(|_| ()));
         }
-        let known = self.census_known();
-        let census = known.unwrap_or_else(|| Arc::new(self.own_census()));
-        census.total(keyspace.id)
+        let known = self.cached_counts();
+        let key_counts = known.unwrap_or_else(|| Arc::new(self.local_counts()));
+        key_counts.total(keyspace.id)
     }
 
-    /// The same of a strong keyspace, by its name.
+    /// Like [`Engine::size_known`], for the strong keyspace `name`.
     pub fn strong_size_known(self: &Arc<Self>, name: &str) -> (u64, u64) {
-        // Sees to it that they are counted.
+        // Called only to refresh a stale count.
         self.size_known(self.default_keyspace());
-        let (view, census) = (self.view(), self.census_known());
+        let (view, key_counts) = (self.view(), self.cached_counts());
         let listed = view.ring().keyspaces.named(name);
-        let Some((census, (number, _))) = census.zip(listed) else {
+        let Some((key_counts, (number, _))) = key_counts.zip(listed) else {
             return (0, 0);
         };
         let groups = group_number(number)..group_number(number + 1);
-        let counts = census.groups.range(groups).map(|(_, counts)| counts);
+        let counts = key_counts.groups.range(groups).map(|(_, counts)| counts);
         counts.fold((0, 0), |all, one| (all.0 + one.0, all.1 + one.1))
     }
 
-    fn census_known(&self) -> Option<Arc<Census>> {
+    fn cached_counts(&self) -> Option<Arc<KeyCounts>> {
         self.counting().known.clone()
     }
 
-    /// By the copies of this node alone: all there is where it has one of each partition.
-    fn own_census(&self) -> Census {
+    /// Counts the local replicas only. The result is complete if this node has a replica of every
+    /// partition.
+    fn local_counts(&self) -> KeyCounts {
         let own = BTreeMap::from([(self.me().clone(), self.host().report())]);
-        Census::of(&self.view(), &own, self.now_ms())
+        KeyCounts::of(&self.view(), &own, self.now_ms())
     }
 
-    fn census(self: &Arc<Self>, done: Done<Arc<Census>>) {
+    fn fresh_counts(self: &Arc<Self>, done: Done<Arc<KeyCounts>>) {
         self.counting().waiting.push(done);
         self.count();
     }
 
-    /// Counts for all who wait, unless a count is under way: then at its end.
+    /// Starts a count for all waiting callers. If one is in progress, the next starts when it
+    /// completes.
     fn count(self: &Arc<Self>) {
         let mut counting = self.counting();
-        if counting.is_under_way || counting.waiting.is_empty() {
+        if counting.is_in_progress || counting.waiting.is_empty() {
             return;
         }
-        counting.is_under_way = true;
+        counting.is_in_progress = true;
         let waiting = std::mem::take(&mut counting.waiting);
         drop(counting);
         let engine = self.clone();
         let counted = Box::new(move |reports| {
-            let census = Arc::new(Census::of(&engine.view(), &reports, engine.now_ms()));
+            let key_counts = Arc::new(KeyCounts::of(&engine.view(), &reports, engine.now_ms()));
             let mut counting = engine.counting();
-            counting.known = Some(census.clone());
-            counting.is_under_way = false;
+            counting.known = Some(key_counts.clone());
+            counting.is_in_progress = false;
             drop(counting);
-            waiting.into_iter().for_each(|done| done(census.clone()));
+            waiting
+                .into_iter()
+                .for_each(|done| done(key_counts.clone()));
             engine.count();
         });
-        self.reports(ASK_MS, counted);
+        self.reports(REPORT_TIMEOUT_MS, counted);
     }
 
-    /// A live key at random; `None`: there is none. Keys behind a gap in the order of hashes come a little more often.
+    /// Calls `done` with a random live key, or `None` if there is none. Keys that follow a gap in
+    /// hash order are slightly more likely.
     pub fn random_key(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -215,21 +224,21 @@ impl Engine {
         }
         let engine = self.clone();
         let keyspace = keyspace.id;
-        self.census(Box::new(move |census| {
-            engine.random_key_of(keyspace, &census, done);
+        self.fresh_counts(Box::new(move |key_counts| {
+            engine.random_key_of(keyspace, &key_counts, done);
         }));
     }
 
     fn random_key_of(
         self: &Arc<Self>,
         keyspace: u32,
-        census: &Census,
+        key_counts: &KeyCounts,
         done: Done<Result<Option<Bytes>, KvError>>,
     ) {
         let draw = self.draw();
         let Some(partition) = draw
-            .checked_rem(census.total(keyspace).0)
-            .and_then(|n| census.find(keyspace, n))
+            .checked_rem(key_counts.total(keyspace).0)
+            .and_then(|n| key_counts.find(keyspace, n))
         else {
             return done(Ok(None));
         };
@@ -237,7 +246,7 @@ impl Engine {
         let count = u64::from(slots.end() - slots.start()) + 1;
         let slot = slots.start() + u16::try_from(self.draw() % count).unwrap_or(0);
         let (start, end) = StoreKey::range(Space::Data, KV.0, slots);
-        // Anywhere in the slot: behind a hash, before the keys that have it.
+        // Start at a random hash within the slot, before all keys with that hash.
         let mut middle = StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"").to_vec();
         let hash = self.draw().to_be_bytes();
         middle.truncate(rkv_storage::order::HEADER_BYTES - rkv_storage::order::HASH_BYTES);
@@ -245,13 +254,13 @@ impl Engine {
         let middle = Bytes::from(middle);
         let engine = self.clone();
         let found = move |found: Result<(u64, Vec<Bytes>), KvError>| match found {
-            // All expired, or gone since they were counted.
+            // Empty if all keys have expired or been deleted since the count.
             Ok((_, keys)) => done(Ok(keys.into_iter().next())),
             Err(error) => done(Err(error)),
         };
         engine.search(Search {
             slot: Slot(slot),
-            stretches: vec![(start, middle.clone()), (middle, end)],
+            ranges: vec![(start, middle.clone()), (middle, end)],
             keyspace,
             enough: 1,
             named: 1,
@@ -263,8 +272,8 @@ impl Engine {
         });
     }
 
-    /// How many live keys lie in `slot`, and the first `most` of them; with `most` 0 all are counted, else the count ends
-    /// where enough are found.
+    /// Calls `done` with the number of live keys in `slot` and the first `most` of them. If `most`
+    /// is 0, all keys are counted. Otherwise counting stops once enough have been found.
     pub fn keys_in_slot(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -276,10 +285,10 @@ impl Engine {
             return done(Err(error));
         }
         let named = most.min(MOST_KEYS);
-        let stretch = stretch_of(slot, keyspace.id);
+        let key_range = slot_range(slot, keyspace.id);
         self.search(Search {
             slot,
-            stretches: vec![stretch],
+            ranges: vec![key_range],
             keyspace: keyspace.id,
             enough: if most == 0 {
                 u64::MAX
@@ -295,10 +304,10 @@ impl Engine {
         });
     }
 
-    /// Asks the first live replica that was not asked yet for the next page.
+    /// Requests the next page from the first live replica that has not been tried yet.
     fn search(self: &Arc<Self>, mut search: Search) {
-        let is_over = search.live >= search.enough || search.pages >= PAGES;
-        let Some((from, to)) = search.stretches.last().cloned().filter(|_| !is_over) else {
+        let is_over = search.live >= search.enough || search.pages >= MAX_PAGES;
+        let Some((from, to)) = search.ranges.last().cloned().filter(|_| !is_over) else {
             return (search.done)(Ok((search.live, search.keys)));
         };
         let view = self.view();
@@ -306,7 +315,7 @@ impl Engine {
         let mut places = preflist.places.iter();
         let place = places.find(|place| place.up && !search.asked.contains(&place.node));
         let Some(place) = place else {
-            let why = "no replica of the slot tells its keys now".to_owned();
+            let why = "no replica of the slot replied".to_owned();
             return (search.done)(Err(KvError::NotListed { why }));
         };
         search.asked.push(place.node.clone());
@@ -321,18 +330,18 @@ impl Engine {
                 most: left,
             },
             body: Bytes::new(),
-            timeout_ms: PAGE_MS,
+            timeout_ms: PAGE_TIMEOUT_MS,
         };
         let engine = self.clone();
-        let tell = Box::new(move |reply| {
+        let on_reply = Box::new(move |reply| {
             search.take(reply);
             engine.search(search);
         });
         self.coordinator()
-            .ask(&place.node, question, self.now(), tell);
+            .ask(&place.node, question, self.now(), on_reply);
     }
 
-    /// Anything: enough to choose a key by.
+    /// Returns a pseudo-random number that is good enough for choosing a key.
     fn draw(&self) -> u64 {
         let number = self.coordinator().fresh_id().0;
         xxhash_rust::xxh3::xxh3_64_with_seed(&number.to_be_bytes(), self.wall_ms())
@@ -340,7 +349,7 @@ impl Engine {
 }
 
 impl Search {
-    /// Takes a page; anything else leaves it to the next replica.
+    /// Adds a page to the results. After any other reply, the next replica is tried.
     fn take(&mut self, reply: Option<Reply>) {
         let Some(Reply {
             answer: Answer::Keys { live, next },
@@ -355,13 +364,13 @@ impl Search {
         };
         self.asked.clear();
         self.pages += 1;
-        let stranger = items
+        let foreign = items
             .iter()
             .find(|(key, _)| StoreKey::keyspace_of(key) != Some(self.keyspace));
-        if let Some((key, _)) = stranger
-            && let Some((from, _)) = self.stretches.last_mut()
+        if let Some((key, _)) = foreign
+            && let Some((from, _)) = self.ranges.last_mut()
         {
-            *from = behind(key, self.keyspace).max(after(from));
+            *from = next_in_keyspace(key, self.keyspace).max(after(from));
             return;
         }
         let names = items
@@ -369,27 +378,28 @@ impl Search {
             .filter_map(|(key, _)| StoreKey::parse(key).ok());
         self.keys.extend(names.map(|key| key.key()));
         self.live += u64::from(live);
-        match (self.stretches.last_mut(), next) {
+        match (self.ranges.last_mut(), next) {
             (Some((from, _)), Some(next)) if next > *from => *from = next,
-            _ => drop(self.stretches.pop()),
+            _ => drop(self.ranges.pop()),
         }
     }
 }
 
-/// Where `keyspace` has its next entries, behind that of another one.
-pub(crate) fn behind(key: &[u8], keyspace: u32) -> Bytes {
+/// Returns the next store key at which `keyspace` can have entries, given a `key` of another
+/// keyspace.
+pub(crate) fn next_in_keyspace(key: &[u8], keyspace: u32) -> Bytes {
     let slot = key.get(2..4).and_then(|slot| slot.try_into().ok());
     let slot = slot.map_or(u16::MAX, u16::from_be_bytes);
-    let here = stretch_of(Slot(slot), keyspace).0;
+    let here = slot_range(Slot(slot), keyspace).0;
     match slot.checked_add(1) {
-        Some(next) if *here <= *key => stretch_of(Slot(next), keyspace).0,
+        Some(next) if *here <= *key => slot_range(Slot(next), keyspace).0,
         None if *here <= *key => StoreKey::range(Space::Data, KV.0, slot..=slot).1,
         _ => here,
     }
 }
 
-/// The entries of a keyspace in a slot.
-fn stretch_of(slot: Slot, keyspace: u32) -> (Bytes, Bytes) {
+/// Returns the store key range of a keyspace within a slot.
+fn slot_range(slot: Slot, keyspace: u32) -> (Bytes, Bytes) {
     let (start, end) = StoreKey::range(Space::Data, KV.0, slot.0..=slot.0);
     let from = [&start[..], &keyspace.to_be_bytes()].concat();
     let to = match keyspace.checked_add(1) {
@@ -403,42 +413,41 @@ fn stretch_of(slot: Slot, keyspace: u32) -> (Bytes, Bytes) {
 mod tests {
     use super::*;
 
-    /// Lost without it: RANDOMKEY asks a partition that is empty, or never one of them.
     #[test]
-    fn partitions_are_chosen_by_what_they_hold() {
+    fn partition_is_chosen_in_proportion_to_its_keys() {
         let of = |keyspace, live| KeyCount {
             keyspace,
             live,
             ending: 0,
         };
-        let census = Census {
+        let key_counts = KeyCounts {
             at_ms: 0,
             groups: BTreeMap::new(),
             partitions: [0, 2, 0, 1].map(|live| vec![of(0, live), of(3, 5)]).into(),
         };
-        let found: Vec<_> = (0..4).map(|nth| census.find(0, nth).map(|p| p.0)).collect();
+        let found: Vec<_> = (0..4)
+            .map(|nth| key_counts.find(0, nth).map(|p| p.0))
+            .collect();
         assert_eq!(found, [Some(1), Some(1), Some(3), None]);
-        assert_eq!((census.total(0).0, census.total(3).0), (3, 20));
+        assert_eq!((key_counts.total(0).0, key_counts.total(3).0), (3, 20));
         assert_eq!(
-            (census.find(3, 5), census.total(9).0),
+            (key_counts.find(3, 5), key_counts.total(9).0),
             (Some(Partition(1)), 0)
         );
     }
 
-    /// Lost without it: RANDOMKEY of one keyspace names a key of another, or looks at the same place for ever.
     #[test]
-    fn keys_of_others_are_passed_over() {
+    fn keys_of_other_keyspaces_are_skipped() {
         let key = |slot, keyspace| StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"k");
-        let next = |slot, keyspace| behind(&key(slot, keyspace), 3);
-        assert_eq!(next(7, 1), stretch_of(Slot(7), 3).0);
-        assert_eq!(next(7, 5), stretch_of(Slot(8), 3).0);
+        let next = |slot, keyspace| next_in_keyspace(&key(slot, keyspace), 3);
+        assert_eq!(next(7, 1), slot_range(Slot(7), 3).0);
+        assert_eq!(next(7, 5), slot_range(Slot(8), 3).0);
         assert!(next(7, 5) > key(7, 5) && next(16_383, 5) > key(16_383, 5));
     }
 
-    /// Lost without it: the keys of a slot are looked for among those of another, or of another keyspace.
     #[test]
-    fn a_stretch_holds_the_keys_of_its_slot_and_keyspace() {
-        let (from, to) = stretch_of(Slot(7), 3);
+    fn slot_range_contains_only_its_slot_and_keyspace() {
+        let (from, to) = slot_range(Slot(7), 3);
         let key = |slot, keyspace| StoreKey::entry(Space::Data, KV.0, slot, keyspace, b"k");
         let is_in = |key: Bytes| from <= key && key < to;
         assert!(is_in(key(7, 3)));

@@ -1,6 +1,7 @@
-//! Keyspaces: where their keys lie, and what holds for requests that do not say otherwise.
+//! Eventual keyspaces: the store keys of their entries, and their request defaults.
 //!
-//! The ring lists them. What it leaves open comes from the node's own `default.*`.
+//! The ring lists the keyspaces. Properties that it leaves unset come from the node's `default.*`
+//! settings.
 
 use std::sync::Arc;
 
@@ -13,38 +14,38 @@ use rkv_storage::{Space, StoreKey};
 use crate::error::KvError;
 use crate::replica::KV;
 
-/// The number of a keyspace that is not there.
-pub(crate) const NOWHERE: u32 = u32::MAX;
+/// The ID of a keyspace that does not exist.
+pub(crate) const MISSING_ID: u32 = u32::MAX;
 
-/// How strings lie in a keyspace.
+/// How a keyspace stores strings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Strings {
-    /// Each as one value: the last write wins.
+    /// As a single value; the last write wins.
     #[default]
     Whole,
-    /// The same, and numbers are counted at several nodes at once.
+    /// Like `Whole`, but integers are counter CRDTs that several nodes can increment concurrently.
     Counted,
-    /// All values that were written side by side.
+    /// As siblings: all concurrently written values are kept.
     Siblings,
 }
 
-/// A set of keys.
+/// An eventually consistent keyspace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Keyspace {
-    /// Its number in store keys; never reused.
+    /// The ID used in store keys. It is never reused.
     pub id: u32,
-    /// Its name.
+    /// The name.
     pub name: String,
-    /// What a request that says nothing else asks for.
+    /// Defaults for the options that a request leaves unset.
     pub defaults: Defaults,
-    /// How long a value lives whose writer names no end.
+    /// The TTL of values that are written without an expiry time.
     pub ttl_ms: Option<u64>,
-    /// How its strings lie.
+    /// How strings are stored.
     pub strings: Strings,
 }
 
 impl Keyspace {
-    /// The keyspace `default`.
+    /// Returns the keyspace `default` with the given request defaults.
     pub fn default_with(defaults: Defaults) -> Keyspace {
         Keyspace {
             id: DEFAULT_KEYSPACE,
@@ -55,10 +56,10 @@ impl Keyspace {
         }
     }
 
-    /// One that is not there: every request is told so.
+    /// Returns a placeholder for a keyspace that does not exist. Every request to it fails.
     pub fn missing(name: &str) -> Keyspace {
         Keyspace {
-            id: NOWHERE,
+            id: MISSING_ID,
             name: name.to_owned(),
             defaults: Defaults::default(),
             ttl_ms: None,
@@ -66,24 +67,24 @@ impl Keyspace {
         }
     }
 
-    /// Where `key` lies: its slot, and the key of its entry in every store.
+    /// Returns the slot and store key of `key`.
     pub fn locate(&self, key: &[u8]) -> (Slot, Bytes) {
         let slot = Slot::of(key);
         (slot, self.entry(slot, key))
     }
 
-    /// The key of the entry of `key`, which lies in `slot`, in every store.
+    /// Returns the store key of `key`, which must map to `slot`.
     pub(crate) fn entry(&self, slot: Slot, key: &[u8]) -> Bytes {
         StoreKey::entry(Space::Data, KV.0, slot.0, self.id, key)
     }
 
-    /// When a value ends that is written at `wall_ms`, if its writer names no end.
+    /// Returns the default expiry time of a value written at `wall_ms`.
     pub(crate) fn ends_ms(&self, wall_ms: u64) -> Option<u64> {
         self.ttl_ms.map(|ttl_ms| wall_ms.saturating_add(ttl_ms))
     }
 }
 
-/// All keyspaces of a ring, as this node serves them.
+/// The eventual keyspaces of a ring, with this node's defaults applied.
 #[derive(Debug)]
 pub struct KeyspaceTable {
     listed: Keyspaces,
@@ -91,9 +92,9 @@ pub struct KeyspaceTable {
 }
 
 impl KeyspaceTable {
-    /// Those that a ring lists, on a node with these `default.*`.
+    /// Builds the table from a ring's keyspaces and the node's `default.*` settings.
     pub(crate) fn new(listed: &Keyspaces, defaults: &Defaults) -> KeyspaceTable {
-        // Strong ones are served by groups.
+        // Strong keyspaces are served by Raft groups.
         let eventual = listed.all().filter(|(_, listed)| listed.rule.is_eventual());
         let served = eventual.map(|(id, listed)| {
             Arc::new(Keyspace {
@@ -114,17 +115,17 @@ impl KeyspaceTable {
         }
     }
 
-    /// Whether it was made of the same list.
+    /// Returns whether the table was built from `listed`.
     pub(crate) fn is_of(&self, listed: &Keyspaces) -> bool {
         self.listed == *listed
     }
 
-    /// All of them, by number: `default` first.
+    /// Returns all keyspaces in ID order, starting with `default`.
     pub fn all(&self) -> &[Arc<Keyspace>] {
         &self.all
     }
 
-    /// The one of this name.
+    /// Returns the keyspace `name`. Fails if it is not in the table.
     pub fn named(&self, name: &str) -> Result<&Arc<Keyspace>, KvError> {
         let mut all = self.all.iter();
         let found = all.find(|keyspace| keyspace.name == name);
@@ -152,9 +153,8 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: a property that somebody set gives way to a node's own configuration, or the reverse.
     #[test]
-    fn what_is_set_holds_and_the_rest_is_the_nodes() {
+    fn keyspace_properties_override_node_defaults() {
         let change = KeyspaceChange::Create {
             name: "orders".to_owned(),
             settings: Settings::of(&[("w", "1"), ("ttl_ms", "500")]),

@@ -1,48 +1,64 @@
-//! The key-value store as its callers see it.
+//! The eventually consistent key-value store: its request API, coordinator and vnode.
 //!
-//! **Invariant:** each request ends exactly once, at the latest at its deadline; "not applied" is said only of a write that
-//! is on no disk and in no message.
+//! **Invariant:** every request completes exactly once, no later than its deadline. A write is
+//! reported as "not applied" only if it is on no disk and in no message.
 //!
-//! In reading order: [`store`] put, get and delete · `at_once` requests that are answered within the call · `errand` a command of any
-//! service · `inspect` what each replica holds · [`keyspace`] where a key lies · [`parts`] hashes, sets, sorted sets and counted numbers ·
-//! [`coordinate`] carries out a request · [`deadline`] EXPIRE and PERSIST · [`replica`] the vnode of the store · [`flush`] FLUSHALL ·
-//! [`key_count`] counts keys, [`scan`] walks them · [`repair`] how copies compare · `gather` what several members answer · [`engine`]
-//! connects a node's state machines · `joining` what a node serves while it joins a cluster ·
-//! `newcomers` recently admitted members · `untried` members that were not heard yet · `vitals` what is wrong between this node and the
-//! others · [`figures`] and [`per_thread`] counters for metrics · [`error`].
+//! Modules in reading order:
+//!
+//! - [`store`]: quorum put, get and delete.
+//! - `local_fast_path`: inline execution when this node holds all replicas of a key.
+//! - `service_call`: routes a command of any service to an owner of its key.
+//! - `inspect`: reports the contents of each replica of a key.
+//! - [`keyspace`]: keyspace settings and the mapping of keys to store keys.
+//! - [`parts`]: hashes, sets, sorted sets, counters and siblings.
+//! - [`coordinate`]: drives the state machines of in-flight requests.
+//! - [`deadline`]: EXPIRE and PERSIST.
+//! - [`replica`]: the key-value vnode.
+//! - [`flush`]: the FLUSHALL command.
+//! - [`key_count`] and [`scan`]: count and iterate over the keys of the cluster.
+//! - [`repair`]: starts anti-entropy and reports its status.
+//! - `gather`: collects the replies of several members to one query.
+//! - [`engine`]: the node core, which connects a node's state machines.
+//! - `admin_requests`: pending operator requests.
+//! - `joining`: restricts requests while the node joins a cluster.
+//! - `newcomers`: recently admitted members.
+//! - `untried`: members whose liveness is still unknown.
+//! - `health`: alarms for clock drift, broken links and loss of majority.
+//! - [`figures`] and [`per_thread`]: counters for metrics.
+//! - [`error`]: request errors.
 
-#[cfg(test)]
-mod alone;
-mod asked;
-mod at_once;
+mod admin_requests;
 pub mod coordinate;
 pub mod deadline;
 pub mod engine;
-mod errand;
 pub mod error;
 pub mod figures;
 pub mod flush;
 mod gather;
+mod health;
 mod inspect;
 mod joining;
 pub mod key_count;
 pub mod keyspace;
+mod local_fast_path;
 mod newcomers;
 pub mod parts;
 pub mod per_thread;
 pub mod repair;
 pub mod replica;
 pub mod scan;
+mod service_call;
 pub mod store;
+#[cfg(test)]
+mod test_node;
 mod untried;
-mod vitals;
 
-pub use at_once::{Landing, Located};
 pub use deadline::{Ended, Ending, When};
 pub use engine::{Bounds, Done, Engine, Heard, Surroundings};
 pub use error::KvError;
 pub use inspect::ReplicaView;
 pub use keyspace::{Keyspace, KeyspaceTable, Strings};
+pub use local_fast_path::{Landing, Located};
 pub use per_thread::PerThread;
 pub use replica::KvService;
 pub use store::Write;

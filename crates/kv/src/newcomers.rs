@@ -1,7 +1,7 @@
 //! Tracks members from the ring that admits them until gossip shows that they use it.
 //!
 //! A node that rejoins with an empty disk inherits the suspicion of its previous incarnation. For a
-//! moment it looks like any unreachable member, and nobody reports that its replicas are missing.
+//! moment it looks like any unreachable member, and no node reports that its replicas are missing.
 
 use std::collections::BTreeMap;
 
@@ -57,11 +57,11 @@ mod tests {
     use rkv_ring::{Epoch, Incarnation};
 
     use super::*;
-    use crate::alone::of_three;
+    use crate::test_node::ring_of_three;
 
     #[test]
     fn rejoined_member_is_awaited_until_it_uses_the_new_ring_or_times_out() {
-        let (before, c) = (of_three(), NodeName::from("c"));
+        let (before, c) = (ring_of_three(), NodeName::from("c"));
         let mut ring = before.clone();
         ring.epoch = Epoch(2);
         ring.members.get_mut(&c).unwrap().incarnation = Incarnation(9);

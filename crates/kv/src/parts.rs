@@ -1,15 +1,33 @@
-//! Hashes, sets, sorted sets and strings in parts of eventual keyspaces.
+//! Multi-record values in eventual keyspaces: hashes, sets, sorted sets, counters and siblings.
 //!
-//! A collection is the key's own object, its head, and an object for each field or member, its parts
-//! (`rkv_quorum::object::Collection`). Each is read and written by itself, with quorums like any key, so a write of one field costs
-//! that field. `read` fields by name · `pages` all of them · `write` changes some · `several` runs many requests side by side.
-//! `text` puts strings together · `count` INCR · `score` encodes scores · `siblings` values side by side.
+//! A collection (`rkv_quorum::object::Collection`) consists of a metadata record (`head`), stored
+//! under the key itself, and one record per element (`part`). Each record is read and written
+//! independently, with the usual quorums, so the cost of writing a field does not depend on the
+//! size of the collection.
+//!
+//! ```text
+//! key            -> metadata: type, collection version, delete watermark, expiry
+//! key + "field1" -> element:  collection version, timestamp, value
+//! key + "field2" -> element:  collection version, timestamp, value
+//! ```
+//!
+//! Each element carries the collection version (`Birth`) under which it was written. Deleting the
+//! key only updates the metadata record, which invalidates the elements of all earlier versions.
+//!
+//! - `read`: reads elements by name.
+//! - `pages`: reads all elements, or a page of them.
+//! - `write`: writes and deletes elements.
+//! - `fan_out`: runs many requests concurrently.
+//! - `text`: assembles strings that are stored as elements.
+//! - `counter`: INCR and related commands.
+//! - `score`: the encoding of sorted set scores.
+//! - `siblings`: concurrently written values.
 
-mod count;
+mod counter;
+mod fan_out;
 mod pages;
 mod read;
 mod score;
-mod several;
 mod siblings;
 mod text;
 mod write;
@@ -22,49 +40,50 @@ use rkv_storage::StoreKey;
 use crate::coordinate::Place;
 use crate::keyspace::Keyspace;
 
-pub use count::Added;
-pub(crate) use count::Numbers;
+pub use counter::Added;
+pub(crate) use counter::CounterQueues;
 pub use pages::Wanted;
 pub use score::{score_bytes, score_of};
 pub use siblings::{MOST_SIBLINGS, Over, Seen, Sibling, Siblings, ending_of};
 pub use write::{Change, Changed};
 
-/// What a quorum has told of a key.
+/// The result of a quorum read of a key and its elements.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Held {
-    /// Its own object.
+    /// The record stored under the key itself: a string, a tombstone or collection metadata.
     pub head: Option<Object>,
-    /// What it is.
+    /// The key's type.
     pub what: What,
-    /// Those parts that were asked for and are there, by name: in the order of the names' hashes.
+    /// The requested elements that exist, as (name, value) pairs. Range reads return them in name
+    /// hash order.
     pub parts: Vec<(Bytes, Bytes)>,
-    /// Where to go on, of who asked for a page; none: there is no more.
+    /// The cursor for the next page. `None` if there are no more pages.
     pub next: Option<u64>,
-    /// The hybrid time before it was asked for. None: nobody noted it.
+    /// The HLC time just before the read. `None` if it was not recorded.
     pub as_of: Option<u64>,
 }
 
 impl Held {
-    /// When it ends, in unix milliseconds.
+    /// Returns the key's expiry time in Unix milliseconds.
     pub fn ends_ms(&self) -> Option<u64> {
         self.head.as_ref()?.version().ends_ms()
     }
 }
 
-/// What a key is.
+/// The type of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum What {
-    /// Not there.
+    /// The key does not exist.
     #[default]
     Nothing,
     /// A string.
     String,
-    /// One of these, with a part at least.
+    /// A collection with at least one element.
     Collection(Collection),
 }
 
 impl What {
-    /// What TYPE calls it.
+    /// Returns the name that TYPE reports.
     pub fn as_str(self) -> &'static str {
         match self {
             What::Nothing => "none",
@@ -74,20 +93,20 @@ impl What {
     }
 }
 
-/// Where the part `name` of a key lies.
+/// Returns the location of the element `name` of a key.
 fn place_of(keyspace: &Keyspace, key: &[u8], of: Collection, name: &[u8]) -> Place {
     let (slot, whole) = keyspace.locate(key);
     let key = StoreKey::part(&whole, of as u8, name);
     Place { slot, key }
 }
 
-/// A key's own place.
-fn place_of_whole(keyspace: &Keyspace, key: &[u8]) -> Place {
+/// Returns the location of the key's own record.
+fn place_of_key(keyspace: &Keyspace, key: &[u8]) -> Place {
     let (slot, key): (Slot, Bytes) = keyspace.locate(key);
     Place { slot, key }
 }
 
-/// The value of a part, if it is there.
+/// Returns the value of an element if it is live according to `head`.
 fn living(head: &Version, part: Option<&Object>, wall_ms: u64) -> Option<Bytes> {
     let part = part.filter(|part| head.holds(part.version(), wall_ms))?;
     Some(part.body().clone())

@@ -1,35 +1,35 @@
-//! Counters that threads keep apart and readers add up.
+//! Per-thread counters that are summed when read.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Threads beyond this share.
+/// Number of per-thread instances. Additional threads share them.
 pub const THREADS: usize = 16;
 
-/// One of each for each thread; what it is must bear that two threads share one.
+/// One `T` per thread. `T` must tolerate being shared by several threads.
 #[derive(Debug, Default)]
 pub struct PerThread<T> {
     each: [OfThread<T>; THREADS],
 }
 
-/// Apart from the next thread's: processors fetch cache lines in pairs.
+/// Padding against false sharing. It is 128 bytes because processors fetch cache lines in pairs.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct OfThread<T>(T);
 
 impl<T> PerThread<T> {
-    /// The calling thread's.
+    /// Returns the calling thread's instance.
     pub fn mine(&self) -> &T {
         &self.each[number()].0
     }
 
-    /// All of them.
+    /// Iterates over all instances.
     pub fn all(&self) -> impl Iterator<Item = &T> {
         self.each.iter().map(|of_thread| &of_thread.0)
     }
 }
 
-/// The place of this thread: threads take turns.
+/// Returns the calling thread's index. Indexes are assigned round-robin.
 fn number() -> usize {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     thread_local!(static MINE: Cell<usize> = const { Cell::new(THREADS) });

@@ -1,6 +1,7 @@
-//! Asks all members how their copies compare, and has them repaired.
+//! Queries the anti-entropy status of the members, and starts exchanges on request.
 //!
-//! Each member looks after its own copies. One that is up and does not answer in time is listed as missing.
+//! Each member repairs its own replicas. A member that is up but does not reply in time is listed
+//! as missing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,38 +10,39 @@ use rkv_ring::{NodeName, Partition};
 
 use crate::engine::{Done, Engine};
 
-/// How long members may take to answer.
-const ASK_MS: u64 = 2_000;
+/// Timeout for the members' replies.
+const REPLY_TIMEOUT_MS: u64 = 2_000;
 
-/// What is asked of members.
+/// An anti-entropy request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ask {
-    /// Only of this partition.
+    /// Restricts the request to this partition.
     pub partition: Option<Partition>,
-    /// Only of this member.
+    /// Restricts the request to this member.
     pub node: Option<NodeName>,
-    /// Whether exchanges are to begin.
+    /// Whether to start exchanges in addition to reporting the status.
     pub begin: bool,
 }
 
-/// What one member answered.
+/// One member's reply.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Told {
-    /// Copies of which an exchange with each peer that is up begins now.
+    /// Number of replicas that have started an exchange with each live peer.
     pub begun: u32,
-    /// Its copies that were asked about.
+    /// The status of the member's selected replicas.
     pub copies: Vec<RepairReport>,
 }
 
-/// What was told, by member.
+/// The replies, by member.
 pub type ByNode = BTreeMap<NodeName, Told>;
 
 impl Engine {
-    /// Asks the members that can be reached; calls `done` with what those told that answered in time.
+    /// Sends the request to all reachable members, and calls `done` with the replies that arrive in
+    /// time.
     pub fn mend(&self, ask: &Ask, done: Done<ByNode>) {
         let view = self.view();
         let wanted = |node: &&NodeName| ask.node.as_ref().is_none_or(|wanted| wanted == *node);
-        let mut told = ByNode::new();
+        let mut replies = ByNode::new();
         if wanted(&self.me()) {
             let host = self.host();
             let begun = match ask.begin {
@@ -48,13 +50,13 @@ impl Engine {
                 false => 0,
             };
             let copies = host.repair_reports(ask.partition);
-            told.insert(self.me().clone(), Told { begun, copies });
+            replies.insert(self.me().clone(), Told { begun, copies });
         }
         let others: BTreeSet<NodeName> = view.peers_up().filter(wanted).cloned().collect();
         let id = self.coordinator().fresh_id();
-        let until_ms = self.now_ms() + ASK_MS;
+        let until_ms = self.now_ms() + REPLY_TIMEOUT_MS;
         self.repairs()
-            .wait(id, others.clone(), until_ms, told, done);
+            .wait(id, others.clone(), until_ms, replies, done);
         for node in others {
             let message = Message::AskRepair {
                 id,

@@ -1,8 +1,13 @@
-//! The vnode of the key-value store.
+//! The key-value vnode.
 //!
-//! It holds one [`Object`] for each key, and one for each part of a collection. A put at or below the stamp that is held is refused with that stamp, so that the
-//! coordinator stamps it anew above; everything else is merged. A deadline whose value is not here is refused: the
-//! coordinator sends it again with the value. So is a part whose collection this copy knows to be gone.
+//! It stores one [`Object`] per key and one per collection element. A put is merged into the stored
+//! object, except in these cases:
+//!
+//! - Its timestamp is at or below the stored one. The reply carries the stored timestamp, so that
+//!   the coordinator can restamp the write above it.
+//! - It is an expiry time for a value that this replica lacks. The coordinator then resends it with
+//!   the value.
+//! - It is an element of a collection that this replica knows to be deleted.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
@@ -13,7 +18,7 @@ use rkv_ring::keyspace::DROPPED;
 use rkv_storage::StoreKey;
 use rkv_vnode::{Context, Cut, Decision, Fate, Known, Merged, Nature, Service, Vnode, Weighed};
 
-/// Its number.
+/// The service ID of the key-value store.
 pub const KV: ServiceId = ServiceId(1);
 
 /// The key-value service.
@@ -54,14 +59,14 @@ impl KvVnode {
             }
         }
         let mut held = None;
-        let looked = (cx.look)(&key, &mut |entry| held = entry.map(Here::look));
+        let looked = (cx.look)(&key, &mut |entry| held = entry.map(StoredEntry::look));
         if let Err(error) = looked {
             return failed(error.to_string());
         }
         let reaped = (cx.reaped > 0 && held.is_none()).then(|| Stamp::last_of(cx.reaped));
         let flushed = StoreKey::keyspace_of(&key).map_or(0, |keyspace| cx.floors.of(keyspace));
         if flushed == DROPPED {
-            return failed("its keyspace was dropped".to_owned());
+            return failed("the keyspace was dropped".to_owned());
         }
         let dead = (flushed > 0).then(|| Stamp::last_of(flushed));
         let floor = cx.floor.max(dead).max(reaped);
@@ -73,7 +78,7 @@ impl KvVnode {
         if held_version.is_some_and(|held| held.covers(&incoming))
             && held_version.and_then(|v| v.stamp()) == incoming.stamp()
         {
-            // The very write that is held: it came twice.
+            // A duplicate of the stored write.
             return Decision::Held { key };
         }
         if let Some(floor) = floor {
@@ -83,13 +88,14 @@ impl KvVnode {
             0 => (object, incoming),
             flushed => match above(&object, flushed) {
                 Some(left) => left,
-                // A deadline for a value that a flush killed: there is nothing left to end.
+                // An expiry time for a flushed value has no effect.
                 None => return Decision::Held { key },
             },
         };
         let forgets = held.is_none() && cx.floor.is_none();
         let (object, incoming) = match incoming.collection() {
-            // What lies beneath a text is alive, and so is all that was begun above it.
+            // Skip counters with a base value: that value is live, and so is every version created
+            // above it.
             Some(birth)
                 if forgets
                     && 0 < cx.reaped
@@ -121,7 +127,7 @@ impl KvVnode {
         let Ok(incoming) = Version::peek(&object) else {
             return Decision::Held { key };
         };
-        let here = held.as_deref().map(Here::look);
+        let here = held.as_deref().map(StoredEntry::look);
         stored(key, here, held.as_ref(), (object, incoming))
     }
 
@@ -144,7 +150,9 @@ impl Vnode for KvVnode {
             | Command::Inspect { .. }
             | Command::Keys { .. }
             | Command::Parts { .. }
-            | Command::Custom(_) => failed("the key-value service has no such command".to_owned()),
+            | Command::Custom(_) => {
+                failed("the key-value service does not support this command".to_owned())
+            }
         }
     }
 
@@ -212,7 +220,8 @@ impl Vnode for KvVnode {
     }
 }
 
-/// What the framework goes by of an object; `None`: of bytes that are none.
+/// Returns the entry metadata that the vnode framework needs. `version` is `None` for an entry that
+/// does not decode.
 fn nature(version: Option<&Version>) -> Nature {
     Nature {
         digest: version.map_or(0, Version::digest),
@@ -226,7 +235,7 @@ fn nature(version: Option<&Version>) -> Nature {
     }
 }
 
-/// Up to when births of the key are dead, as this copy has found out.
+/// Returns the HLC time up to which this replica knows the key's collection versions to be deleted.
 fn buries(version: &Version) -> u64 {
     match (version.birth(), version.has_ended()) {
         (Some(_), _) if version.is_part() => 0,
@@ -236,7 +245,7 @@ fn buries(version: &Version) -> u64 {
     }
 }
 
-/// Whether people would count it as a key.
+/// Returns whether the entry counts as a key for users.
 fn is_value(version: &Version) -> bool {
     match version.collection() {
         Some(_) => !version.has_ended(),
@@ -244,7 +253,8 @@ fn is_value(version: &Version) -> bool {
     }
 }
 
-/// Since when nothing of a value is left.
+/// Returns the Unix time in milliseconds at which the entry became a tombstone or an expired-value
+/// marker. `None` if it still holds data.
 fn trace_ms(version: &Version) -> Option<u64> {
     let written_ms = version.newest() >> 16;
     if version.collection().is_some() {
@@ -258,7 +268,7 @@ fn trace_ms(version: &Version) -> Option<u64> {
     }
 }
 
-/// When a value ends that has not let its body go.
+/// Returns the expiry time of an entry that has not been reduced to an expired-value marker yet.
 fn ends_ms(version: &Version) -> Option<u64> {
     let ends_ms = version.ends_ms()?;
     if version.collection().is_some() {
@@ -271,7 +281,8 @@ fn ends_ms(version: &Version) -> Option<u64> {
     }
 }
 
-/// Whether `incoming` is a deadline alone, for a value that is not held, or whose body is gone.
+/// Returns whether `incoming` is only an expiry time, and the value that it refers to is absent or
+/// has been dropped.
 fn lacks_value(held: Option<&Version>, incoming: &Version) -> bool {
     let is_alone = incoming.stamp().is_none() && incoming.birth().is_none();
     let alone = incoming.deadline().filter(|_| is_alone);
@@ -284,7 +295,7 @@ fn lacks_value(held: Option<&Version>, incoming: &Version) -> bool {
     }
 }
 
-/// Merges two encoded objects. What does not decode is never held, and never replaces what is.
+/// Merges two encoded objects. An object that does not decode is never stored.
 fn merge(held: Option<&Bytes>, incoming: &Bytes) -> Merged {
     let Ok(new) = Version::peek(incoming) else {
         return Merged::Unchanged;
@@ -296,8 +307,10 @@ fn merge(held: Option<&Bytes>, incoming: &Bytes) -> Merged {
     }
 }
 
-/// The same of two whose versions are known: what is to be held then (`None`: what came) and its version; or nothing else than
-/// what is. What is `held` is read only where the two [merge](Version::merges_with).
+/// Merges two objects whose versions are known. Returns `None` if the stored object is unchanged.
+/// Otherwise returns the bytes to store (`None` for `incoming` itself) and their version.
+///
+/// `held` is read only if the two objects need a real [merge](Version::merges_with).
 fn merge_held(
     old: Option<Version>,
     held: Option<&Bytes>,
@@ -317,8 +330,8 @@ fn merge_held(
     Some((Some(Bytes::from(both.encode())), *both.version()))
 }
 
-/// Whether this copy knows that a part written under `birth` is dead: by the object of its key, by a flush, or because it has let go
-/// of all that was there then.
+/// Returns whether this replica knows that the collection version `birth` is deleted: from the
+/// key's metadata record, from a flush, or because it has reaped everything up to that time.
 fn is_gone(cx: &Context<'_>, key: &Bytes, birth: Birth) -> Result<bool, rkv_storage::Error> {
     let flushed = StoreKey::keyspace_of(key).map_or(0, |keyspace| cx.floors.of(keyspace));
     let Some((whole, ..)) = StoreKey::split_part(key) else {
@@ -328,7 +341,7 @@ fn is_gone(cx: &Context<'_>, key: &Bytes, birth: Birth) -> Result<bool, rkv_stor
     (cx.look)(&whole, &mut |entry| {
         head = entry.and_then(|entry| Version::peek(entry).ok());
     })?;
-    // Who keeps hints is shown the part itself.
+    // On a fallback that stores hints, the lookup returns the element itself.
     let head = head.filter(|head| !head.is_part());
     Ok(birth.time <= flushed
         || match head {
@@ -337,7 +350,8 @@ fn is_gone(cx: &Context<'_>, key: &Bytes, birth: Birth) -> Result<bool, rkv_stor
         })
 }
 
-/// The head of a new collection on a copy that has let go of traces up to `reaped`: parts from before that may turn up yet are dead.
+/// Merges the reap watermark into the metadata of a new collection, so that older elements that
+/// arrive late count as deleted.
 fn above_reaped(object: Bytes, reaped: u64) -> (Bytes, Version) {
     let mut head = Object::tombstone(Stamp::last_of(reaped));
     if let Ok(born) = Object::decode(object) {
@@ -346,24 +360,24 @@ fn above_reaped(object: Bytes, reaped: u64) -> (Bytes, Version) {
     (Bytes::from(head.encode()), *head.version())
 }
 
-/// What is left of an object above a floor.
+/// Returns the portion of an object that is above the flush watermark `floor`.
 fn above(object: &Bytes, floor: u64) -> Option<(Bytes, Version)> {
     let left = Object::cut(object, floor)?;
     let version = Version::peek(&left).ok()?;
     Some((left, version))
 }
 
-/// What is held under a key, as far as it was looked at.
+/// The size and version of a stored entry.
 #[derive(Clone, Copy)]
-struct Here {
+struct StoredEntry {
     bytes: usize,
-    /// Of bytes that are no object none.
+    /// `None` if the entry does not decode.
     version: Option<Version>,
 }
 
-impl Here {
-    fn look(entry: &[u8]) -> Here {
-        Here {
+impl StoredEntry {
+    fn look(entry: &[u8]) -> StoredEntry {
+        StoredEntry {
             bytes: entry.len(),
             version: Version::peek(entry).ok(),
         }
@@ -377,10 +391,11 @@ impl Here {
     }
 }
 
-/// What comes of an object that is merged into what is held; the `whole` of that where it takes both.
+/// Returns the decision for merging an object into the stored entry. `whole` holds the stored bytes
+/// if the merge needs both objects.
 fn stored(
     key: Bytes,
-    here: Option<Here>,
+    here: Option<StoredEntry>,
     whole: Option<&Bytes>,
     (object, incoming): (Bytes, Version),
 ) -> Decision {
@@ -393,7 +408,7 @@ fn stored(
         value: merged.unwrap_or(object),
         answer: Answer::Stored,
         known: Some(Known {
-            held: here.map(Here::weighed),
+            held: here.map(StoredEntry::weighed),
             nature: nature(Some(&version)),
         }),
     }
@@ -440,7 +455,8 @@ mod tests {
         both
     }
 
-    /// What a copy that holds `held` says to a put, and what it holds then.
+    /// Applies a put to a replica that stores `held`. Returns the reply and the object stored
+    /// afterwards.
     fn put(
         held: Option<&Object>,
         floor: Option<Stamp>,
@@ -473,9 +489,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a deadline is acknowledged by a copy that has no value to end, or ends another one.
     #[test]
-    fn a_deadline_is_stored_where_its_value_is() {
+    fn expiry_is_stored_only_with_its_value() {
         let expire = deadline(5, 8, Some(50));
         let ended = both(&value(5), &expire);
         assert_eq!(
@@ -488,23 +503,23 @@ mod tests {
         assert_eq!(
             put(Some(&older), None, &expire),
             lacks(Some(&older)),
-            "and keeps its own"
+            "the stored expiry must be kept"
         );
         let mut stub = both(&value(5), &deadline(5, 6, Some(9)));
         stub.shrink(9);
         assert_eq!(
             put(Some(&stub), None, &expire),
             lacks(Some(&stub)),
-            "its body is gone"
+            "the value has been dropped"
         );
-        // With the value it is stored everywhere, and the body is back.
+        // With its value, the expiry is accepted in every state and restores the body.
         for held in [None, Some(&older), Some(&stub)] {
             assert_eq!(
                 put(held, None, &ended),
                 (Answer::Stored, Some(ended.clone()))
             );
         }
-        // A newer value came in between: that is no reason to refuse, nor to change anything.
+        // If a newer value was written in between, the put succeeds but changes nothing.
         let newer = value(7);
         for incoming in [&expire, &ended] {
             let stored = (Answer::Stored, Some(newer.clone()));
@@ -512,9 +527,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: of two deadlines the one that came last at a copy wins there, and another one elsewhere.
     #[test]
-    fn the_later_of_two_deadlines_is_held() {
+    fn expiry_with_the_later_timestamp_wins() {
         let held = both(&value(5), &deadline(5, 9, None));
         for incoming in [
             deadline(5, 8, Some(50)),
@@ -528,16 +542,16 @@ mod tests {
             put(Some(&held), None, &later),
             (Answer::Stored, Some(later.clone()))
         );
-        // A copy that may have lost something judges the deadline by its own stamp.
+        // A replica that may have lost writes compares its watermark with the expiry's own
+        // timestamp.
         let floor = Some(stamp(9));
         assert_eq!(put(None, floor, &later), (Answer::Stored, Some(later)));
         let older = both(&value(5), &deadline(5, 9, None));
         assert_eq!(put(None, floor, &older), (Answer::Floor(stamp(9)), None));
     }
 
-    /// Lost without it: values that ended stay in memory for ever, or copies that let go of them differ.
     #[test]
-    fn what_has_ended_shrinks_once() {
+    fn expired_value_is_dropped_once_and_keeps_its_digest() {
         let entry = |object: &Object| Bytes::from(object.encode());
         let ended = entry(&both(&value(5), &deadline(5, 8, Some(50))));
         assert_eq!(KvVnode.nature(&ended).ends_ms, Some(50));

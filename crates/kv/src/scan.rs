@@ -1,10 +1,12 @@
-//! Walks the keys of a keyspace in pages, as SCAN does.
+//! Iterates over the keys of a keyspace in pages, as SCAN does.
 //!
-//! A position is a slot, 14 bits, and the upper 38 bits of a key's hash: below 2^53, which every client counts exactly. Keys of
-//! one position come together. Nothing is remembered between the calls, and a position says nothing of the ring.
+//! A cursor (`position`) consists of the 14-bit slot and the upper 38 bits of the key hash. It is
+//! below 2^53, so clients that store it in a double keep it exact. Keys with the same cursor are
+//! returned on the same page. The server keeps no state between calls, and cursors do not depend on
+//! the ring.
 //!
-//! Each page is asked of so many replicas that one of them holds whatever was acknowledged; what only some of them name is read
-//! with a quorum before it is told.
+//! Each page is read from enough replicas that at least one has every acknowledged write. A key
+//! that only some of them list is checked with a quorum read before it is returned.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,52 +23,52 @@ use rkv_storage::{Space, StoreKey};
 use crate::coordinate::{Question, Reply};
 use crate::engine::{Done, Engine};
 use crate::error::KvError;
-use crate::key_count::{MOST_KEYS, PAGE_MS, behind};
+use crate::key_count::{MOST_KEYS, PAGE_TIMEOUT_MS, next_in_keyspace};
 use crate::keyspace::Keyspace;
 use crate::parts::{Held, Wanted, What};
 use crate::replica::KV;
 
-/// Bits of a key's hash in a position.
+/// Number of key hash bits in a cursor.
 const HASH_BITS: u32 = 38;
-/// The others of its 48.
+/// Number of bits of the 48-bit key hash that the cursor omits.
 const REST_BITS: u32 = 48 - HASH_BITS;
 
-/// Some keys, and where to go on.
+/// A page of keys and the cursor of the next page.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
-    /// In no particular order.
+    /// The keys, in no particular order.
     pub keys: Vec<Bytes>,
-    /// The position behind them; 0: there are no more.
+    /// The cursor of the next page, or 0 at the end.
     pub next: u64,
 }
 
-/// What one replica names.
+/// The keys that one replica listed.
 struct List {
     /// Store keys.
     keys: Vec<Bytes>,
-    /// All before this store key are among them.
+    /// `keys` is complete up to this store key, exclusive.
     end: Bytes,
 }
 
-/// One page in the making.
-struct Walk {
+/// The read of one page.
+struct PageRead {
     keyspace: Keyspace,
     position: u64,
-    /// The last slot of its partition.
+    /// The last slot of the cursor's partition.
     last: u16,
     most: u32,
-    /// Values lie on the first so many owners.
+    /// The keyspace's replication factor: values are stored on the first `n` owners.
     n: usize,
-    /// Those of so many of the places are to answer; a node may be in several.
+    /// Number of replica positions that must reply. A node may hold several.
     wanted: usize,
-    /// Of so many still.
+    /// Number of replica positions whose reply is still needed.
     missing: usize,
     asked: Vec<NodeName>,
     lists: Vec<List>,
     done: Done<Result<Page, KvError>>,
 }
 
-/// The first store key of a position.
+/// Returns the first store key at a cursor.
 fn place(position: u64, keyspace: u32) -> Bytes {
     let slot = slot_of(position).unwrap_or(SLOTS - 1);
     let hash = (position & ((1 << HASH_BITS) - 1)) << REST_BITS;
@@ -96,7 +98,8 @@ fn position_of(key: &[u8]) -> u64 {
 }
 
 impl Engine {
-    /// About `most` keys from a position on, or fewer: at most those of one partition.
+    /// Calls `done` with up to about `most` keys, starting at the cursor `position`. A page never
+    /// spans partitions.
     pub fn scan(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -121,11 +124,11 @@ impl Engine {
             true => usize::from(defaults.min_owners(n as u8)),
             false => n - usize::from(w).clamp(1, n) + 1,
         };
-        self.ask_next(Walk {
+        self.ask_next(PageRead {
             keyspace: keyspace.clone(),
             position,
             last: *slots.end(),
-            // One more shows where the next page begins.
+            // The extra key shows where the next page starts.
             most: most.clamp(1, MOST_KEYS) + 1,
             n,
             wanted,
@@ -136,7 +139,7 @@ impl Engine {
         });
     }
 
-    fn ask_next(self: &Arc<Self>, mut walk: Walk) {
+    fn ask_next(self: &Arc<Self>, mut walk: PageRead) {
         if walk.missing == 0 {
             return self.merge_lists(walk);
         }
@@ -146,7 +149,7 @@ impl Engine {
         let mut places = preflist.places.iter().take(walk.n);
         let place = places.find(|place| place.up && !walk.asked.contains(&place.node));
         let Some(place) = place else {
-            let why = "too few replicas tell their keys now".to_owned();
+            let why = "too few replicas replied".to_owned();
             return (walk.done)(Err(KvError::NotListed { why }));
         };
         walk.asked.push(place.node.clone());
@@ -162,10 +165,10 @@ impl Engine {
                 most: walk.most,
             },
             body: Bytes::new(),
-            timeout_ms: PAGE_MS,
+            timeout_ms: PAGE_TIMEOUT_MS,
         };
         let engine = self.clone();
-        let tell = Box::new(move |reply| {
+        let on_reply = Box::new(move |reply| {
             if let Some(list) = walk.list(reply) {
                 walk.lists.push(list);
                 walk.missing = walk.missing.saturating_sub(held);
@@ -173,10 +176,10 @@ impl Engine {
             engine.ask_next(walk);
         });
         self.coordinator()
-            .ask(&place.node, question, self.now(), tell);
+            .ask(&place.node, question, self.now(), on_reply);
     }
 
-    fn merge_lists(self: &Arc<Self>, mut walk: Walk) {
+    fn merge_lists(self: &Arc<Self>, mut walk: PageRead) {
         let end = walk.end();
         let reached = walk.lists.iter().map(|list| &list.end).min();
         let next = match reached.filter(|reached| **reached < end) {
@@ -184,7 +187,7 @@ impl Engine {
             None => u64::from(walk.last + 1) << HASH_BITS,
         };
         if next <= walk.position && walk.most <= MOST_KEYS {
-            // More keys of one position than were asked for.
+            // More keys share this cursor than were requested. Retry with a larger page.
             (walk.most, walk.missing) = (walk.most.saturating_mul(8), walk.wanted);
             walk.lists.clear();
             walk.asked.clear();
@@ -198,27 +201,27 @@ impl Engine {
                 *named.entry(key).or_default() += 1;
             }
         }
-        let (mut page, mut doubtful) = (Page::default(), Vec::new());
+        let (mut page, mut unconfirmed) = (Page::default(), Vec::new());
         page.next = slot_of(next).map_or(0, |_| next);
         for (key, count) in named {
             match StoreKey::parse(key) {
                 Ok(key) if count == replicas => page.keys.push(key.key()),
-                Ok(key) => doubtful.push(key.key()),
+                Ok(key) => unconfirmed.push(key.key()),
                 Err(_) => {}
             }
         }
-        self.look(walk.keyspace, page, doubtful, walk.done);
+        self.confirm_keys(walk.keyspace, page, unconfirmed, walk.done);
     }
 
-    /// Reads the keys that only some of the replicas have named: they may have been deleted, or written just now.
-    fn look(
+    /// Checks the keys that only some replicas listed. They may have just been deleted or written.
+    fn confirm_keys(
         self: &Arc<Self>,
         keyspace: Keyspace,
         mut page: Page,
-        mut doubtful: Vec<Bytes>,
+        mut unconfirmed: Vec<Bytes>,
         done: Done<Result<Page, KvError>>,
     ) {
-        let Some(key) = doubtful.pop() else {
+        let Some(key) = unconfirmed.pop() else {
             return done(Ok(page));
         };
         let engine = self.clone();
@@ -227,19 +230,19 @@ impl Engine {
             if !held.is_ok_and(|held| held.what == What::Nothing) {
                 page.keys.push(name);
             }
-            engine.look(of, page, doubtful, done);
+            engine.confirm_keys(of, page, unconfirmed, done);
         });
         self.parts(&keyspace, &key, Wanted::Any, looked);
     }
 }
 
-impl Walk {
-    /// The first store key behind its partition.
+impl PageRead {
+    /// Returns the first store key after the partition.
     fn end(&self) -> Bytes {
         StoreKey::range(Space::Data, KV.0, self.last..=self.last).1
     }
 
-    /// What a replica names; none: it does not.
+    /// Decodes a replica's key list. `None` for any other reply.
     fn list(&self, reply: Option<Reply>) -> Option<List> {
         let Reply {
             answer: Answer::Keys { live, next },
@@ -255,13 +258,14 @@ impl Walk {
             Some((last, _)) => after(last),
             None => next.unwrap_or_else(|| self.end()),
         };
-        // Replicas list all keyspaces, and may stop anywhere. A position says nothing of others than this one.
+        // Replicas list all keyspaces and may stop anywhere, but a cursor can only point into this
+        // keyspace.
         let id = self.keyspace.id;
         let is_ours =
             |key: &Bytes| StoreKey::keyspace_of(key) == Some(id) && !StoreKey::is_part(key);
         let end = match is_ours(&end) {
             true => end,
-            false => behind(&end, id),
+            false => next_in_keyspace(&end, id),
         };
         let keys = items.into_iter().map(|(key, _)| key);
         let keys = keys.filter(is_ours).collect();
@@ -278,19 +282,19 @@ mod tests {
     use rkv_quorum::object::Collection;
 
     use super::*;
-    use crate::alone::{engine, ring};
     use crate::parts::Change;
+    use crate::test_node::{engine, ring};
     use crate::{Keyspace, Write};
 
     fn walk(engine: &Arc<Engine>, keyspace: &Keyspace, most: u32) -> (BTreeSet<Bytes>, usize) {
         let (mut all, mut pages, mut position) = (BTreeSet::new(), 0, 0);
         loop {
-            let (tell, told) = mpsc::channel();
-            let done = Box::new(move |page| tell.send(page).unwrap());
+            let (tx, rx) = mpsc::channel();
+            let done = Box::new(move |page| tx.send(page).unwrap());
             engine.scan(keyspace, position, most, done);
-            let page = told.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+            let page = rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
             for key in page.keys {
-                assert!(all.insert(key), "a key came twice");
+                assert!(all.insert(key), "duplicate key");
             }
             pages += 1;
             position = page.next;
@@ -301,10 +305,10 @@ mod tests {
     }
 
     fn write(engine: &Arc<Engine>, keyspace: &Keyspace, name: &str, write: Write) {
-        let (tell, told) = mpsc::channel();
-        let done = Box::new(move |put: Result<_, KvError>| tell.send(put.map(drop)).unwrap());
+        let (tx, rx) = mpsc::channel();
+        let done = Box::new(move |put: Result<_, KvError>| tx.send(put.map(drop)).unwrap());
         engine.put(keyspace, name.as_bytes(), write, &Default::default(), done);
-        told.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+        rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
     }
 
     fn value() -> Write {
@@ -312,7 +316,7 @@ mod tests {
         Write::Value { body, at_ms: None }
     }
 
-    /// A node with `default` and one more keyspace, which may hold collections.
+    /// Returns a node with `default` and a second keyspace that has collections enabled.
     fn two_keyspaces() -> (Arc<Engine>, [Keyspace; 2]) {
         let mut ring = ring();
         let mut other = rkv_ring::keyspace::Keyspace {
@@ -327,9 +331,9 @@ mod tests {
         (engine, both)
     }
 
-    /// Lost without it: SCAN and backups miss keys where a replica stops listing amid what was deleted of another keyspace.
+    /// A replica may end its page among those tombstones. SCAN and backups must not miss keys then.
     #[test]
-    fn tombstones_of_another_keyspace_hide_no_key() {
+    fn tombstones_of_another_keyspace_do_not_hide_keys() {
         let (engine, [first, second]) = two_keyspaces();
         let name = |number: u32| format!("{{one slot}}{number}");
         for number in 0..5_000 {
@@ -340,13 +344,12 @@ mod tests {
         assert_eq!(walk(&engine, &second, 1_000).0.len(), 100);
     }
 
-    /// Lost without it: SCAN and backups miss a hash that one of the replicas has not got yet.
     #[test]
-    fn a_collection_that_only_some_name_is_told() {
+    fn collection_listed_by_only_some_replicas_is_returned() {
         let (engine, [_, keyspace]) = two_keyspaces();
         write(&engine, &keyspace, "string", value());
-        let (tell, told) = mpsc::channel();
-        let done = Box::new(move |changed: Result<_, _>| tell.send(changed.map(drop)).unwrap());
+        let (tx, rx) = mpsc::channel();
+        let done = Box::new(move |changed: Result<_, _>| tx.send(changed.map(drop)).unwrap());
         let change = Change {
             of: Collection::Hash,
             parts: vec![(Bytes::from("field"), Some(Bytes::from("x")))],
@@ -359,19 +362,19 @@ mod tests {
             &options,
             done,
         );
-        told.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+        rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
 
-        let (tell, told) = mpsc::channel();
-        let done = Box::new(move |page| tell.send(page).unwrap());
-        let doubtful = ["string", "nothing", "hash"].map(Bytes::from).to_vec();
-        engine.look(keyspace, Page::default(), doubtful, done);
-        let page = told.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
+        let (tx, rx) = mpsc::channel();
+        let done = Box::new(move |page| tx.send(page).unwrap());
+        let unconfirmed = ["string", "nothing", "hash"].map(Bytes::from).to_vec();
+        engine.confirm_keys(keyspace, Page::default(), unconfirmed, done);
+        let page = rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap();
         assert_eq!(page.keys, ["hash", "string"]);
     }
 
-    /// Lost without it: beside another keyspace a backup asks for a whole page in each of 16,384 slots.
+    /// Otherwise a backup would request a separate page for each of the 16,384 slots.
     #[test]
-    fn keys_of_another_keyspace_end_no_page() {
+    fn keys_of_another_keyspace_do_not_end_a_page() {
         let (engine, both) = two_keyspaces();
         let names = |of: &Keyspace| -> Vec<String> {
             (0..500).map(|it| format!("{}{it}", of.name)).collect()
@@ -386,13 +389,12 @@ mod tests {
             for most in [1, 7, 10_000] {
                 assert_eq!(walk(&engine, keyspace, most).0, expected);
             }
-            assert!(walk(&engine, keyspace, 10_000).1 < 100, "whole pages");
+            assert!(walk(&engine, keyspace, 10_000).1 < 100, "too many pages");
         }
     }
 
-    /// Lost without it: whoever copies a keyspace by SCAN misses keys, or gets deleted ones.
     #[test]
-    fn each_key_comes_once() {
+    fn scan_returns_each_live_key_once() {
         let engine = engine(&ring());
         let keyspace = engine.default_keyspace().clone();
         let name = |number: u32| format!("key{number}");
@@ -403,12 +405,12 @@ mod tests {
         assert_eq!(all, expected);
         assert!(pages > 400 / 8);
         assert_eq!(walk(&engine, &keyspace, 1).0, expected);
-        assert!(walk(&engine, &keyspace, 10_000).1 < 100, "whole pages");
+        assert!(walk(&engine, &keyspace, 10_000).1 < 100, "too many pages");
     }
 
-    /// Lost without it: a cursor that clients cannot count exactly, so that they loop for ever.
+    /// A client that rounds the cursor could loop forever.
     #[test]
-    fn positions_are_exact_in_a_double() {
+    fn cursors_are_exact_in_a_double() {
         let key = StoreKey::entry(Space::Data, KV.0, 16_383, 3, b"k");
         let position = position_of(&key);
         assert!(position < 1 << 53 && slot_of(position) == Some(16_383));

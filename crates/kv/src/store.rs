@@ -1,6 +1,6 @@
-//! Put, get and delete with quorums.
+//! Quorum put, get and delete.
 //!
-//! Each call returns at once; the caller is called back once, perhaps before the call returns.
+//! No call blocks. The callback runs exactly once, possibly before the call returns.
 
 use std::sync::Arc;
 
@@ -17,24 +17,24 @@ use crate::coordinate::{Now, Place, Times};
 use crate::engine::{Done, Engine};
 use crate::error::KvError;
 use crate::figures::{End, Op};
-use crate::keyspace::{Keyspace, NOWHERE, Strings};
+use crate::keyspace::{Keyspace, MISSING_ID, Strings};
 
-/// What is to be written.
+/// A write to a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Write {
-    /// A value, until a deadline if it has one (unix milliseconds).
+    /// Sets a value, optionally with an expiry time.
     Value {
         /// The value.
         body: Bytes,
-        /// When it ends.
+        /// The expiry time in Unix milliseconds.
         at_ms: Option<u64>,
     },
-    /// A value that keeps the deadline of the one it replaces: the deadline is read first, the value is not.
+    /// Sets a value and keeps the key's current expiry time, which is read first.
     ValueKeepingDeadline {
         /// The value.
         body: Bytes,
     },
-    /// Nothing any more: a tombstone.
+    /// Writes a tombstone.
     Delete,
 }
 
@@ -48,7 +48,7 @@ impl Write {
 }
 
 impl Engine {
-    /// Writes.
+    /// Writes or deletes `key` with a quorum.
     pub fn put(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -71,7 +71,7 @@ impl Engine {
         });
         let policy = match checked {
             Ok(policy) => policy,
-            Err(error) => return self.refuse(write.op(), error, done),
+            Err(error) => return self.reject(write.op(), error, done),
         };
         let draft = match write {
             Write::Value { body, at_ms } => {
@@ -100,7 +100,7 @@ impl Engine {
         self.start_put_at(Place { slot, key }, (draft, stamp), policy, done);
     }
 
-    /// The same of what lies at this place.
+    /// Starts a put of the record at `place`.
     pub(crate) fn start_put_at(
         &self,
         place: Place,
@@ -133,7 +133,7 @@ impl Engine {
         let and_put = Box::new(move |got: Result<GetOutcome, KvError>| match got {
             Ok(got) => {
                 if let Err(error) = engine.clock_agrees() {
-                    return engine.refuse(Op::Put, error, done);
+                    return engine.reject(Op::Put, error, done);
                 }
                 let wall_ms = engine.wall_ms();
                 let version = got.object.map(|object| *object.version());
@@ -151,7 +151,7 @@ impl Engine {
         self.get(keyspace, key, &options, and_put);
     }
 
-    /// Reads; a string in parts is put together.
+    /// Reads `key` with a quorum. Counters and siblings are assembled into a single string.
     pub fn get(
         &self,
         keyspace: &Keyspace,
@@ -160,13 +160,13 @@ impl Engine {
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         match keyspace.strings {
-            Strings::Whole => self.get_itself(keyspace, key, options, done),
+            Strings::Whole => self.get_record(keyspace, key, options, done),
             _ => self.get_text(keyspace, key, options, done),
         }
     }
 
-    /// Reads the key's own object, whatever parts it has.
-    pub(crate) fn get_itself(
+    /// Reads the key's own record, without its elements.
+    pub(crate) fn get_record(
         &self,
         keyspace: &Keyspace,
         key: &[u8],
@@ -177,7 +177,7 @@ impl Engine {
         self.get_at(keyspace, key, Place { slot, key: entry }, options, done);
     }
 
-    /// Reads what lies at this place, which is `key` or a part of it.
+    /// Reads the record at `place`, which is `key` itself or one of its elements.
     pub(crate) fn get_at(
         &self,
         keyspace: &Keyspace,
@@ -193,13 +193,13 @@ impl Engine {
         });
         let policy = match checked {
             Ok(policy) => policy,
-            Err(error) => return self.refuse(Op::Get, error, done),
+            Err(error) => return self.reject(Op::Get, error, done),
         };
         let preflist = view.preflist(view.ring().partition_of(place.slot)).clone();
         drop(view);
         let (host, keyspace) = (self.host().clone(), keyspace.id);
         let done = Box::new(move |result: Result<GetOutcome, KvError>| {
-            // A replica may have answered before it knew of a flush that this node knows of.
+            // A replica may have replied before it learned of a flush that this node already knows.
             let floor = host.view_now().floors().of(keyspace);
             let seen = |mut got: GetOutcome| {
                 got.object = got.object.and_then(|object| object.above(floor));
@@ -228,7 +228,7 @@ impl Engine {
         coordinator.get(get, policy.r, place, times, done);
     }
 
-    /// Who answers for `key` now.
+    /// Returns the slot of `key` and its current preference list.
     pub fn preflist(&self, key: &[u8]) -> (Slot, Arc<Preflist>) {
         let slot = Slot::of(key);
         let view = self.view();
@@ -253,10 +253,10 @@ impl Engine {
             return Err(KvError::NotServing);
         }
         self.check_joined()?;
-        is_there(view, keyspace)
+        check_exists(view, keyspace)
     }
 
-    /// Whether this node may coordinate a write of a value of so many bytes.
+    /// Checks that this node may coordinate the write of a value of `length` bytes.
     pub(crate) fn may_write(
         &self,
         view: &View,
@@ -276,8 +276,8 @@ impl Engine {
         self.clock_agrees()
     }
 
-    /// Whether this node's clock is fit to stamp a write. To be asked right before that: the clock may have been found to be off
-    /// since the request came.
+    /// Fails if this node's clock is not accurate enough to timestamp a write. Call it immediately
+    /// before timestamping, because drift may have been detected since the request arrived.
     pub(crate) fn clock_agrees(&self) -> Result<(), KvError> {
         match self.may_stamp() {
             true => Ok(()),
@@ -299,14 +299,15 @@ impl Engine {
         Now::at_us(self.now_us())
     }
 
-    /// Tells why a request was not begun.
-    pub(crate) fn refuse<T>(&self, op: Op, error: KvError, done: Done<Result<T, KvError>>) {
+    /// Counts and fails a request that was not started.
+    pub(crate) fn reject<T>(&self, op: Op, error: KvError, done: Done<Result<T, KvError>>) {
         let counters = self.coordinator().counters();
         counters.ended(op, End::of_error(&error));
         done(Err(error));
     }
 
-    /// A stamp for a write that begins now: above every floor of the view, also where that is ahead of this node's clock.
+    /// Returns a timestamp for a new write. It is above every flush watermark in `view`, even one
+    /// that is ahead of this node's clock.
     pub(crate) fn stamp(&self, view: &View) -> Stamp {
         let stamp = self.next_stamp();
         let floor = view.floors().highest();
@@ -318,9 +319,10 @@ impl Engine {
     }
 }
 
-/// Whether the view's ring lists the keyspace, or is too old to say.
-pub(crate) fn is_there(view: &View, keyspace: &Keyspace) -> Result<(), KvError> {
-    match keyspace.id == NOWHERE || view.floors().is_dropped(keyspace.id) {
+/// Fails if the keyspace is a placeholder or has been dropped. Succeeds if the view's ring is too
+/// old to know the keyspace.
+pub(crate) fn check_exists(view: &View, keyspace: &Keyspace) -> Result<(), KvError> {
+    match keyspace.id == MISSING_ID || view.floors().is_dropped(keyspace.id) {
         true => Err(KvError::Keyspace(keyspace.name.clone())),
         false => Ok(()),
     }

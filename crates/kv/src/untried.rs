@@ -1,24 +1,26 @@
-//! Decides when a member of which nothing was ever heard counts as gone.
+//! Decides when a member that has never been heard from counts as down.
 //!
-//! A node that has just started, or that learns of a new member, does not know yet who is up. It sends requests to such members
-//! all the same. One that refuses the connection is gone at once; one that is silent is gone after a moment, or requests would
-//! wait for it until their deadline.
+//! A node that has just started, or has just learned of a new member, does not know which members
+//! are up, and sends requests to them anyway. A member that refuses the connection is marked down
+//! immediately. A silent one is marked down after a short timeout, so that requests do not wait for
+//! it until their deadline.
 
 use std::collections::BTreeMap;
 
 use rkv_ring::NodeName;
 use rkv_vnode::View;
 
-/// How many ticks a member may be silent: 1.5 s, as long as it takes to miss one that was up. Ticks and not time: a process
-/// that stood still has not listened.
+/// Number of ticks for which a member may be silent. This is 1.5 s, the time it takes to detect the
+/// failure of a live member. It counts ticks rather than time, because a paused process could not
+/// have received anything.
 const SILENT_TICKS: u32 = 60;
 
-/// For how many ticks each member has been silent of which nothing is known.
+/// The number of silent ticks of each member whose liveness is unknown.
 #[derive(Debug, Default)]
 pub(crate) struct Untried(BTreeMap<NodeName, u32>);
 
 impl Untried {
-    /// One tick passed. Returns the members that have been silent for too long.
+    /// Advances by one tick. Returns the members that have been silent for too long.
     pub(crate) fn tick(&mut self, view: &View) -> Vec<NodeName> {
         let before = std::mem::take(&mut self.0);
         let ticks = |node: &NodeName| before.get(node).map_or(1, |ticks| ticks + 1);
@@ -36,12 +38,11 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::alone::of_three;
+    use crate::test_node::ring_of_three;
 
-    /// Lost without it: requests wait for a dead owner until their deadline, or a live one is given up before it can answer.
     #[test]
-    fn silence_counts_from_when_a_member_is_first_listed() {
-        let view = View::new("a".into(), Arc::new(of_three()));
+    fn silence_is_counted_from_when_a_member_is_first_listed() {
+        let view = View::new("a".into(), Arc::new(ring_of_three()));
         let mut untried = Untried::default();
         for _ in 1..SILENT_TICKS {
             assert!(untried.tick(&view).is_empty());

@@ -1,4 +1,4 @@
-//! A request in flight: its state machine, its caller, and what one event makes it send and answer.
+//! An in-flight request: its state machine, its callback and the output of each step.
 
 use std::collections::BTreeMap;
 
@@ -13,29 +13,29 @@ use rkv_quorum::{Get, Put, Role, get, put};
 use rkv_ring::{NodeName, Preflist, RingId, Slot};
 use smallvec::{SmallVec, smallvec};
 
-use super::asked::{Place, Reply, Times};
+use super::request::{Place, Reply, Times};
 use super::translate::{get_event, put_event};
-use super::{MOST_REQUEST_BYTES, MOST_REQUESTS, SHARDS, UNHEARD};
+use super::{FIRE_AND_FORGET, MOST_REQUEST_BYTES, MOST_REQUESTS, SHARDS};
 use crate::engine::Done;
 use crate::error::KvError;
 use crate::figures::{End, Op};
 
-/// The one ask of a [`Machine::Ask`].
+/// The only sub-request of a [`Machine::Ask`].
 pub(super) const ONLY_ASK: Ask = Ask(0);
 
-/// What a request is, and its caller until that has its answer.
+/// A request's state machine, and its callback until the caller has been answered.
 pub(super) enum Machine {
     Put(Put, Option<Done<Result<PutOutcome, KvError>>>),
     Get(Get, Option<Done<Result<GetOutcome, KvError>>>),
-    /// One command to one node's vnode of any service.
+    /// A single command for a vnode of any service on one node.
     Ask(NodeName, Option<Done<Option<Reply>>>),
 }
 
-/// All that can happen to a request.
+/// An input to a request's state machine.
 pub(super) enum Event<'a> {
     Begin,
     Answer(NodeName, Ask, Answer, Bytes),
-    /// An ask will not be answered; true if it may have arrived.
+    /// A sub-request will get no reply. The flag is `true` if it may have been delivered.
     Unreachable(NodeName, Ask, bool),
     Preflist(&'a Preflist),
     Tick,
@@ -46,21 +46,21 @@ pub(super) struct InFlight {
     pub(super) op: Op,
     pub(super) place: Place,
     pub(super) times: Times,
-    /// Of the key and of what is written.
+    /// Size of the key and the written value.
     pub(super) bytes: usize,
-    /// Asks up to this number left when it began: how long those were under way is known.
+    /// Sub-requests up to this number were sent at the start, so their round-trip time is known.
     pub(super) first_asks: u32,
 }
 
-/// What a step leaves to be done once the table's lock is released.
+/// The effects of a step, to be executed after the table lock is released.
 #[derive(Default)]
 pub(super) struct Output {
     pub(super) sends: SmallVec<[Outgoing; 3]>,
-    /// The bodies of `sends`, each once.
+    /// The payloads of `sends`, without duplicates.
     pub(super) objects: SmallVec<[Object; 1]>,
     pub(super) completion: Option<Completion>,
     pub(super) is_finished: bool,
-    /// A get now asks the owners that it spared. These were too slow, if that is why.
+    /// Set if a get hedged in this step. Lists the slow owners, if slowness was the cause.
     pub(super) hedged: Option<Vec<NodeName>>,
 }
 
@@ -72,11 +72,11 @@ pub(super) struct Outgoing {
     pub(super) ring: RingId,
     pub(super) role: Role,
     pub(super) command: Command,
-    /// Which of [`Output::objects`] goes with it.
+    /// Index of the payload in [`Output::objects`].
     pub(super) object: Option<usize>,
 }
 
-/// A caller and its answer.
+/// A callback and the result to pass to it.
 pub(super) enum Completion {
     Put(
         Done<Result<PutOutcome, KvError>>,
@@ -132,7 +132,7 @@ impl InFlight {
         }
     }
 
-    /// The caller's answer when there is no room for the request, which needed `quorum` answers.
+    /// Returns the BUSY completion for a request that needed `quorum` replies but was not admitted.
     pub(super) fn busy(self, quorum: u8) -> Option<Completion> {
         let counted = (0, usize::from(quorum));
         Some(match self.machine {
@@ -155,7 +155,7 @@ impl InFlight {
         }
     }
 
-    /// The ring that it is routed by, if it follows newer ones.
+    /// Returns the ring used for routing. `None` if the request is never rerouted.
     pub(super) fn ring(&self) -> Option<RingId> {
         match &self.machine {
             Machine::Put(put, _) => Some(put.ring()),
@@ -164,7 +164,7 @@ impl InFlight {
         }
     }
 
-    /// Whether it wants an [`Event::Tick`] by now.
+    /// Returns whether the request needs an [`Event::Tick`] at `now_ms`.
     pub(super) fn is_due(&self, now_ms: u64) -> bool {
         let due_ms = match &self.machine {
             Machine::Put(put, _) => put.next_tick_ms(),
@@ -196,7 +196,7 @@ impl Output {
                     (
                         to,
                         role,
-                        UNHEARD,
+                        FIRE_AND_FORGET,
                         Extent::Whole,
                         Command::Hint { key, missing },
                     )
@@ -231,7 +231,13 @@ impl Output {
                 get::Effect::Repair { to, object } => {
                     let at = Some(self.objects.len());
                     self.objects.push(*object);
-                    (to, Role::Owner, UNHEARD, at, Command::Repair { key: key() })
+                    (
+                        to,
+                        Role::Owner,
+                        FIRE_AND_FORGET,
+                        at,
+                        Command::Repair { key: key() },
+                    )
                 }
                 get::Effect::Finished => {
                     self.is_finished = true;
@@ -272,7 +278,7 @@ impl Completion {
     }
 }
 
-/// One shard of the requests in flight, by their numbers.
+/// One shard of the in-flight requests, by request number.
 #[derive(Default)]
 pub(super) struct Table {
     requests: BTreeMap<u64, Box<InFlight>>,

@@ -1,4 +1,4 @@
-//! Gets that ask only as many owners as they need.
+//! Tests gets that read from only r owners.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,12 @@ use rkv_quorum::get::{Effects, Event};
 use rkv_quorum::policy::{GetOptions, GetPolicy};
 
 use super::SLOW_MS;
-use crate::alone::{engine, of_three};
+use crate::test_node::{engine, ring_of_three};
 
 #[test]
-fn a_busy_node_spares_owners_and_those_that_are_slow_first() {
-    // Lost without it: no get spares anybody, or an owner that is paused holds up half of them until it is suspected.
-    let engine = engine(&of_three());
+fn busy_node_reads_from_r_owners_and_avoids_slow_ones() {
+    // Otherwise a paused owner would delay half of all gets until it is suspected.
+    let engine = engine(&ring_of_three());
     engine.suspect(&"b".into(), true);
     engine.suspect(&"c".into(), true);
     let most = engine.bounds().sparing_from;
@@ -33,19 +33,30 @@ fn a_busy_node_spares_owners_and_those_that_are_slow_first() {
         engine.get(engine.default_keyspace(), b"k", &options, done);
     };
     for _ in 0..most {
-        assert_eq!(asked(engine.now_ms()), 3, "these are few");
+        assert_eq!(
+            asked(engine.now_ms()),
+            3,
+            "under low load a get must query all owners"
+        );
         get();
     }
     assert_eq!((engine.in_flight(), asked(engine.now_ms())), (most, 2));
-    // Two of them, one after the other, wait for the one of b and c whose turn it is.
+    // Consecutive gets alternate between b and c, and wait for that owner.
     let ends = Instant::now() + Duration::from_secs(10);
     while asked(engine.now_ms()) == 2 {
-        assert!(Instant::now() < ends, "nobody is slow");
+        assert!(Instant::now() < ends, "no owner was marked as slow");
         get();
         engine.tick();
         std::thread::yield_now();
     }
-    assert_eq!(asked(engine.now_ms()), 3, "none of both is relied on");
-    assert!(engine.figures().hedged_gets >= 2, "and it is counted");
-    assert_eq!(asked(engine.now_ms() + SLOW_MS), 2, "nor blamed for ever");
+    assert_eq!(asked(engine.now_ms()), 3, "both owners must count as slow");
+    assert!(
+        engine.figures().hedged_gets >= 2,
+        "the hedges must be counted"
+    );
+    assert_eq!(
+        asked(engine.now_ms() + SLOW_MS),
+        2,
+        "the slow marks must expire"
+    );
 }

@@ -1,4 +1,4 @@
-//! Requests that leave the fast path, and puts that wait for a slow disk.
+//! Tests requests that leave the fast path, and puts that wait for a slow disk.
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicBool;
@@ -14,11 +14,11 @@ use rkv_storage::store::Snapshot;
 use rkv_storage::{Backend, Batch, Done, Error, Job, Stats, Store};
 
 use super::*;
-use crate::alone::{engine, engine_over, of_three, ring};
 use crate::coordinate::MOST_REQUESTS;
+use crate::test_node::{engine, engine_with_store, ring, ring_of_three};
 use crate::{Engine, Write};
 
-/// A disk on which nothing lands before it is told to.
+/// A store that applies queued writes only when the test asks it to.
 #[derive(Default)]
 struct SlowDisk {
     entries: Memory,
@@ -26,7 +26,7 @@ struct SlowDisk {
 }
 
 impl SlowDisk {
-    /// Lands what is queued, and what that brings, or fails it all.
+    /// Completes all queued writes, and any that they trigger, with `result`.
     fn land(&self, result: &Result<(), Error>) {
         loop {
             let Some(job) = self.queue.lock().pop_front() else {
@@ -92,11 +92,11 @@ impl Store for SlowDisk {
     }
 }
 
-type Told = Receiver<Result<PutOutcome, KvError>>;
+type PutReceiver = Receiver<Result<PutOutcome, KvError>>;
 
-fn put(engine: &Arc<Engine>, key: &[u8], timeout_ms: u64) -> Told {
-    let (tell, told) = mpsc::channel();
-    let done = Box::new(move |put: Result<_, _>| tell.send(put).expect("somebody waits"));
+fn put(engine: &Arc<Engine>, key: &[u8], timeout_ms: u64) -> PutReceiver {
+    let (tx, rx) = mpsc::channel();
+    let done = Box::new(move |put: Result<_, _>| tx.send(put).expect("receiver dropped"));
     let write = Write::Value {
         body: Bytes::from_static(b"v"),
         at_ms: None,
@@ -106,40 +106,39 @@ fn put(engine: &Arc<Engine>, key: &[u8], timeout_ms: u64) -> Told {
         ..PutOptions::default()
     };
     engine.put(engine.default_keyspace(), key, write, &options, done);
-    told
+    rx
 }
 
 const LONG_MS: u64 = 60_000;
 
 #[test]
-fn a_write_is_told_when_it_has_landed() {
-    // Lost without it: a write is acknowledged that no disk has, or is never acknowledged.
+fn put_is_acknowledged_only_after_it_is_persisted() {
     let disk = Arc::new(SlowDisk::default());
-    let engine = engine_over(&ring(), disk.clone());
-    let told: Vec<Told> = (0..3_u8).map(|key| put(&engine, &[key], LONG_MS)).collect();
-    for told in &told {
-        assert_eq!(told.try_recv(), Err(TryRecvError::Empty));
+    let engine = engine_with_store(&ring(), disk.clone());
+    let rx: Vec<PutReceiver> = (0..3_u8).map(|key| put(&engine, &[key], LONG_MS)).collect();
+    for rx in &rx {
+        assert_eq!(rx.try_recv(), Err(TryRecvError::Empty));
     }
     assert_eq!(engine.in_flight(), 3);
     disk.land(&Ok(()));
-    for told in told {
-        let put = told.try_recv().unwrap().unwrap();
-        assert_eq!(put.replicas.len(), 3, "each place is this node's");
+    for rx in rx {
+        let put = rx.try_recv().unwrap().unwrap();
+        assert_eq!(put.replicas.len(), 3, "this node holds all three positions");
     }
     assert_eq!(engine.in_flight(), 0);
 }
 
 #[test]
-fn a_write_that_lands_under_another_ring_asks_who_owns_it_now() {
-    // Lost without it: a write that landed while a node took over its row is acknowledged by too few.
+fn put_persisted_after_ring_change_is_checked_against_new_owners() {
+    // Otherwise a write that races with a handoff could be acknowledged by too few owners.
     let disk = Arc::new(SlowDisk::default());
     let mut ring = ring();
-    let engine = engine_over(&ring, disk.clone());
-    let told = put(&engine, b"k", LONG_MS);
+    let engine = engine_with_store(&ring, disk.clone());
+    let rx = put(&engine, b"k", LONG_MS);
     ring.epoch = Epoch(2);
     engine.adopt(Arc::new(ring));
     disk.land(&Ok(()));
-    let put = told.try_recv().unwrap().unwrap();
+    let put = rx.try_recv().unwrap().unwrap();
     let space = engine.default_keyspace();
     let object = engine.get_at_once(space, b"k", None);
     let object = object.unwrap();
@@ -152,24 +151,23 @@ fn a_write_that_lands_under_another_ring_asks_who_owns_it_now() {
 }
 
 #[test]
-fn what_a_broken_disk_may_hold_is_said_so() {
-    // Lost without it: a client that is told "not applied" writes again over what another has written since.
+fn put_on_broken_disk_is_reported_as_maybe_applied() {
+    // After "not applied", a client could retry and overwrite another client's later write.
     let disk = Arc::new(SlowDisk::default());
-    let engine = engine_over(&ring(), disk.clone());
-    let told = put(&engine, b"k", LONG_MS);
-    disk.land(&Err(Error::Broken("told to".to_owned())));
-    let error = told.try_recv().unwrap().unwrap_err();
+    let engine = engine_with_store(&ring(), disk.clone());
+    let rx = put(&engine, b"k", LONG_MS);
+    disk.land(&Err(Error::Broken("injected fault".to_owned())));
+    let error = rx.try_recv().unwrap().unwrap_err();
     assert!(error.was_maybe_applied(), "{error}");
     assert_eq!(engine.in_flight(), 0);
 }
 
 #[test]
-fn beyond_the_bound_the_answer_is_busy_at_once() {
-    // Lost without it: a node whose disk falls behind takes writes until its memory is full.
+fn requests_beyond_the_limit_fail_immediately_with_busy() {
     let disk = Arc::new(SlowDisk::default());
-    let engine = engine_over(&ring(), disk.clone());
+    let engine = engine_with_store(&ring(), disk.clone());
     let all = 0..MOST_REQUESTS as u32;
-    let told: Vec<Told> = all
+    let rx: Vec<PutReceiver> = all
         .map(|key| put(&engine, &key.to_be_bytes(), LONG_MS))
         .collect();
     let refused = put(&engine, b"k", LONG_MS);
@@ -179,8 +177,8 @@ fn beyond_the_bound_the_answer_is_busy_at_once() {
         "BUSY 0 of 2 answered; the write was not applied"
     );
     disk.land(&Ok(()));
-    for told in told {
-        assert!(told.try_recv().unwrap().is_ok());
+    for rx in rx {
+        assert!(rx.try_recv().unwrap().is_ok());
     }
     let again = put(&engine, b"k", LONG_MS);
     disk.land(&Ok(()));
@@ -188,15 +186,14 @@ fn beyond_the_bound_the_answer_is_busy_at_once() {
 }
 
 #[test]
-fn a_disk_that_never_answers_is_not_waited_for() {
-    // Lost without it: a client of a hung disk waits for ever.
+fn put_on_hung_disk_times_out() {
     let disk = Arc::new(SlowDisk::default());
-    let engine = engine_over(&ring(), disk.clone());
+    let engine = engine_with_store(&ring(), disk.clone());
     let patient = put(&engine, b"patient", LONG_MS);
-    let told = put(&engine, b"k", 1);
+    let rx = put(&engine, b"k", 1);
     let error = loop {
         engine.tick();
-        match told.try_recv() {
+        match rx.try_recv() {
             Ok(put) => break put.unwrap_err(),
             Err(_) => std::thread::yield_now(),
         }
@@ -208,21 +205,22 @@ fn a_disk_that_never_answers_is_not_waited_for() {
     assert_eq!(engine.in_flight(), 0);
 }
 
-/// The engine of `a` with `b` and `c` up, who hear nothing and say what the test says; and the number of its next request.
+/// Returns node `a` and the number of its next request. `b` and `c` count as up, but receive
+/// nothing; the test supplies their replies.
 fn among_three() -> (Arc<Engine>, u64) {
-    let engine = engine(&of_three());
+    let engine = engine(&ring_of_three());
     engine.suspect(&"b".into(), true);
     engine.suspect(&"c".into(), true);
     let number = engine.coordinator().fresh_number() + 1;
     (engine, number)
 }
 
-/// `node` answers; `a`, `b` and `c` are asked in the order of the row.
-fn says(engine: &Engine, number: u64, node: &str, answer: Answer) {
-    says_with(engine, number, node, answer, Bytes::new());
+/// Injects a reply from `node`. Sub-requests are numbered in replica set order.
+fn reply_from(engine: &Engine, number: u64, node: &str, answer: Answer) {
+    reply_with(engine, number, node, answer, Bytes::new());
 }
 
-fn says_with(engine: &Engine, number: u64, node: &str, answer: Answer, body: Bytes) {
+fn reply_with(engine: &Engine, number: u64, node: &str, answer: Answer, body: Bytes) {
     let view = engine.view();
     let mut row = view.ring().rows[0].iter();
     let at = row.position(|it| it.as_str() == node).expect("an owner");
@@ -232,15 +230,17 @@ fn says_with(engine: &Engine, number: u64, node: &str, answer: Answer, body: Byt
     coordinator.answered(id, &node.into(), answer, body, now);
 }
 
-/// How many requests in flight have left the fast path.
-fn grown(engine: &Engine) -> usize {
-    let is_grown = |request: &InFlight| match &request.machine {
+/// Returns the number of in-flight requests that have left the fast path.
+fn off_fast_path(engine: &Engine) -> usize {
+    let is_off_fast_path = |request: &InFlight| match &request.machine {
         Machine::Put(put, _) => !put.is_fast(),
         Machine::Get(get, _) => !get.is_fast(),
         Machine::Ask(..) => false,
     };
-    let grown = engine.coordinator().select(|it| is_grown(it).then_some(()));
-    grown.len()
+    let off_fast_path = engine
+        .coordinator()
+        .select(|it| is_off_fast_path(it).then_some(()));
+    off_fast_path.len()
 }
 
 fn fails() -> Answer {
@@ -251,52 +251,54 @@ fn fails() -> Answer {
 }
 
 #[test]
-fn it_is_told_by_two_and_lingers_for_the_third() {
-    // Lost without it: a put is told by one copy, or twice, or is never forgotten.
+fn put_completes_after_two_replies_and_stays_in_flight_for_the_third() {
     let (engine, number) = among_three();
-    let told = put(&engine, b"k", LONG_MS);
-    assert_eq!(told.try_recv(), Err(TryRecvError::Empty), "a alone");
-    says(&engine, number, "b", Answer::Stored);
-    says(&engine, number, "b", Answer::Stored);
-    assert_eq!(told.try_recv().unwrap().unwrap().replicas.len(), 2);
-    assert_eq!((engine.in_flight(), grown(&engine)), (1, 0));
-    says(&engine, number, "c", Answer::Stored);
+    let rx = put(&engine, b"k", LONG_MS);
+    assert_eq!(
+        rx.try_recv(),
+        Err(TryRecvError::Empty),
+        "only a has replied"
+    );
+    reply_from(&engine, number, "b", Answer::Stored);
+    reply_from(&engine, number, "b", Answer::Stored);
+    assert_eq!(rx.try_recv().unwrap().unwrap().replicas.len(), 2);
+    assert_eq!((engine.in_flight(), off_fast_path(&engine)), (1, 0));
+    reply_from(&engine, number, "c", Answer::Stored);
     assert_eq!(engine.in_flight(), 0);
-    assert_eq!(told.try_recv(), Err(TryRecvError::Disconnected));
+    assert_eq!(rx.try_recv(), Err(TryRecvError::Disconnected));
 }
 
 #[test]
-fn whatever_else_happens_happens_to_a_request_like_any_other() {
-    // Lost without it: a put whose owner refuses, is lost, or says nothing is never told, or leaves nobody a hint.
+fn put_handles_failing_lost_and_silent_owners() {
     let (engine, number) = among_three();
-    let told = put(&engine, b"k", LONG_MS);
-    says(&engine, number, "b", fails());
-    assert_eq!(grown(&engine), 1);
-    says(&engine, number, "c", Answer::Stored);
-    assert!(told.try_recv().unwrap().is_ok());
-    assert_eq!(engine.in_flight(), 0, "b has its hint");
+    let rx = put(&engine, b"k", LONG_MS);
+    reply_from(&engine, number, "b", fails());
+    assert_eq!(off_fast_path(&engine), 1);
+    reply_from(&engine, number, "c", Answer::Stored);
+    assert!(rx.try_recv().unwrap().is_ok());
+    assert_eq!(engine.in_flight(), 0, "the hint for b must be sent");
 
     let (engine, number) = among_three();
-    let told = put(&engine, b"k", LONG_MS);
-    says(&engine, number, "c", Answer::Stored);
-    assert!(told.try_recv().unwrap().is_ok());
+    let rx = put(&engine, b"k", LONG_MS);
+    reply_from(&engine, number, "c", Answer::Stored);
+    assert!(rx.try_recv().unwrap().is_ok());
     let coordinator = engine.coordinator();
     coordinator.node_lost(&"c".into(), &[], engine.now_ms());
     assert_eq!(
-        (engine.in_flight(), grown(&engine)),
+        (engine.in_flight(), off_fast_path(&engine)),
         (1, 0),
-        "it waits for b alone"
+        "the put must wait only for b"
     );
     coordinator.node_lost(&"b".into(), &[], engine.now_ms());
     assert_eq!(engine.in_flight(), 0);
 
     let (engine, _) = among_three();
-    let told = put(&engine, b"k", LONG_MS);
+    let rx = put(&engine, b"k", LONG_MS);
     let coordinator = engine.coordinator();
     coordinator.tick(engine.now_ms() + LONG_MS - 1_000);
-    assert_eq!(grown(&engine), 0);
+    assert_eq!(off_fast_path(&engine), 0);
     coordinator.tick(engine.now_ms() + LONG_MS);
-    let error = told.try_recv().unwrap().unwrap_err();
+    let error = rx.try_recv().unwrap().unwrap_err();
     assert!(error.is_timeout() && error.was_maybe_applied(), "{error}");
     assert_eq!(engine.in_flight(), 0);
 }
@@ -304,38 +306,41 @@ fn whatever_else_happens_happens_to_a_request_like_any_other() {
 type Got = Receiver<Result<GetOutcome, KvError>>;
 
 fn get(engine: &Arc<Engine>, key: &[u8]) -> Got {
-    let (tell, told) = mpsc::channel();
-    let done = Box::new(move |got: Result<_, _>| tell.send(got).expect("somebody waits"));
+    let (tx, rx) = mpsc::channel();
+    let done = Box::new(move |got: Result<_, _>| tx.send(got).expect("receiver dropped"));
     let options = GetOptions {
         timeout_ms: Some(LONG_MS),
         ..GetOptions::default()
     };
     engine.get(engine.default_keyspace(), key, &options, done);
-    told
+    rx
 }
 
-/// As [`among_three`], when all of them hold the same for `k`; the object is what they hold.
-fn that_hold_the_same() -> (Arc<Engine>, u64, Object) {
+/// Like [`among_three`], but all replicas store the same object for `k`, which is also returned.
+fn with_equal_replicas() -> (Arc<Engine>, u64, Object) {
     let (engine, number) = among_three();
-    let told = put(&engine, b"k", LONG_MS);
-    says(&engine, number, "b", Answer::Stored);
-    says(&engine, number, "c", Answer::Stored);
-    let stamp = told.try_recv().unwrap().unwrap().stamp;
+    let rx = put(&engine, b"k", LONG_MS);
+    reply_from(&engine, number, "b", Answer::Stored);
+    reply_from(&engine, number, "c", Answer::Stored);
+    let stamp = rx.try_recv().unwrap().unwrap().stamp;
     let held = Object::value(stamp, Bytes::from_static(b"v"));
     let number = engine.coordinator().fresh_number() + 1;
     (engine, number, held)
 }
 
 fn holds(engine: &Engine, number: u64, node: &str, held: &Object) {
-    says_with(engine, number, node, Answer::Found, held.encode().into());
+    reply_with(engine, number, node, Answer::Found, held.encode().into());
 }
 
 #[test]
-fn a_get_is_told_by_two_that_hold_the_same() {
-    // Lost without it: a get is told by one copy, or twice, or is never forgotten.
-    let (engine, number, held) = that_hold_the_same();
+fn get_completes_after_two_matching_replies() {
+    let (engine, number, held) = with_equal_replicas();
     let got = get(&engine, b"k");
-    assert_eq!(got.try_recv(), Err(TryRecvError::Empty), "a alone");
+    assert_eq!(
+        got.try_recv(),
+        Err(TryRecvError::Empty),
+        "only a has replied"
+    );
     holds(&engine, number, "b", &held);
     holds(&engine, number, "b", &held);
     let outcome = got.try_recv().unwrap().unwrap();
@@ -347,26 +352,25 @@ fn a_get_is_told_by_two_that_hold_the_same() {
 
     let (engine, number) = among_three();
     let got = get(&engine, b"nowhere");
-    says(&engine, number, "c", Answer::NotFound);
+    reply_from(&engine, number, "c", Answer::NotFound);
     assert_eq!(got.try_recv().unwrap().unwrap().object, None);
-    says(&engine, number, "b", Answer::NotFound);
+    reply_from(&engine, number, "b", Answer::NotFound);
     assert_eq!(engine.in_flight(), 0);
 }
 
 #[test]
-fn a_get_whose_owners_differ_fail_or_are_lost_is_one_like_any_other() {
-    // Lost without it: an older copy is told, or stays old; or a get whose owner fails or is lost is never told.
-    let (engine, number, held) = that_hold_the_same();
+fn get_handles_diverged_failing_and_lost_owners() {
+    let (engine, number, held) = with_equal_replicas();
     let got = get(&engine, b"k");
-    says(&engine, number, "b", Answer::NotFound);
+    reply_from(&engine, number, "b", Answer::NotFound);
     let outcome = got.try_recv().unwrap().unwrap();
     assert_eq!(outcome.object.as_ref(), Some(&held));
-    assert_eq!(grown(&engine), 1, "it waits for c");
+    assert_eq!(off_fast_path(&engine), 1, "the get must wait for c");
     holds(&engine, number, "c", &held);
     assert_eq!(engine.in_flight(), 0);
-    assert_eq!(engine.figures().read_repairs, 1, "b is told");
+    assert_eq!(engine.figures().read_repairs, 1, "b must be repaired");
 
-    let (engine, number, held) = that_hold_the_same();
+    let (engine, number, held) = with_equal_replicas();
     let got = get(&engine, b"k");
     let newer = engine
         .coordinator()
@@ -375,18 +379,22 @@ fn a_get_whose_owners_differ_fail_or_are_lost_is_one_like_any_other() {
     let newer = Object::value(newer, Bytes::from_static(b"w"));
     holds(&engine, number, "b", &newer);
     let outcome = got.try_recv().unwrap().unwrap();
-    assert_eq!(outcome.object.as_ref(), Some(&newer), "a is behind");
+    assert_eq!(
+        outcome.object.as_ref(),
+        Some(&newer),
+        "the newer object must win"
+    );
 
-    let (engine, number, held) = that_hold_the_same();
+    let (engine, number, held) = with_equal_replicas();
     let got = get(&engine, b"k");
-    says(&engine, number, "b", fails());
+    reply_from(&engine, number, "b", fails());
     assert_eq!(got.try_recv(), Err(TryRecvError::Empty));
     holds(&engine, number, "c", &held);
     assert_eq!(got.try_recv().unwrap().unwrap().object, Some(held));
 
-    let (engine, number, held) = that_hold_the_same();
+    let (engine, number, held) = with_equal_replicas();
     let got = get(&engine, b"k");
-    says_with(
+    reply_with(
         &engine,
         number,
         "b",
@@ -396,7 +404,7 @@ fn a_get_whose_owners_differ_fail_or_are_lost_is_one_like_any_other() {
     holds(&engine, number, "c", &held);
     assert_eq!(got.try_recv().unwrap().unwrap().object, Some(held));
 
-    let (engine, number, held) = that_hold_the_same();
+    let (engine, number, held) = with_equal_replicas();
     let got = get(&engine, b"k");
     let coordinator = engine.coordinator();
     coordinator.node_lost(&"c".into(), &[], engine.now_ms());
@@ -404,7 +412,7 @@ fn a_get_whose_owners_differ_fail_or_are_lost_is_one_like_any_other() {
     assert_eq!(got.try_recv().unwrap().unwrap().object, Some(held));
     assert_eq!(engine.in_flight(), 0);
 
-    let (engine, _, _) = that_hold_the_same();
+    let (engine, _, _) = with_equal_replicas();
     let got = get(&engine, b"k");
     let coordinator = engine.coordinator();
     coordinator.tick(engine.now_ms() + LONG_MS);
@@ -412,23 +420,23 @@ fn a_get_whose_owners_differ_fail_or_are_lost_is_one_like_any_other() {
     assert_eq!(engine.in_flight(), 0);
 }
 
-/// What is done to a request at the same time by threads of their own, each when the request is known.
-type Deed = fn(&Engine, u64);
+/// An event for the request with the given number. Each runs on its own thread.
+type Action = fn(&Engine, u64);
 
 fn b_stores(engine: &Engine, number: u64) {
-    says(engine, number, "b", Answer::Stored);
+    reply_from(engine, number, "b", Answer::Stored);
 }
 
 fn c_stores(engine: &Engine, number: u64) {
-    says(engine, number, "c", Answer::Stored);
+    reply_from(engine, number, "c", Answer::Stored);
 }
 
 fn b_holds_nothing(engine: &Engine, number: u64) {
-    says(engine, number, "b", Answer::NotFound);
+    reply_from(engine, number, "b", Answer::NotFound);
 }
 
 fn c_holds_nothing(engine: &Engine, number: u64) {
-    says(engine, number, "c", Answer::NotFound);
+    reply_from(engine, number, "c", Answer::NotFound);
 }
 
 fn c_holds_something(engine: &Engine, number: u64) {
@@ -438,7 +446,7 @@ fn c_holds_something(engine: &Engine, number: u64) {
 }
 
 fn c_refuses(engine: &Engine, number: u64) {
-    says(engine, number, "c", fails());
+    reply_from(engine, number, "c", fails());
 }
 
 fn c_is_lost(engine: &Engine, _: u64) {
@@ -450,38 +458,39 @@ fn it_is_late(engine: &Engine, _: u64) {
     engine.coordinator().tick(engine.now_ms() + LONG_MS);
 }
 
-/// For each of these meetings, many times, a request is begun, and is to be told once.
-fn meet<T>(meetings: &[&[Deed]], begin: impl Fn(&Arc<Engine>) -> Receiver<T>) {
+/// Repeatedly starts a request, races each set of events against it, and checks that it completes
+/// exactly once.
+fn race<T>(races: &[&[Action]], begin: impl Fn(&Arc<Engine>) -> Receiver<T>) {
     const ROUNDS: usize = 200;
-    for deeds in meetings.iter().cycle().take(ROUNDS * meetings.len()) {
+    for actions in races.iter().cycle().take(ROUNDS * races.len()) {
         let (engine, number) = among_three();
         let is_sent = AtomicBool::new(false);
-        let told = std::thread::scope(|scope| {
-            for deed in *deeds {
+        let rx = std::thread::scope(|scope| {
+            for action in *actions {
                 let (engine, is_sent) = (&engine, &is_sent);
                 scope.spawn(move || {
                     while engine.in_flight() == 0 && !is_sent.load(Ordering::Acquire) {
                         // With fewer cores than threads, spinning would starve the sender.
                         std::thread::yield_now();
                     }
-                    deed(engine, number);
+                    action(engine, number);
                 });
             }
-            let told = begin(&engine);
+            let rx = begin(&engine);
             is_sent.store(true, Ordering::Release);
-            told
+            rx
         });
-        assert!(told.recv().is_ok(), "somebody tells it");
-        assert!(told.recv().is_err(), "once");
+        assert!(rx.recv().is_ok(), "the request must complete");
+        assert!(rx.recv().is_err(), "the request must complete only once");
         assert_eq!(engine.in_flight(), 0);
     }
 }
 
 #[test]
-fn threads_that_meet_at_one_put_tell_it_once() {
-    // Lost without it: an answer that comes while the put is still being sent, or becomes a machine, is counted twice or by
-    // nobody.
-    let meetings: [&[Deed]; 6] = [
+fn put_completes_once_under_concurrent_events() {
+    // A reply that arrives while the put is being sent, or is leaving the fast path, must be
+    // counted exactly once.
+    let races: [&[Action]; 6] = [
         &[b_stores, c_stores],
         &[b_stores, b_stores, c_stores],
         &[b_stores, c_refuses],
@@ -489,13 +498,14 @@ fn threads_that_meet_at_one_put_tell_it_once() {
         &[b_stores, c_stores, c_is_lost],
         &[b_stores, c_stores, it_is_late],
     ];
-    meet(&meetings, |engine| put(engine, b"k", LONG_MS));
+    race(&races, |engine| put(engine, b"k", LONG_MS));
 }
 
 #[test]
-fn threads_that_meet_at_one_get_tell_it_once() {
-    // Lost without it: as of puts; and one who finds the copies differ takes the get from under another.
-    let meetings: [&[Deed]; 6] = [
+fn get_completes_once_under_concurrent_events() {
+    // As for puts. In addition, a thread that finds diverged replicas must not take the get away
+    // from another thread.
+    let races: [&[Action]; 6] = [
         &[b_holds_nothing, c_holds_nothing],
         &[b_holds_nothing, b_holds_nothing, c_holds_nothing],
         &[b_holds_nothing, c_refuses],
@@ -503,44 +513,46 @@ fn threads_that_meet_at_one_get_tell_it_once() {
         &[b_holds_nothing, c_holds_nothing, c_is_lost],
         &[b_holds_nothing, c_holds_something, it_is_late],
     ];
-    meet(&meetings, |engine| get(engine, b"k"));
+    race(&races, |engine| get(engine, b"k"));
 }
 
 #[test]
-fn a_command_waits_tick_after_tick_for_an_owner_that_is_busy() {
-    // Lost without it: a node whose own copy is busy twice in a row hangs in its tick, and no deadline ends there any more.
+fn service_call_retries_busy_owner_on_each_tick() {
+    // Verifies that the tick returns when the local vnode is busy twice in a row. If it hung, no
+    // request on the node would time out.
     let disk = Arc::new(SlowDisk::default());
-    let engine = engine_over(&ring(), disk.clone());
+    let engine = engine_with_store(&ring(), disk.clone());
     let fill = |number| put(&engine, format!("{{k}}{number}").as_bytes(), LONG_MS);
-    let _puts: Vec<Told> = (0..rkv_vnode::holding::MAILBOX).map(fill).collect();
-    let (tell, told) = mpsc::channel();
+    let _puts: Vec<PutReceiver> = (0..rkv_vnode::holding::MAILBOX).map(fill).collect();
+    let (tx, rx) = mpsc::channel();
     let done = Box::new(move |reply: Option<(_, Reply)>| {
         let answer = reply.map(|(_, reply)| reply.answer);
-        tell.send(answer).expect("somebody waits");
+        tx.send(answer).expect("receiver dropped");
     });
     engine.ask(KV, b"k", Bytes::new(), LONG_MS, done);
     engine.tick();
-    assert_eq!(told.try_recv(), Err(TryRecvError::Empty));
+    assert_eq!(rx.try_recv(), Err(TryRecvError::Empty));
     disk.land(&Ok(()));
     engine.tick();
-    let answer = told.try_recv().unwrap();
+    let answer = rx.try_recv().unwrap();
     assert!(matches!(answer, Some(Answer::Failed { .. })), "{answer:?}");
 }
 
-/// Asks what the replicas of a key hold; their states are told.
+/// Inspects the replicas of `k`. The channel receives their states.
 fn replicas(engine: &Engine, timeout_ms: u64) -> Receiver<Vec<&'static str>> {
-    let (tell, told) = mpsc::channel();
+    let (tx, rx) = mpsc::channel();
     let done = Box::new(move |views: Result<Vec<crate::ReplicaView>, _>| {
         let states = views.unwrap().iter().map(|view| view.state).collect();
-        tell.send(states).expect("somebody waits");
+        tx.send(states).expect("receiver dropped");
     });
     engine.replicas(engine.default_keyspace(), b"k", timeout_ms, done);
-    told
+    rx
 }
 
 const HELD: Answer = Answer::Held(rkv_messages::message::CopyState::Serving);
 
-/// Answers the round that began last: `b` as given, `c` with what it holds. This node's own copy has answered at once.
+/// Completes the latest round: `b` replies as given and `c` with its contents. The local replica
+/// has already replied inline.
 fn answer_round(engine: &Engine, b: Answer) {
     let coordinator = engine.coordinator();
     let next = coordinator.fresh_number();
@@ -551,26 +563,28 @@ fn answer_round(engine: &Engine, b: Answer) {
 }
 
 #[test]
-fn a_replica_that_has_a_later_ring_is_asked_again() {
-    // Lost without it: whenever a ring is adopted, RKV.REPLICAS calls nodes unreachable that only had it a moment sooner.
-    let mut ring = of_three();
+fn inspection_retries_replica_with_newer_ring() {
+    // Otherwise RKV.REPLICAS would report nodes as unreachable just because they adopted a ring
+    // earlier.
+    let mut ring = ring_of_three();
     let engine = engine(&ring);
-    let told = replicas(&engine, LONG_MS);
+    let rx = replicas(&engine, LONG_MS);
     ring.epoch = Epoch(2);
     answer_round(&engine, Answer::NotOwner(ring.id()));
-    assert_eq!(told.try_recv(), Err(TryRecvError::Empty));
+    assert_eq!(rx.try_recv(), Err(TryRecvError::Empty));
     engine.adopt(Arc::new(ring));
     engine.tick();
     answer_round(&engine, HELD);
-    assert_eq!(told.try_recv(), Ok(vec!["missing"; 3]));
+    assert_eq!(rx.try_recv(), Ok(vec!["missing"; 3]));
 }
 
 #[test]
-fn answers_of_replicas_stand_when_no_time_is_left_to_ask_again() {
-    // Lost without it: a WAIT that ends while a ring is adopted ends late, and counts none of those that have answered.
-    let mut ring = of_three();
+fn inspection_returns_last_round_when_no_time_is_left_to_retry() {
+    // A WAIT that times out during a ring change must return on time and count the replicas that
+    // have replied.
+    let mut ring = ring_of_three();
     let engine = engine(&ring);
-    let told = replicas(&engine, 20);
+    let rx = replicas(&engine, 20);
     let until_ms = engine.now_ms() + 20;
     ring.epoch = Epoch(2);
     answer_round(&engine, Answer::NotOwner(ring.id()));
@@ -579,5 +593,5 @@ fn answers_of_replicas_stand_when_no_time_is_left_to_ask_again() {
     }
     engine.tick();
     let states = vec!["missing", "unreachable", "missing"];
-    assert_eq!(told.try_recv(), Ok(states));
+    assert_eq!(rx.try_recv(), Ok(states));
 }

@@ -6,16 +6,16 @@ use rkv_quorum::roster::{Ask, Refusal};
 use rkv_quorum::{get, put, tally};
 
 use super::in_flight::Event;
-use super::{ASK_BITS, UNHEARD};
+use super::{ASK_BITS, FIRE_AND_FORGET};
 
-/// The id under which an ask of the request of this number travels.
+/// Returns the wire ID of sub-request `ask` of request `number`.
 pub(super) fn wire_id(number: u64, ask: Ask) -> RequestId {
-    RequestId((number << ASK_BITS) | u64::from(ask.0 & UNHEARD.0))
+    RequestId((number << ASK_BITS) | u64::from(ask.0 & FIRE_AND_FORGET.0))
 }
 
-/// The reverse of [`wire_id`].
+/// The inverse of [`wire_id`].
 pub(super) fn number_and_ask(id: RequestId) -> (u64, Ask) {
-    (id.0 >> ASK_BITS, Ask(id.0 as u32 & UNHEARD.0))
+    (id.0 >> ASK_BITS, Ask(id.0 as u32 & FIRE_AND_FORGET.0))
 }
 
 pub(super) fn within(deadline_ms: u64, now_ms: u64) -> u32 {
@@ -29,7 +29,7 @@ pub(super) fn wire_role(role: tally::Role) -> Role {
     }
 }
 
-/// What the wire says, as the put's machine hears it.
+/// Converts an event into the input of the put state machine.
 pub(super) fn put_event(event: Event<'_>) -> put::Event {
     match event {
         Event::Begin => put::Event::Begin,
@@ -49,7 +49,7 @@ pub(super) fn put_event(event: Event<'_>) -> put::Event {
     }
 }
 
-/// What the wire says, as the get's machine hears it.
+/// Converts an event into the input of the get state machine.
 pub(super) fn get_event(event: Event<'_>) -> get::Event {
     match event {
         Event::Begin => get::Event::Begin,
@@ -92,7 +92,7 @@ fn refusal(answer: Answer) -> Refusal {
             maybe_applied,
         },
         other => Refusal::Failed {
-            message: format!("an answer to another question: {other:?}"),
+            message: format!("unexpected reply: {other:?}"),
             maybe_applied: true,
         },
     }

@@ -1,8 +1,9 @@
-//! Reads all parts of a collection, or a page of them.
+//! Reads all elements of a collection, or a page of them.
 //!
-//! So many owners are asked that one of them has whatever was acknowledged. Each answers with the head and a stretch of the parts as
-//! it holds them; what they say is merged, and judged by the merged head once all is there. So a collection that was deleted and begun
-//! anew meanwhile is never a mix of both.
+//! The coordinator queries a read quorum of owners, so that at least one has every acknowledged
+//! write. Each returns its metadata record and a range of elements. The replies are merged, and the
+//! elements are filtered by the merged metadata only at the end. A collection that is deleted and
+//! recreated during the read therefore never appears as a mix of both versions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,40 +21,40 @@ use rkv_storage::StoreKey;
 use rkv_storage::order::after;
 use rkv_vnode::Fault;
 
-use super::{Held, What, living, place_of_whole};
+use super::{Held, What, living, place_of_key};
 use crate::coordinate::{Place, Question, Reply};
 use crate::engine::{Done, Engine};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 use crate::replica::KV;
 
-/// Parts in one answer, at most.
-const PAGE: u32 = 4_096;
-/// The same where one that is there is enough.
-const FEW: u32 = 64;
+/// Maximum number of elements per reply.
+const MAX_PAGE_ELEMENTS: u32 = 4_096;
+/// Maximum number of elements per reply when one live element is enough.
+const MAX_PROBE_ELEMENTS: u32 = 64;
 
-/// Which parts are wanted.
+/// The elements to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wanted {
-    /// All; an error if they are larger than `limits.value_bytes`.
+    /// All elements. The read fails if they exceed `limits.value_bytes`.
     All,
-    /// All, without their values.
+    /// All element names, without values.
     Names,
-    /// One: whether there is any.
+    /// Just enough to determine whether any element exists.
     Any,
-    /// About `most` of a collection of this type, from this hash of their names on.
+    /// One page of elements, in name hash order.
     Page {
-        /// The type.
+        /// The collection type.
         of: Collection,
-        /// The hash.
+        /// The name hash at which the page starts.
         from: u64,
-        /// How many.
+        /// The approximate number of elements.
         most: u32,
     },
 }
 
-/// A collection that is being read.
-struct Reading {
+/// A collection read in progress.
+struct CollectionRead {
     keyspace: Keyspace,
     place: Place,
     wanted: Wanted,
@@ -68,25 +69,25 @@ struct Reading {
     done: Done<Result<Held, KvError>>,
 }
 
-/// A page of it that several owners are asked for.
+/// The queries to the owners for one page.
 struct Round {
-    reading: Option<Reading>,
+    reading: Option<CollectionRead>,
     asked: Vec<NodeName>,
-    /// So many of their places are still to answer.
+    /// Number of replica positions whose reply is still needed.
     missing: usize,
-    under_way: usize,
+    in_flight: usize,
     lists: Vec<List>,
 }
 
-/// What one owner holds.
+/// One owner's reply.
 struct List {
     items: Vec<(Bytes, Bytes)>,
-    /// All parts before this are among them.
+    /// `items` is complete up to this store key, exclusive.
     end: Bytes,
 }
 
 impl Engine {
-    /// Reads parts of whatever collection the key is.
+    /// Reads the `wanted` elements of `key`, whatever its collection type.
     pub fn parts(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -95,12 +96,13 @@ impl Engine {
         done: Done<Result<Held, KvError>>,
     ) {
         let done = self.dated(done);
-        if self.is_for_collections(keyspace) {
+        if self.allows_collections(keyspace) {
             return self.read_parts(keyspace, key, wanted, &GetOptions::default(), done);
         }
-        // Some members may not know that question yet. What the key itself says tells whether there is a need for it.
+        // Older members may not support the element query. Read the key's own record first to find
+        // out whether it is needed.
         let (engine, space, name) = (self.clone(), keyspace.clone(), Bytes::copy_from_slice(key));
-        let told = Box::new(move |got: Result<GetOutcome, KvError>| {
+        let callback = Box::new(move |got: Result<GetOutcome, KvError>| {
             let head = match got {
                 Ok(got) => got.object,
                 Err(error) => return done(Err(error)),
@@ -119,11 +121,12 @@ impl Engine {
                 ..Held::default()
             }));
         });
-        self.get_itself(keyspace, key, &GetOptions::default(), told);
+        self.get_record(keyspace, key, &GetOptions::default(), callback);
     }
 
-    /// Whether the ring says that this keyspace may hold collections: all members know them then.
-    pub(super) fn is_for_collections(&self, keyspace: &Keyspace) -> bool {
+    /// Returns whether the ring allows multi-record values in this keyspace, which implies that all
+    /// members support them.
+    pub(super) fn allows_collections(&self, keyspace: &Keyspace) -> bool {
         let view = self.view();
         let listed = view.ring().keyspaces.named(&keyspace.name);
         listed.is_some_and(|(_, listed)| {
@@ -132,7 +135,7 @@ impl Engine {
         })
     }
 
-    /// The same, where all members know parts.
+    /// Like [`Engine::parts`], but assumes that all members support the element query.
     pub(super) fn read_parts(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -150,12 +153,12 @@ impl Engine {
             Ok(policy) => policy,
             Err(error) => return done(Err(error)),
         };
-        let place = place_of_whole(keyspace, key);
+        let place = place_of_key(keyspace, key);
         let (from, to) = match wanted {
             Wanted::Page { of, from, .. } => StoreKey::parts_from(&place.key, of as u8, from),
             _ => StoreKey::parts_of(&place.key),
         };
-        self.read_on(Reading {
+        self.read_next_page(CollectionRead {
             keyspace: keyspace.clone(),
             place,
             wanted,
@@ -171,20 +174,20 @@ impl Engine {
         });
     }
 
-    /// Asks for the next page.
-    fn read_on(self: &Arc<Self>, reading: Reading) {
+    /// Requests the next page.
+    fn read_next_page(self: &Arc<Self>, reading: CollectionRead) {
         let missing = reading.r;
         let round = Arc::new(Mutex::new(Round {
             reading: Some(reading),
             asked: Vec::new(),
             missing,
-            under_way: 0,
+            in_flight: 0,
             lists: Vec::new(),
         }));
         self.ask_owners(&round);
     }
 
-    /// Asks as many owners as are to answer still.
+    /// Queries further owners until the requests in flight can complete the quorum.
     fn ask_owners(self: &Arc<Self>, round: &Arc<Mutex<Round>>) {
         loop {
             let mut of = round.lock();
@@ -196,12 +199,12 @@ impl Engine {
             let preflist = view.preflist(view.ring().partition_of(reading.place.slot));
             let places = || preflist.places.iter().take(reading.n);
             let held = |node: &NodeName| places().filter(|it| it.node == *node).count();
-            if of.missing <= of.under_way {
+            if of.missing <= of.in_flight {
                 return;
             }
             let next = places().find(|it| it.up && !of.asked.contains(&it.node));
             let Some(node) = next.map(|place| place.node.clone()) else {
-                if of.under_way == 0 {
+                if of.in_flight == 0 {
                     let reading = of.reading.take();
                     drop(of);
                     reading.into_iter().for_each(|it| self.read_later(it));
@@ -218,17 +221,23 @@ impl Engine {
                 timeout_ms: reading.until_ms.saturating_sub(now_ms).max(1),
             };
             of.asked.push(node.clone());
-            of.under_way += votes;
+            of.in_flight += votes;
             drop(of);
             let (engine, round) = (self.clone(), round.clone());
-            let told = Box::new(move |reply| engine.hear_owner(&round, votes, reply));
-            self.coordinator().ask(&node, question, self.now(), told);
+            let callback = Box::new(move |reply| engine.handle_reply(&round, votes, reply));
+            self.coordinator()
+                .ask(&node, question, self.now(), callback);
         }
     }
 
-    fn hear_owner(self: &Arc<Self>, round: &Arc<Mutex<Round>>, votes: usize, reply: Option<Reply>) {
+    fn handle_reply(
+        self: &Arc<Self>,
+        round: &Arc<Mutex<Round>>,
+        votes: usize,
+        reply: Option<Reply>,
+    ) {
         let mut of = round.lock();
-        of.under_way = of.under_way.saturating_sub(votes);
+        of.in_flight = of.in_flight.saturating_sub(votes);
         let Some(reading) = &of.reading else {
             return;
         };
@@ -244,20 +253,21 @@ impl Engine {
         drop(of);
         if let Some(mut reading) = reading {
             reading.take(lists);
-            self.go_on_reading(reading);
+            self.continue_read(reading);
         }
     }
 
-    /// Too few owners answer now: as long as there is time they are asked again.
-    fn read_later(self: &Arc<Self>, reading: Reading) {
+    /// Retries on the next tick because too few owners replied. Fails the read once its deadline
+    /// has passed.
+    fn read_later(self: &Arc<Self>, reading: CollectionRead) {
         if self.now_ms() >= reading.until_ms {
-            let why = "too few replicas tell what they hold".to_owned();
+            let why = "too few replicas replied".to_owned();
             return (reading.done)(Err(KvError::NotListed { why }));
         }
-        self.later(Box::new(move |engine| engine.read_on(reading)));
+        self.later(Box::new(move |engine| engine.read_next_page(reading)));
     }
 
-    fn go_on_reading(self: &Arc<Self>, reading: Reading) {
+    fn continue_read(self: &Arc<Self>, reading: CollectionRead) {
         let most = self.bounds().value_bytes;
         let is_whole = reading.from >= reading.to;
         if reading.wanted == Wanted::All && reading.bytes > most {
@@ -271,16 +281,16 @@ impl Engine {
             }
             return reading.end(floor, self.wall_ms());
         }
-        self.read_on(reading);
+        self.read_next_page(reading);
     }
 }
 
-impl Reading {
+impl CollectionRead {
     fn command(&self) -> Command {
         let most = match self.wanted {
-            Wanted::All | Wanted::Names => PAGE,
-            Wanted::Any => FEW,
-            Wanted::Page { most, .. } => most.clamp(1, PAGE),
+            Wanted::All | Wanted::Names => MAX_PAGE_ELEMENTS,
+            Wanted::Any => MAX_PROBE_ELEMENTS,
+            Wanted::Page { most, .. } => most.clamp(1, MAX_PAGE_ELEMENTS),
         };
         Command::Parts {
             whole: self.place.key.clone(),
@@ -305,7 +315,7 @@ impl Reading {
         Some(List { items, end })
     }
 
-    /// Merges what the owners hold, as far as all have told it.
+    /// Merges the owners' replies up to the store key that all of them have covered.
     fn take(&mut self, lists: Vec<List>) {
         let ends = lists.iter().map(|list| &list.end);
         let end = ends.min().cloned().unwrap_or_else(|| self.to.clone());
@@ -329,7 +339,7 @@ impl Reading {
                 }
             }
         }
-        // An honest answer moves on.
+        // Always advance, even if a reply is faulty.
         self.from = end.max(after(&self.from));
     }
 
@@ -346,7 +356,7 @@ impl Reading {
         }
     }
 
-    /// The same with a known fault, for tests of the checks.
+    /// A deliberately faulty variant of [`Self::end`], used to test the simulator's checks.
     fn end_with_all(mut self, wall_ms: u64) {
         let all = self.parts.values();
         let oldest = all.filter_map(|part| part.version().birth()).min();
@@ -375,7 +385,7 @@ impl Reading {
         }
         let next = (self.from < self.to).then(|| StoreKey::split_part(&self.from));
         let mut next = next.flatten().map(|(_, _, hash, _)| hash);
-        // Those of one hash come together.
+        // Elements with the same hash must be on the same page.
         match (next, parts.first()) {
             (Some(cut), Some((first, ..))) if *first < cut => {
                 parts.retain(|(hash, ..)| *hash < cut)
@@ -394,7 +404,7 @@ impl Reading {
                     false => What::Nothing,
                 }
             }
-            // Of a page nothing can be said that has none.
+            // An empty page with a cursor does not prove that the collection is empty.
             Some(birth) if !parts.is_empty() || next.is_some() => What::Collection(birth.of),
             _ if version.is_live(wall_ms) => What::String,
             _ => What::Nothing,

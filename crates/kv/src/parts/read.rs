@@ -1,4 +1,4 @@
-//! Reads parts by their names, each with the quorum of a get, and finds out what a key is.
+//! Reads elements by name, each with a quorum get, and determines the type of a key.
 
 use std::sync::Arc;
 
@@ -7,15 +7,16 @@ use rkv_quorum::object::{Collection, Object};
 use rkv_quorum::outcome::GetOutcome;
 use rkv_quorum::policy::GetOptions;
 
-use super::several::several;
-use super::{Held, Wanted, What, living, place_of, place_of_whole};
+use super::fan_out::fan_out;
+use super::{Held, Wanted, What, living, place_of, place_of_key};
 use crate::coordinate::Place;
 use crate::engine::{Done, Engine};
 use crate::error::KvError;
 use crate::keyspace::Keyspace;
 
 impl Engine {
-    /// Reads these parts of a collection of type `of`. If the key is something else there are none.
+    /// Reads the named elements of a collection of type `of`. The result has no elements if the key
+    /// has another type.
     pub fn parts_named(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -24,11 +25,11 @@ impl Engine {
         done: Done<Result<Held, KvError>>,
     ) {
         let done = self.dated(done);
-        let whole = place_of_whole(keyspace, key);
+        let whole = place_of_key(keyspace, key);
         let parts = names.iter().map(|name| place_of(keyspace, key, of, name));
         let places = std::iter::once(whole).chain(parts).collect();
         let (engine, space, name) = (self.clone(), keyspace.clone(), key.to_vec());
-        let told = move |results: Vec<Result<GetOutcome, KvError>>| {
+        let callback = move |results: Vec<Result<GetOutcome, KvError>>| {
             let results: Result<Vec<_>, _> = results.into_iter().collect();
             let mut objects = match results {
                 Ok(results) => results.into_iter().map(|got| got.object),
@@ -50,25 +51,26 @@ impl Engine {
                 }));
             }
             let held = head.clone();
-            let told = Box::new(move |what: Result<What, KvError>| {
+            let callback = Box::new(move |what: Result<What, KvError>| {
                 done(what.map(|what| Held {
                     head,
                     what,
                     ..Held::default()
                 }));
             });
-            engine.what(&space, &name, held.as_ref(), told);
+            engine.what(&space, &name, held.as_ref(), callback);
         };
-        self.get_places(keyspace, key, places, Box::new(told));
+        self.get_places(keyspace, key, places, Box::new(callback));
     }
 
-    /// Notes in what is read when it was asked for: now.
+    /// Wraps `done` so that the result carries the current HLC time in [`Held::as_of`].
     pub(super) fn dated(&self, done: Done<Result<Held, KvError>>) -> Done<Result<Held, KvError>> {
         let as_of = Some(self.clock().reading(self.wall_ms()));
         Box::new(move |held| done(held.map(|held| Held { as_of, ..held })))
     }
 
-    /// What a key is, whose object was read: of a collection it is looked whether anything is in it.
+    /// Determines the type of a key from its record `object`. For a collection, also checks that it
+    /// has at least one element.
     pub fn what(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -84,11 +86,12 @@ impl Engine {
         if version.is_none_or(|version| version.collection_at(wall_ms).is_none()) {
             return done(Ok(What::Nothing));
         }
-        let told = Box::new(move |held: Result<Held, KvError>| done(held.map(|held| held.what)));
-        self.parts(keyspace, key, Wanted::Any, told);
+        let callback =
+            Box::new(move |held: Result<Held, KvError>| done(held.map(|held| held.what)));
+        self.parts(keyspace, key, Wanted::Any, callback);
     }
 
-    /// Gets the objects at these places, which are parts of `key` or that itself.
+    /// Reads the records at `places`, each of which is `key` itself or one of its elements.
     fn get_places(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -100,6 +103,6 @@ impl Engine {
         let get = move |engine: &Arc<Engine>, place: Place, done| {
             engine.get_at(&space, &key, place, &GetOptions::default(), done);
         };
-        several(self, places, Box::new(get), done);
+        fan_out(self, places, Box::new(get), done);
     }
 }

@@ -1,7 +1,8 @@
-//! Values that were written side by side: keyspaces of rule `siblings`.
+//! Concurrently written values, in keyspaces with the rule `siblings`.
 //!
-//! Each value is a part of its key, named by a stamp, so none takes another's place. Whoever writes says which values it has seen: its
-//! own is stored first, then those go. What others wrote meanwhile stays beside it.
+//! Each value is an element of its key, named by a unique timestamp, so writes never overwrite each
+//! other. A writer passes the context of the values that it has read. Its own value is stored
+//! first, then those values are deleted. Values written concurrently remain as siblings.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,7 +14,7 @@ use rkv_quorum::object::Collection;
 use rkv_quorum::outcome::{FINISHED, GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 
-use super::write::half_done;
+use super::write::partially_applied;
 use super::{Change, Changed, Held, Wanted};
 use crate::deadline::{Ended, Ending, When};
 use crate::engine::{Done, Engine};
@@ -22,10 +23,11 @@ use crate::figures::Op;
 use crate::keyspace::Keyspace;
 use crate::store::Write;
 
-/// Values that one key may have. Who writes at the same time may go beyond.
+/// Maximum number of siblings per key. Concurrent writers can exceed it.
 pub const MOST_SIBLINGS: usize = 100;
 
-/// Which values somebody has seen: the context that a get returns. Written out it is their stamps with commas between.
+/// The causal context that a get returns: the timestamps of the values read. Its text form is a
+/// comma-separated list.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Seen(pub Vec<Stamp>);
 
@@ -48,40 +50,40 @@ impl FromStr for Seen {
     }
 }
 
-/// What takes the place of what.
+/// The values that a write replaces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Over {
-    /// Of all values that a quorum shows now.
+    /// All values that a quorum read returns at the time of the write.
     All,
-    /// Of these.
+    /// The values in this context.
     These(Seen),
 }
 
 /// All values of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Siblings {
-    /// The latest first.
+    /// The values, newest first.
     pub values: Vec<Bytes>,
-    /// What to hand back with a write that is to take their place.
+    /// The context to pass to a write that replaces these values.
     pub seen: Seen,
-    /// Who had answered.
+    /// The replicas that replied.
     pub replicas: Replicas,
 }
 
-/// What is to be written beside or over others.
+/// A write to a key with siblings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sibling {
-    /// The value; none: what it is over goes.
+    /// The new value. `None` only deletes the values in `over`.
     pub body: Option<Bytes>,
-    /// What it is over.
+    /// The values to replace.
     pub over: Over,
-    /// What becomes of the key's deadline; none: it stays.
+    /// The change to the key's expiry time. `None` keeps it.
     pub ends: Option<Ending>,
 }
 
 impl Sibling {
-    /// What a write comes to whose writer has seen this. Of one that has seen nothing a value is written beside all others, and a deletion
-    /// takes them all.
+    /// Converts a write and its context. Without a context, a value is added as another sibling and
+    /// a delete removes all values.
     pub fn of(write: Write, seen: Option<Seen>) -> Sibling {
         let (body, ends) = match write {
             Write::Value { body, at_ms } => {
@@ -99,12 +101,12 @@ impl Sibling {
     }
 }
 
-/// The stamp that names a value.
+/// Decodes the timestamp in an element name.
 fn stamp_of(name: &[u8]) -> Option<Stamp> {
     name.try_into().ok().map(Stamp::decode)
 }
 
-/// The latest of several values.
+/// Returns the newest sibling.
 pub(super) fn latest(held: &Held) -> Option<&Bytes> {
     let last = held.parts.iter().max_by_key(|(name, _)| name);
     last.map(|(_, value)| value)
@@ -119,7 +121,7 @@ impl Engine {
         options: &GetOptions,
         done: Done<Result<Siblings, KvError>>,
     ) {
-        let told = move |read: Result<(GetOutcome, Option<Held>), KvError>| {
+        let callback = move |read: Result<(GetOutcome, Option<Held>), KvError>| {
             done(read.map(|(got, held)| {
                 let mut parts = held.map(|held| held.parts).unwrap_or_default();
                 parts.sort_by(|(one, _), (other, _)| other.cmp(one));
@@ -135,10 +137,10 @@ impl Engine {
                 }
             }));
         };
-        self.get_with_parts(keyspace, key, options, Box::new(told));
+        self.get_with_parts(keyspace, key, options, Box::new(callback));
     }
 
-    /// A plain write: it takes the place of all that a quorum shows.
+    /// Executes a write without a context, which replaces all values that a quorum read returns.
     pub(crate) fn put_over_all(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -162,7 +164,8 @@ impl Engine {
         self.put_sibling(keyspace, key, sibling, options, done);
     }
 
-    /// Writes a value beside others, or over them. The stamp that this returns names it.
+    /// Writes a value and deletes the values that it replaces. The timestamp in the outcome
+    /// identifies the new value.
     pub fn put_sibling(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -173,10 +176,10 @@ impl Engine {
     ) {
         let (view, length) = (self.view(), sibling.body.as_ref().map_or(0, Bytes::len));
         if let Err(error) = self.may_write(&view, keyspace, key, length) {
-            return self.refuse(Op::Put, error, done);
+            return self.reject(Op::Put, error, done);
         }
         let timeout_ms = options.timeout_ms.unwrap_or(keyspace.defaults.timeout_ms);
-        let writing = Writing {
+        let writing = SiblingWrite {
             keyspace: keyspace.clone(),
             key: Bytes::copy_from_slice(key),
             sibling,
@@ -190,14 +193,14 @@ impl Engine {
             ..GetOptions::default()
         };
         let engine = self.clone();
-        let told = Box::new(move |held: Result<Held, KvError>| match held {
-            Ok(held) => engine.put_beside(writing, held),
+        let callback = Box::new(move |held: Result<Held, KvError>| match held {
+            Ok(held) => engine.add_sibling(writing, held),
             Err(error) => (writing.done)(Err(error)),
         });
-        self.read_parts(keyspace, key, Wanted::Names, &read, told);
+        self.read_parts(keyspace, key, Wanted::Names, &read, callback);
     }
 
-    fn put_beside(self: &Arc<Self>, mut writing: Writing, held: Held) {
+    fn add_sibling(self: &Arc<Self>, mut writing: SiblingWrite, held: Held) {
         let is_idle = |ending: &Ending| ending.at_ms.is_none() && held.ends_ms().is_none();
         writing.sibling.ends = writing.sibling.ends.filter(|ending| !is_idle(ending));
         let over: Vec<Bytes> = match &writing.sibling.over {
@@ -208,7 +211,7 @@ impl Engine {
             }
         };
         let Some(body) = writing.sibling.body.clone() else {
-            return self.take_away(writing, (held, over), None);
+            return self.delete_replaced(writing, (held, over), None);
         };
         let stays = held.parts.iter().filter(|(name, _)| !over.contains(name));
         if stays.count() >= MOST_SIBLINGS {
@@ -229,32 +232,33 @@ impl Engine {
         };
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
         let (options, engine, before) = (writing.options_now(self), self.clone(), held.clone());
-        let told = Box::new(move |changed: Result<Changed, KvError>| match changed {
+        let callback = Box::new(move |changed: Result<Changed, KvError>| match changed {
             Ok(Changed::Written { replicas }) => {
                 let put = PutOutcome {
                     reason: FINISHED,
                     stamp,
                     replicas,
                 };
-                engine.take_away(writing, (before, over), Some(put));
+                engine.delete_replaced(writing, (before, over), Some(put));
             }
             Ok(Changed::OtherType) => (writing.done)(Err(KvError::Siblings)),
             Err(error) => (writing.done)(Err(error)),
         });
-        self.change_parts(&keyspace, &key, (change, held), &options, told);
+        self.change_parts(&keyspace, &key, (change, held), &options, callback);
     }
 
-    /// Deletes what a value was written over, once that is stored: there is no moment without any.
-    fn take_away(
+    /// Deletes the replaced values. This runs after the new value is stored, so the key is never
+    /// empty in between.
+    fn delete_replaced(
         self: &Arc<Self>,
-        writing: Writing,
+        writing: SiblingWrite,
         (held, over): (Held, Vec<Bytes>),
         put: Option<PutOutcome>,
     ) {
         if over.is_empty() {
             return match put {
-                Some(put) => self.end_siblings(writing, put),
-                None => self.nothing_goes(writing),
+                Some(put) => self.update_expiry(writing, put),
+                None => self.finish_empty_delete(writing),
             };
         }
         let change = Change {
@@ -264,11 +268,11 @@ impl Engine {
         let (engine, stamp) = (self.clone(), self.next_stamp());
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
         let options = writing.options_now(self);
-        let told = Box::new(
+        let callback = Box::new(
             move |changed: Result<Changed, KvError>| match (changed, put) {
-                (Ok(_), Some(put)) => engine.end_siblings(writing, put),
+                (Ok(_), Some(put)) => engine.update_expiry(writing, put),
                 (Ok(Changed::Written { replicas }), None) if replicas.is_empty() => {
-                    engine.nothing_goes(writing);
+                    engine.finish_empty_delete(writing);
                 }
                 (Ok(Changed::Written { replicas }), None) => {
                     let reason = FINISHED;
@@ -279,16 +283,17 @@ impl Engine {
                     }));
                 }
                 (Ok(Changed::OtherType), None) => (writing.done)(Err(KvError::Siblings)),
-                // The value is there, perhaps beside what it was written over.
-                (Err(error), Some(_)) => (writing.done)(Err(half_done(&error))),
+                // The new value is stored, but the replaced ones may remain.
+                (Err(error), Some(_)) => (writing.done)(Err(partially_applied(&error))),
                 (Err(error), _) => (writing.done)(Err(error)),
             },
         );
-        self.change_parts(&keyspace, &key, (change, held), &options, told);
+        self.change_parts(&keyspace, &key, (change, held), &options, callback);
     }
 
-    /// There is nothing to delete: who says so is told all the same.
-    fn nothing_goes(&self, writing: Writing) {
+    /// Completes a delete that has nothing to remove. A quorum read supplies the list of replicas
+    /// for the outcome.
+    fn finish_empty_delete(&self, writing: SiblingWrite) {
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
         let (options, stamp) = (writing.options_now(self), self.next_stamp());
         let read = GetOptions {
@@ -296,32 +301,32 @@ impl Engine {
             timeout_ms: options.timeout_ms,
             ..GetOptions::default()
         };
-        let told = Box::new(move |got: Result<GetOutcome, KvError>| {
+        let callback = Box::new(move |got: Result<GetOutcome, KvError>| {
             (writing.done)(got.map(|got| PutOutcome {
                 reason: got.reason,
                 stamp,
                 replicas: got.replicas,
             }));
         });
-        self.get_itself(&keyspace, &key, &read, told);
+        self.get_record(&keyspace, &key, &read, callback);
     }
 
-    fn end_siblings(self: &Arc<Self>, writing: Writing, put: PutOutcome) {
+    fn update_expiry(self: &Arc<Self>, writing: SiblingWrite, put: PutOutcome) {
         let Some(ending) = writing.sibling.ends else {
             return (writing.done)(Ok(put));
         };
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
         let options = writing.options_now(self);
-        let told = Box::new(move |ended: Result<Ended, KvError>| {
-            let told = ended.map(|_| put);
-            (writing.done)(told.map_err(|error| half_done(&error)));
+        let callback = Box::new(move |ended: Result<Ended, KvError>| {
+            let callback = ended.map(|_| put);
+            (writing.done)(callback.map_err(|error| partially_applied(&error)));
         });
-        self.end(&keyspace, &key, ending, &options, told);
+        self.end(&keyspace, &key, ending, &options, callback);
     }
 }
 
-/// A value on its way.
-struct Writing {
+/// A sibling write in progress.
+struct SiblingWrite {
     keyspace: Keyspace,
     key: Bytes,
     sibling: Sibling,
@@ -330,8 +335,8 @@ struct Writing {
     done: Done<Result<PutOutcome, KvError>>,
 }
 
-impl Writing {
-    /// With what is left of its time.
+impl SiblingWrite {
+    /// Returns the options with the remaining time as their timeout.
     fn options_now(&self, engine: &Engine) -> PutOptions {
         let left_ms = self.until_ms.saturating_sub(engine.now_ms());
         PutOptions {
@@ -341,7 +346,8 @@ impl Writing {
     }
 }
 
-/// What a plain write of a value does to the key's deadline.
+/// Returns the expiry change of a plain write: sets `at_ms`, or removes an existing expiry if it is
+/// `None`.
 pub fn ending_of(at_ms: Option<u64>) -> Ending {
     let when = match at_ms {
         Some(_) => When::Always,

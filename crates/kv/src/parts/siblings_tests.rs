@@ -1,4 +1,4 @@
-//! Values side by side on one node: none is lost that its successor has not seen.
+//! Tests siblings on one node: a write never removes a value that is not in its context.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -10,32 +10,34 @@ use rkv_ring::keyspace::Settings;
 
 use super::{MOST_SIBLINGS, Over, Seen, Sibling, Siblings};
 use crate::engine::{Done, Engine};
-use crate::{Keyspace, KvError, Write, alone};
+use crate::{Keyspace, KvError, Write, test_node};
 
-/// A node with a keyspace `carts` that keeps siblings.
+/// Returns a node and its keyspace `carts`, which keeps siblings.
 fn carts() -> (Arc<Engine>, Arc<Keyspace>) {
-    let mut ring = alone::ring();
+    let mut ring = test_node::ring();
     let change = KeyspaceChange::Create {
         name: "carts".to_owned(),
         settings: Settings::of(&[("rule", "siblings")]),
     };
     ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
-    let engine = alone::engine(&ring);
+    let engine = test_node::engine(&ring);
     let keyspace = engine.keyspace(Some("carts")).unwrap();
     (engine, keyspace)
 }
 
-fn told<T: Send + 'static>(ask: impl FnOnce(Done<Result<T, KvError>>)) -> Result<T, KvError> {
-    let (tell, told) = mpsc::channel();
-    ask(Box::new(move |result| tell.send(result).unwrap()));
-    told.recv_timeout(Duration::from_secs(30)).unwrap()
+fn await_result<T: Send + 'static>(
+    ask: impl FnOnce(Done<Result<T, KvError>>),
+) -> Result<T, KvError> {
+    let (tx, rx) = mpsc::channel();
+    ask(Box::new(move |result| tx.send(result).unwrap()));
+    rx.recv_timeout(Duration::from_secs(30)).unwrap()
 }
 
 type Carts = (Arc<Engine>, Arc<Keyspace>);
 
 fn all((engine, keyspace): &Carts) -> Siblings {
     let options = GetOptions::default();
-    told(|done| engine.get_siblings(keyspace, b"k", &options, done)).unwrap()
+    await_result(|done| engine.get_siblings(keyspace, b"k", &options, done)).unwrap()
 }
 
 fn texts(carts: &Carts) -> Vec<String> {
@@ -52,7 +54,7 @@ fn put((engine, keyspace): &Carts, text: Option<&str>, seen: &Seen) -> Result<Se
         ends: None,
     };
     let options = PutOptions::default();
-    let put = told(|done| engine.put_sibling(keyspace, b"k", sibling, &options, done));
+    let put = await_result(|done| engine.put_sibling(keyspace, b"k", sibling, &options, done));
     put.map(|put| Seen(vec![put.stamp]))
 }
 
@@ -62,17 +64,16 @@ fn plain((engine, keyspace): &Carts, text: Option<&str>) {
         Some(body) => Write::Value { body, at_ms: None },
         None => Write::Delete,
     };
-    told(|done| engine.put(keyspace, b"k", write, &PutOptions::default(), done)).unwrap();
+    await_result(|done| engine.put(keyspace, b"k", write, &PutOptions::default(), done)).unwrap();
 }
 
 fn get((engine, keyspace): &Carts) -> Option<Bytes> {
-    let got = told(|done| engine.get(keyspace, b"k", &GetOptions::default(), done));
+    let got = await_result(|done| engine.get(keyspace, b"k", &GetOptions::default(), done));
     got.unwrap().object?.read(engine.wall_ms()).cloned()
 }
 
-/// Lost without it: of two who write at once one is forgotten, or what was merged comes back.
 #[test]
-fn a_write_takes_the_place_of_what_its_writer_has_seen() {
+fn write_replaces_only_the_values_in_its_context() {
     let carts = carts();
     assert_eq!((texts(&carts), get(&carts)), (vec![], None));
     let none = Seen::default();
@@ -86,16 +87,19 @@ fn a_write_takes_the_place_of_what_its_writer_has_seen() {
     assert_eq!(seen.to_string().parse(), Ok(seen.clone()));
     put(&carts, Some("d"), &none).unwrap();
     put(&carts, Some("b c"), &seen).unwrap();
-    assert_eq!(texts(&carts), ["b c", "d"], "who had not seen it leaves it");
+    assert_eq!(
+        texts(&carts),
+        ["the unseen value must remain", "d"],
+        "the unseen value must remain"
+    );
     put(&carts, None, &all(&carts).seen).unwrap();
     assert_eq!((texts(&carts), get(&carts)), (vec![], None));
     put(&carts, Some("e"), &none).unwrap();
     assert_eq!(texts(&carts), ["e"]);
 }
 
-/// Lost without it: clients that know nothing of siblings leave more and more of them.
 #[test]
-fn plain_writes_take_the_place_of_all() {
+fn write_without_context_replaces_all_siblings() {
     let carts = carts();
     put(&carts, Some("a"), &Seen::default()).unwrap();
     put(&carts, Some("b"), &Seen::default()).unwrap();
@@ -106,9 +110,8 @@ fn plain_writes_take_the_place_of_all() {
     plain(&carts, None);
 }
 
-/// Lost without it: a writer that never reads fills a key until nobody can read it.
 #[test]
-fn a_key_has_a_bounded_number_of_values() {
+fn number_of_siblings_is_bounded() {
     let carts = carts();
     for _ in 0..MOST_SIBLINGS {
         put(&carts, Some("v"), &Seen::default()).unwrap();

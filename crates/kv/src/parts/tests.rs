@@ -1,4 +1,4 @@
-//! Collections on one node: what is written is read, page by page too, and what was deleted stays so.
+//! Tests collections on one node: writes, paged reads, deletion and expiry.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, mpsc};
@@ -12,29 +12,29 @@ use rkv_ring::keyspace::Settings;
 
 use super::{Change, Changed, Held, Wanted, What};
 use crate::engine::{Done, Engine};
-use crate::{Ending, KvError, When, Write, alone};
+use crate::{Ending, KvError, When, Write, test_node};
 
-/// A node whose keyspace `default` may hold collections.
+/// Returns a node with collections enabled in the keyspace `default`.
 fn engine() -> Arc<Engine> {
-    let mut ring = alone::ring();
+    let mut ring = test_node::ring();
     let change = KeyspaceChange::Set {
         name: "default".to_owned(),
         settings: Settings::of(&[("collections", "true")]),
     };
     ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
-    alone::engine(&ring)
+    test_node::engine(&ring)
 }
 
-fn told<T: Send + 'static>(ask: impl FnOnce(Done<Result<T, KvError>>)) -> T {
-    let (tell, told) = mpsc::channel();
-    ask(Box::new(move |result| tell.send(result).unwrap()));
-    told.recv_timeout(Duration::from_secs(30)).unwrap().unwrap()
+fn await_result<T: Send + 'static>(ask: impl FnOnce(Done<Result<T, KvError>>)) -> T {
+    let (tx, rx) = mpsc::channel();
+    ask(Box::new(move |result| tx.send(result).unwrap()));
+    rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap()
 }
 
 fn named(engine: &Arc<Engine>, key: &str, of: Collection, names: &[&str]) -> Held {
     let names = names.iter().map(|it| Bytes::copy_from_slice(it.as_bytes()));
     let keyspace = engine.default_keyspace();
-    told(|done| engine.parts_named(keyspace, key.as_bytes(), (of, names.collect()), done))
+    await_result(|done| engine.parts_named(keyspace, key.as_bytes(), (of, names.collect()), done))
 }
 
 fn change(
@@ -53,25 +53,26 @@ fn change(
         parts: parts.collect(),
     };
     let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
-    told(|done| engine.change_parts(keyspace, key.as_bytes(), (change, held), &options, done))
+    await_result(|done| {
+        engine.change_parts(keyspace, key.as_bytes(), (change, held), &options, done)
+    })
 }
 
 fn all(engine: &Arc<Engine>, key: &str) -> (What, BTreeMap<Bytes, Bytes>) {
     let keyspace = engine.default_keyspace();
-    let held = told(|done| engine.parts(keyspace, key.as_bytes(), Wanted::All, done));
+    let held = await_result(|done| engine.parts(keyspace, key.as_bytes(), Wanted::All, done));
     (held.what, held.parts.into_iter().collect())
 }
 
 fn delete(engine: &Arc<Engine>, key: &str) {
     let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
-    told(|done| engine.put(keyspace, key.as_bytes(), Write::Delete, &options, done));
+    await_result(|done| engine.put(keyspace, key.as_bytes(), Write::Delete, &options, done));
 }
 
 const HASH: Collection = Collection::Hash;
 
-/// Lost without it: fields that a DEL killed come back with the next HSET, or a key stays what it was.
 #[test]
-fn a_hash_begins_anew_after_it_was_deleted_or_emptied() {
+fn deleted_or_emptied_hash_is_recreated_without_old_fields_or_type() {
     let engine = engine();
     change(&engine, "h", HASH, &[("a", Some("1")), ("b", Some("2"))]);
     assert!(matches!(
@@ -90,7 +91,7 @@ fn a_hash_begins_anew_after_it_was_deleted_or_emptied() {
     assert_eq!(all(&engine, "h").1.len(), 1);
     change(&engine, "h", HASH, &[("c", None)]);
     assert_eq!(all(&engine, "h").0, What::Nothing);
-    // An emptied hash gives way to a set, and that to a string.
+    // An emptied hash can become a set, and SET replaces the set with a string.
     assert!(matches!(
         change(&engine, "h", Collection::Set, &[("m", Some(""))]),
         Changed::Written { .. }
@@ -99,7 +100,7 @@ fn a_hash_begins_anew_after_it_was_deleted_or_emptied() {
     let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
     let (body, at_ms) = (Bytes::from("v"), None);
     let write = Write::Value { body, at_ms };
-    told(|done| engine.put(keyspace, b"h", write, &options, done));
+    await_result(|done| engine.put(keyspace, b"h", write, &options, done));
     assert_eq!(all(&engine, "h"), (What::String, BTreeMap::new()));
     assert_eq!(
         change(&engine, "h", HASH, &[("a", Some("1"))]),
@@ -107,9 +108,8 @@ fn a_hash_begins_anew_after_it_was_deleted_or_emptied() {
     );
 }
 
-/// Lost without it: a session outlives its time, or the next one under its key ends with it.
 #[test]
-fn a_deadline_is_for_what_was_there() {
+fn expiry_does_not_carry_over_to_recreated_collection() {
     let engine = engine();
     let end = |at_ms| {
         let ending = Ending {
@@ -117,13 +117,13 @@ fn a_deadline_is_for_what_was_there() {
             when: When::Always,
         };
         let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
-        let ended = told(|done| engine.end(keyspace, b"h", ending, &options, done));
+        let ended = await_result(|done| engine.end(keyspace, b"h", ending, &options, done));
         ended.put.is_some()
     };
     let ends_ms = || named(&engine, "h", HASH, &["a"]).ends_ms();
     assert!(
         !end(Some(engine.wall_ms() + 60_000)),
-        "there is nothing to end"
+        "a missing key cannot get an expiry"
     );
     change(&engine, "h", HASH, &[("a", Some("1"))]);
     let at_ms = engine.wall_ms() + 60_000;
@@ -132,16 +132,15 @@ fn a_deadline_is_for_what_was_there() {
     assert_eq!(ends_ms(), Some(at_ms));
     change(&engine, "h", HASH, &[("a", None), ("b", None)]);
     change(&engine, "h", HASH, &[("a", Some("2"))]);
-    assert_eq!(ends_ms(), None, "it was emptied in between");
+    assert_eq!(ends_ms(), None, "emptying the hash must clear its expiry");
     assert!(end(Some(engine.wall_ms())));
     assert_eq!(all(&engine, "h").0, What::Nothing);
     change(&engine, "h", HASH, &[("c", Some("3"))]);
     assert_eq!((ends_ms(), all(&engine, "h").1.len()), (None, 1));
 }
 
-/// Lost without it: HSCAN misses fields, returns some twice, or never ends.
 #[test]
-fn pages_hold_each_part_once() {
+fn paged_read_returns_each_element_once() {
     let engine = engine();
     let names: Vec<String> = (0..1_000).map(|number| format!("f{number}")).collect();
     let parts: Vec<_> = names
@@ -154,9 +153,9 @@ fn pages_hold_each_part_once() {
         let (of, most) = (HASH, 10);
         let wanted = Wanted::Page { of, from, most };
         let keyspace = engine.default_keyspace();
-        let held = told(|done| engine.parts(keyspace, b"h", wanted, done));
+        let held = await_result(|done| engine.parts(keyspace, b"h", wanted, done));
         for (name, value) in held.parts {
-            assert_eq!(seen.insert(name, value), None, "a field came twice");
+            assert_eq!(seen.insert(name, value), None, "duplicate field");
         }
         pages += 1;
         match held.next {
@@ -167,9 +166,8 @@ fn pages_hold_each_part_once() {
     assert_eq!((seen, pages > 50), (all(&engine, "h").1, true));
 }
 
-/// Lost without it: SCAN and DBSIZE show fields as keys, or a hash that was emptied.
 #[test]
-fn only_keys_with_parts_are_listed() {
+fn scan_lists_neither_fields_nor_empty_collections() {
     let engine = engine();
     for number in 0..50 {
         let key = format!("h{number}");
@@ -183,7 +181,7 @@ fn only_keys_with_parts_are_listed() {
     let (mut keys, mut position) = (Vec::new(), 0);
     loop {
         let keyspace = engine.default_keyspace();
-        let page = told(|done| engine.scan(keyspace, position, 7, done));
+        let page = await_result(|done| engine.scan(keyspace, position, 7, done));
         keys.extend(page.keys);
         position = page.next;
         if position == 0 {
@@ -197,33 +195,33 @@ fn only_keys_with_parts_are_listed() {
     assert_eq!(keys, expected);
 }
 
-/// Lost without it: an older member is sent what it drops.
+/// An older member would discard the records.
 #[test]
-fn nothing_is_begun_before_the_ring_allows_it() {
-    let engine = alone::engine(&alone::ring());
+fn no_collection_is_written_before_the_ring_enables_them() {
+    let engine = test_node::engine(&test_node::ring());
     let (keyspace, options) = (engine.default_keyspace().clone(), PutOptions::default());
-    let (tell, told) = mpsc::channel();
+    let (tx, rx) = mpsc::channel();
     let parts = vec![(Bytes::from("a"), Some(Bytes::from("1")))];
     let change = Change { of: HASH, parts };
-    let done = Box::new(move |changed: Result<Changed, KvError>| tell.send(changed).unwrap());
+    let done = Box::new(move |changed: Result<Changed, KvError>| tx.send(changed).unwrap());
     engine.change_parts(&keyspace, b"h", (change, Held::default()), &options, done);
     assert!(
-        told.try_recv().is_err(),
-        "the claimant is asked, who says nothing here"
+        rx.try_recv().is_err(),
+        "the write must wait for the claimant, which never replies in this test"
     );
     let report = engine.host().report();
     assert!(report.copies.iter().all(|copy| copy.totals.entries == 0));
 }
 
-/// Lost without it: while old programs are members, HGETALL waits for answers that they never give.
+/// Older members never reply to the element query, so HGETALL would wait for them.
 #[test]
-fn a_keyspace_without_collections_tells_what_a_key_is() {
-    let engine = alone::engine(&alone::ring());
+fn key_type_is_read_without_element_query_when_collections_are_disabled() {
+    let engine = test_node::engine(&test_node::ring());
     assert_eq!(all(&engine, "k"), (What::Nothing, BTreeMap::new()));
     let (keyspace, options) = (engine.default_keyspace(), PutOptions::default());
     let (body, at_ms) = (Bytes::from("v"), None);
     let write = Write::Value { body, at_ms };
-    told(|done| engine.put(keyspace, b"k", write, &options, done));
+    await_result(|done| engine.put(keyspace, b"k", write, &options, done));
     assert_eq!(all(&engine, "k"), (What::String, BTreeMap::new()));
     delete(&engine, "k");
     assert_eq!(all(&engine, "k"), (What::Nothing, BTreeMap::new()));

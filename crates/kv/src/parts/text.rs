@@ -1,7 +1,7 @@
-//! Puts strings together that lie in parts.
+//! Assembles strings that are stored as elements.
 //!
-//! A counted number is what SET wrote, if it did, and the sums that were counted above it (`count`). Of values that were written side by
-//! side the latest is the string.
+//! A counter's value is the base value written by SET, if any, plus the sums in its elements (see
+//! `counter`). For a key with siblings, the newest sibling is the string.
 
 use bytes::Bytes;
 use rkv_quorum::object::{Kind, Object};
@@ -15,7 +15,7 @@ use crate::error::KvError;
 use crate::keyspace::{Keyspace, Strings};
 
 impl Engine {
-    /// Reads a string that may lie in parts, and gives it as one value.
+    /// Reads a string that may be stored as elements, and presents it as a single value.
     pub(crate) fn get_text(
         &self,
         keyspace: &Keyspace,
@@ -24,7 +24,7 @@ impl Engine {
         done: Done<Result<GetOutcome, KvError>>,
     ) {
         let strings = keyspace.strings;
-        let told = move |read: Result<(GetOutcome, Option<Held>), KvError>| {
+        let callback = move |read: Result<(GetOutcome, Option<Held>), KvError>| {
             done(read.map(|(got, held)| match held {
                 Some(held) => GetOutcome {
                     object: whole(&held, strings),
@@ -33,10 +33,10 @@ impl Engine {
                 None => got,
             }));
         };
-        self.get_with_parts(keyspace, key, options, Box::new(told));
+        self.get_with_parts(keyspace, key, options, Box::new(callback));
     }
 
-    /// Reads a key's own object and, of a string that lies in parts, all of them.
+    /// Reads a key's own record and, if it is a string stored as elements, all of its elements.
     pub(super) fn get_with_parts(
         &self,
         keyspace: &Keyspace,
@@ -55,16 +55,16 @@ impl Engine {
             let Some(engine) = engine.upgrade() else {
                 return done(Ok((got, None)));
             };
-            let told = Box::new(move |held: Result<Held, KvError>| {
+            let callback = Box::new(move |held: Result<Held, KvError>| {
                 done(held.map(|held| (got, Some(held))));
             });
-            engine.read_parts(&space, &name, Wanted::All, &read, told);
+            engine.read_parts(&space, &name, Wanted::All, &read, callback);
         });
-        self.get_itself(keyspace, key, options, looked);
+        self.get_record(keyspace, key, options, looked);
     }
 }
 
-/// The string as if it had been written at once; of anything else the object itself.
+/// Returns the assembled string as a plain value object. Any other record is returned unchanged.
 fn whole(held: &Held, strings: Strings) -> Option<Object> {
     let head = held.head.as_ref()?;
     if !head.version().is_text() {
@@ -82,11 +82,11 @@ fn whole(held: &Held, strings: Strings) -> Option<Object> {
     })
 }
 
-/// The string that a counted number is.
+/// Returns a counter's value as a decimal string.
 fn text_of(held: &Held) -> Option<Bytes> {
     let beneath = beneath(held);
     let number = match beneath.map(|text| number_of(text)) {
-        // Whoever counted has not seen it: it is no number, and stays as it is.
+        // The increments were concurrent with the SET of a non-integer, which wins.
         Some(None) => return beneath.cloned(),
         Some(Some(number)) => i128::from(number),
         None => 0,
@@ -98,24 +98,24 @@ fn text_of(held: &Held) -> Option<Bytes> {
     }
 }
 
-/// What SET wrote, if the key is a string and it did.
+/// Returns the base value written by SET, if the key is a string and has one.
 pub(super) fn beneath(held: &Held) -> Option<&Bytes> {
     let is_value = |object: &&Object| object.version().kind() == Some(Kind::Value);
     let head = held.head.as_ref().filter(is_value);
     head.filter(|_| held.what == What::String).map(Object::body)
 }
 
-/// The sum of all that was counted.
+/// Returns the total of all increments.
 pub(super) fn counted(held: &Held) -> i128 {
     held.parts.iter().map(|(_, sum)| sum_of(sum)).sum()
 }
 
-/// A part's sum.
+/// Decodes the sum stored in an element.
 pub(super) fn sum_of(body: &[u8]) -> i128 {
     body.try_into().map_or(0, i128::from_be_bytes)
 }
 
-/// The number that a text is, written as Redis would write it.
+/// Parses an integer in the canonical form that Redis writes. `None` for any other text.
 pub(super) fn number_of(text: &[u8]) -> Option<i64> {
     let number: i64 = str::from_utf8(text).ok()?.parse().ok()?;
     (number.to_string().as_bytes() == text).then_some(number)

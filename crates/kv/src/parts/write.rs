@@ -1,8 +1,9 @@
-//! Writes and deletes parts: HSET, SADD, ZADD, and what takes away.
+//! Writes and deletes elements: HSET, SADD, ZADD and the corresponding removals.
 //!
-//! Whoever writes a part names the birth of its collection, as a quorum has read it; where none is alive a new one is begun first. A
-//! copy that knows the birth to be dead refuses the part, and the key is read anew. Each part is a put of its own: nothing of
-//! several is atomic.
+//! Each element write carries the collection version that a quorum read returned. If no version is
+//! live, a new one is created first. A replica that knows the version to be deleted rejects the
+//! write, and the coordinator reads the key again. Each element is a separate put, so a command
+//! that writes several is not atomic.
 
 use std::sync::Arc;
 
@@ -16,56 +17,56 @@ use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::keyspace::Settings;
 use rkv_ring::{KeyspaceChange, Refusal};
 
-use super::several::several;
-use super::{Held, What, place_of, place_of_whole};
+use super::fan_out::fan_out;
+use super::{Held, What, place_of, place_of_key};
 use crate::deadline::{Ending, When};
 use crate::engine::{Done, Engine};
 use crate::error::KvError;
 use crate::figures::Op;
 use crate::keyspace::Keyspace;
 
-/// How often a key is read anew whose collection was deleted meanwhile.
-const TRIES: u8 = 4;
+/// Maximum number of retries when the collection is deleted during a write.
+const MAX_RETRIES: u8 = 4;
 
-/// Parts to write.
+/// A set of element writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// The collection's type.
     pub of: Collection,
-    /// Names, and values; none: that part goes.
+    /// Element names and their new values. `None` deletes the element.
     pub parts: Vec<(Bytes, Option<Bytes>)>,
 }
 
-/// What came of it.
+/// The result of a [`Change`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Changed {
-    /// It is written, or there was nothing to delete.
+    /// The change was written, or there was nothing to delete.
     Written {
-        /// Who had stored what of it when it was acknowledged.
+        /// The replicas that had stored each record when it was acknowledged.
         replicas: Replicas,
     },
-    /// The key is something else.
+    /// The key has another type.
     OtherType,
 }
 
-/// A change under way.
-struct Writing {
+/// A change in progress.
+struct ElementWrite {
     keyspace: Keyspace,
     key: Bytes,
     change: Change,
     policy: PutPolicy,
     until_ms: u64,
     tries: u8,
-    /// When the key was read, see [`Held::as_of`].
+    /// The HLC time at which the key was read; see [`Held::as_of`].
     as_of: Option<u64>,
-    /// Some of its parts may have been written.
+    /// Set if some elements may have been written.
     has_begun: bool,
     replicas: Replicas,
     done: Done<Result<Changed, KvError>>,
 }
 
 impl Engine {
-    /// Writes parts of a key that was read as `held`.
+    /// Applies `change` to a key. `held` is the result of a preceding read of that key.
     pub fn change_parts(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -83,7 +84,8 @@ impl Engine {
             let ring_n = view.ring().replicas;
             let is_alone = view.ring().members.len() == 1;
             match name.filter(|length| *length > bounds.key_bytes) {
-                // They would be lost with the join, or come to members that do not know them.
+                // The join would lose the elements, or move them to members that do not support
+                // them.
                 _ if self.joins() && is_alone => Err(KvError::Joins(keyspace.name.clone())),
                 Some(length) => Err(KvError::Key {
                     length,
@@ -94,9 +96,9 @@ impl Engine {
         });
         let policy = match checked {
             Ok(policy) => policy,
-            Err(error) => return self.refuse(Op::Put, error, done),
+            Err(error) => return self.reject(Op::Put, error, done),
         };
-        let writing = Writing {
+        let writing = ElementWrite {
             keyspace: keyspace.clone(),
             key: Bytes::copy_from_slice(key),
             change,
@@ -112,12 +114,13 @@ impl Engine {
         self.write_under(writing, head.unwrap_or_default(), held.what);
     }
 
-    /// Finds the birth that the parts are to name.
-    fn write_under(self: &Arc<Self>, writing: Writing, head: Version, what: What) {
+    /// Chooses the collection version for the elements, then writes them.
+    fn write_under(self: &Arc<Self>, writing: ElementWrite, head: Version, what: What) {
         let of = writing.change.of;
         let under = match head.under(of, self.wall_ms()) {
             Under::Other if what == What::Nothing => Under::New(head.all_seen()),
-            // A copy knows that birth to be dead, or has forgotten all about the key: a new one is above.
+            // A replica knows that this version is deleted, or has reaped the key. Create a newer
+            // version.
             Under::Birth(_) if writing.tries > 0 => Under::New(head.stamp()),
             under => under,
         };
@@ -127,30 +130,33 @@ impl Engine {
         match under {
             Under::Other => (writing.done)(Ok(Changed::OtherType)),
             _ if deletes && !lives => writing.end(),
-            // What is deleted names a time of its own: no copy that was not told of everything takes that for dead.
+            // Deletions carry a fresh version, so that a replica that has missed writes does not
+            // reject them as obsolete.
             _ if deletes => match self.next_stamp_above(head.all_seen()) {
                 Ok(Stamp { time, .. }) => {
-                    let writing = Writing {
+                    let writing = ElementWrite {
                         as_of: Some(time),
                         ..writing
                     };
                     self.write_parts(writing, Birth { time, of });
                 }
-                Err(error) => self.refuse(Op::Put, error, writing.done),
+                Err(error) => self.reject(Op::Put, error, writing.done),
             },
             Under::Birth(birth) => self.write_parts(writing, birth),
             Under::New(floor) => self.begin_collection(writing, (head, floor)),
         }
     }
 
-    /// Begins a collection, once all members know such.
+    /// Creates a collection. If necessary, first enables collections in the ring, which requires
+    /// all members to support them.
     fn begin_collection(
         self: &Arc<Self>,
-        writing: Writing,
+        writing: ElementWrite,
         (head, floor): (Version, Option<Stamp>),
     ) {
-        // The ring's version does not tell: whatever else has raised it may go again.
-        if !self.is_for_collections(&writing.keyspace) {
+        // Check the property, not the ring's version: the feature that raised the version may be
+        // removed again.
+        if !self.allows_collections(&writing.keyspace) {
             let change = KeyspaceChange::Set {
                 name: writing.keyspace.name.clone(),
                 settings: Settings::of(&[("collections", "true")]),
@@ -160,7 +166,7 @@ impl Engine {
                 Ok(_) => engine.write_birth(writing, (head, floor)),
                 Err(refusal) => {
                     let why = refusal.message();
-                    engine.refuse(Op::Put, KvError::NoCollections { why }, writing.done);
+                    engine.reject(Op::Put, KvError::NoCollections { why }, writing.done);
                 }
             });
             return self.admin(AdminRequest::Keyspace(change), then);
@@ -170,17 +176,17 @@ impl Engine {
 
     fn write_birth(
         self: &Arc<Self>,
-        mut writing: Writing,
+        mut writing: ElementWrite,
         (head, floor): (Version, Option<Stamp>),
     ) {
         let of = writing.change.of;
         let stamp = match self.next_stamp_above(head.all_seen()) {
             Ok(stamp) => stamp,
-            Err(error) => return self.refuse(Op::Put, error, writing.done),
+            Err(error) => return self.reject(Op::Put, error, writing.done),
         };
-        let place = place_of_whole(&writing.keyspace, &writing.key);
+        let place = place_of_key(&writing.keyspace, &writing.key);
         let (policy, engine) = (writing.policy_now(self), self.clone());
-        let told = Box::new(move |put: Result<PutOutcome, KvError>| match put {
+        let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
                 let time = put.stamp.time;
                 writing.replicas.extend(put.replicas);
@@ -189,17 +195,17 @@ impl Engine {
             }
             Err(error) => (writing.done)(Err(error)),
         });
-        self.start_put_at(place, (Draft::Birth { of, floor }, stamp), policy, told);
+        self.start_put_at(place, (Draft::Birth { of, floor }, stamp), policy, callback);
     }
 
-    fn write_parts(self: &Arc<Self>, mut writing: Writing, birth: Birth) {
+    fn write_parts(self: &Arc<Self>, mut writing: ElementWrite, birth: Birth) {
         let (space, key) = (writing.keyspace.clone(), writing.key.clone());
         let (policy, of) = (writing.policy_now(self), writing.change.of);
         let as_of = writing.as_of;
         let put = move |engine: &Arc<Engine>, (name, body): (Bytes, Option<Bytes>), done| {
             let stamp = match engine.stamp_of_part(birth, as_of) {
                 Ok(stamp) => stamp,
-                Err(error) => return engine.refuse(Op::Put, error, done),
+                Err(error) => return engine.reject(Op::Put, error, done),
             };
             let place = place_of(&space, &key, of, &name);
             let draft = Draft::Part { birth, body };
@@ -207,7 +213,7 @@ impl Engine {
         };
         let engine = self.clone();
         let parts = writing.change.parts.clone();
-        let told = move |results: Vec<Result<PutOutcome, KvError>>| {
+        let callback = move |results: Vec<Result<PutOutcome, KvError>>| {
             let (all, mut failed) = (results.len(), Vec::new());
             for result in results {
                 match result {
@@ -222,34 +228,35 @@ impl Engine {
                 Some(error) => engine.try_again(writing, error),
             }
         };
-        several(self, parts, Box::new(put), Box::new(told));
+        fan_out(self, parts, Box::new(put), Box::new(callback));
     }
 
-    /// What follows when all parts are written.
-    fn written(self: &Arc<Self>, writing: Writing) {
+    /// Updates the key's expiry time after all elements have been written.
+    fn written(self: &Arc<Self>, writing: ElementWrite) {
         let has_values = writing.has_values();
         let (keyspace, key) = (writing.keyspace.clone(), writing.key.clone());
-        let told: Done<Result<(), KvError>> = Box::new(move |ended| match ended {
+        let callback: Done<Result<(), KvError>> = Box::new(move |ended| match ended {
             Ok(()) => writing.end(),
-            Err(error) => (writing.done)(Err(half_done(&error))),
+            Err(error) => (writing.done)(Err(partially_applied(&error))),
         });
         match keyspace.ends_ms(self.wall_ms()) {
-            // A keyspace whose values end by themselves ends its collections too, from their first part on.
+            // The keyspace's default TTL applies to a collection from its first element on.
             Some(at_ms) if has_values => {
                 let ending = Ending {
                     at_ms: Some(at_ms),
                     when: When::Unset,
                 };
-                let told = Box::new(move |ended: Result<_, KvError>| told(ended.map(drop)));
-                self.end(&keyspace, &key, ending, &PutOptions::default(), told);
+                let callback = Box::new(move |ended: Result<_, KvError>| callback(ended.map(drop)));
+                self.end(&keyspace, &key, ending, &PutOptions::default(), callback);
             }
-            _ if has_values => told(Ok(())),
-            _ => self.forget_deadline(&keyspace, &key, told),
+            _ if has_values => callback(Ok(())),
+            _ => self.clear_expiry_if_empty(&keyspace, &key, callback),
         }
     }
 
-    /// Who takes the last part of a collection takes its deadline too: another part would begin it anew.
-    fn forget_deadline(
+    /// Clears the expiry time if the collection is now empty, because the next element starts a new
+    /// collection.
+    fn clear_expiry_if_empty(
         self: &Arc<Self>,
         keyspace: &Keyspace,
         key: &[u8],
@@ -271,17 +278,17 @@ impl Engine {
             };
             let (again, of) = (engine.clone(), (space.clone(), name.clone()));
             let held = object.clone();
-            let told = Box::new(move |what: Result<What, KvError>| match what {
-                Ok(What::Nothing) => again.lift(&of.0, &of.1, (object, birth), done),
+            let callback = Box::new(move |what: Result<What, KvError>| match what {
+                Ok(What::Nothing) => again.clear_expiry(&of.0, &of.1, (object, birth), done),
                 Ok(_) => done(Ok(())),
                 Err(error) => done(Err(error)),
             });
-            engine.what(&space, &name, Some(&held), told);
+            engine.what(&space, &name, Some(&held), callback);
         });
-        self.get_itself(keyspace, key, &GetOptions::default(), looked);
+        self.get_record(keyspace, key, &GetOptions::default(), looked);
     }
 
-    fn lift(
+    fn clear_expiry(
         &self,
         keyspace: &Keyspace,
         key: &[u8],
@@ -303,41 +310,43 @@ impl Engine {
             of: birth.as_stamp(),
             value,
         };
-        let told = Box::new(move |put: Result<PutOutcome, KvError>| done(put.map(drop)));
-        self.start_put(keyspace, key, (draft, stamp), policy, told);
+        let callback = Box::new(move |put: Result<PutOutcome, KvError>| done(put.map(drop)));
+        self.start_put(keyspace, key, (draft, stamp), policy, callback);
     }
 
-    /// Perhaps copies have refused the parts as dead: then the key is read anew.
-    fn try_again(self: &Arc<Self>, mut writing: Writing, error: KvError) {
+    /// Reads the key again and retries if replicas may have rejected the collection version as
+    /// deleted. Fails the change otherwise.
+    fn try_again(self: &Arc<Self>, mut writing: ElementWrite, error: KvError) {
         let is_refused =
             matches!(&error, KvError::Quorum(error) if error.kind == ErrorKind::QuorumNotMet);
-        if !is_refused || writing.tries >= TRIES || self.now_ms() >= writing.until_ms {
-            let error = writing.told(error);
+        if !is_refused || writing.tries >= MAX_RETRIES || self.now_ms() >= writing.until_ms {
+            let error = writing.qualify_error(error);
             return (writing.done)(Err(error));
         }
         writing.tries += 1;
         writing.as_of = Some(self.clock().reading(self.wall_ms()));
         let (space, key) = (writing.keyspace.clone(), writing.key.clone());
         let engine = self.clone();
-        let told = Box::new(move |got: Result<GetOutcome, KvError>| match got {
+        let callback = Box::new(move |got: Result<GetOutcome, KvError>| match got {
             Ok(got) => {
                 let object = got.object;
                 let head = object.as_ref().map(|head| *head.version());
                 let again = engine.clone();
                 let (space, key) = (writing.keyspace.clone(), writing.key.clone());
-                let told = Box::new(move |what: Result<What, KvError>| match what {
+                let callback = Box::new(move |what: Result<What, KvError>| match what {
                     Ok(what) => again.write_under(writing, head.unwrap_or_default(), what),
                     Err(error) => (writing.done)(Err(error)),
                 });
-                engine.what(&space, &key, object.as_ref(), told);
+                engine.what(&space, &key, object.as_ref(), callback);
             }
             Err(_) => (writing.done)(Err(error)),
         });
-        self.get_itself(&space, &key, &GetOptions::default(), told);
+        self.get_record(&space, &key, &GetOptions::default(), callback);
     }
 
-    /// The stamp of a part. It is from when its key was read: the collection may have been deleted since, and a part that names a dead
-    /// birth must not take the place of one that was written after that.
+    /// Returns the timestamp for an element, based on the time at which its key was read. The
+    /// collection may have been deleted since, and an element of the deleted version must not
+    /// overwrite one that was written afterwards.
     fn stamp_of_part(&self, birth: Birth, as_of: Option<u64>) -> Result<Stamp, KvError> {
         let Some(as_of) = as_of else {
             return self.next_stamp_above(Some(Stamp::last_of(birth.time)));
@@ -347,7 +356,8 @@ impl Engine {
         Ok(self.clock().after(&Stamp::last_of(before)))
     }
 
-    /// A stamp for a write that begins now, above one that was read.
+    /// Returns a timestamp for a new write that is above `seen`. Fails if this node's clock has
+    /// drifted.
     pub(crate) fn next_stamp_above(&self, seen: Option<Stamp>) -> Result<Stamp, KvError> {
         self.clock_agrees()?;
         let now = self.stamp(&self.host().view_now());
@@ -358,8 +368,9 @@ impl Engine {
     }
 }
 
-/// What is told when parts are written, and what belongs to that is not: nobody is to take it for "not applied".
-pub(super) fn half_done(error: &KvError) -> KvError {
+/// Converts the error of a follow-up step into "may have been applied", because the elements have
+/// already been written.
+pub(super) fn partially_applied(error: &KvError) -> KvError {
     let (kind, counted) = match error {
         KvError::Quorum(error) => (error.kind, (error.got, error.needed)),
         _ => (ErrorKind::Timeout, (0, 1)),
@@ -367,7 +378,7 @@ pub(super) fn half_done(error: &KvError) -> KvError {
     QuorumError::of_put(kind, counted, true).into()
 }
 
-impl Writing {
+impl ElementWrite {
     fn end(self) {
         let replicas = self.replicas;
         (self.done)(Ok(Changed::Written { replicas }));
@@ -378,7 +389,7 @@ impl Writing {
         parts.any(|(_, value)| value.is_some())
     }
 
-    /// With what is left of its time.
+    /// Returns the policy with the remaining time as its timeout.
     fn policy_now(&self, engine: &Engine) -> PutPolicy {
         PutPolicy {
             timeout_ms: self.until_ms.saturating_sub(engine.now_ms()),
@@ -386,12 +397,13 @@ impl Writing {
         }
     }
 
-    /// Of several parts some may be written though another one was not.
-    fn told(&self, error: KvError) -> KvError {
+    /// Marks `error` as "may have been applied" if other elements of the change may have been
+    /// written.
+    fn qualify_error(&self, error: KvError) -> KvError {
         match error {
             KvError::Quorum(mut error) if self.has_begun && !error.maybe_applied => {
                 error.maybe_applied = true;
-                error.message = format!("{}; other parts may have been", error.message);
+                error.message = format!("{}; other elements may have been written", error.message);
                 KvError::Quorum(error)
             }
             error => error,

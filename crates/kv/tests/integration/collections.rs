@@ -1,4 +1,4 @@
-//! What a copy does with the fields of a hash that was deleted, emptied or has ended.
+//! Tests how a replica purges the fields of a hash that was deleted, emptied or has expired.
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ use rkv_vnode::trial::{SETTINGS, Trial};
 const SLOT: Slot = Slot(0);
 const HASH: Collection = Collection::Hash;
 
-/// One node that lets go of traces after a second.
-struct One {
+/// A single node that reaps tombstones after one second.
+struct SingleNode {
     trial: Trial,
     whole: Bytes,
 }
 
-impl One {
-    fn new() -> One {
+impl SingleNode {
+    fn new() -> SingleNode {
         let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(KvService)] };
         let settings = rkv_vnode::Settings {
             delete_grace_ms: 1_000,
@@ -33,10 +33,10 @@ impl One {
         let trial = Trial::found("a", 1, settings, services);
         trial.host("a").clock_fits(true);
         let whole = StoreKey::entry(Space::Data, KV.0, SLOT.0, DEFAULT_KEYSPACE, b"h");
-        One { trial, whole }
+        SingleNode { trial, whole }
     }
 
-    /// A stamp of now, the next one each time.
+    /// Advances the clock and returns a fresh timestamp.
     fn now(&mut self) -> Stamp {
         self.trial.pass(1);
         Stamp {
@@ -70,7 +70,7 @@ impl One {
         self.put(key, &Object::part(birth, stamp, value))
     }
 
-    /// Entries, and bytes of them.
+    /// Returns the number of stored entries and their size in bytes.
     fn holds(&self) -> (u64, u64) {
         let report = self.trial.host("a").report();
         let copies = report.copies.iter();
@@ -88,10 +88,11 @@ impl One {
     }
 }
 
-/// Lost without it: the fields of deleted hashes stay in memory for ever, or come back since their key has forgotten that they are dead.
+/// Also verifies that late writes cannot resurrect fields, even after the key's tombstone is
+/// reaped.
 #[test]
-fn what_was_deleted_loses_its_bodies_soon_and_goes_later() {
-    let mut one = One::new();
+fn deleted_hash_drops_field_values_first_and_entries_later() {
+    let mut one = SingleNode::new();
     let birth = one.begin();
     for number in 0..2_000 {
         let stored = one.field(birth, &format!("f{number}"), Some(&"x".repeat(100)));
@@ -104,7 +105,7 @@ fn what_was_deleted_loses_its_bodies_soon_and_goes_later() {
     assert_eq!(
         one.field(birth, "f0", Some("late")),
         Answer::NotFound,
-        "it is dead"
+        "the hash is deleted"
     );
     one.trial.pass(600);
     let (left, small) = one.holds();
@@ -116,14 +117,13 @@ fn what_was_deleted_loses_its_bodies_soon_and_goes_later() {
     assert_eq!(
         one.field(birth, "f0", Some("late")),
         Answer::NotFound,
-        "it is still"
+        "the hash must stay deleted after reaping"
     );
 }
 
-/// Lost without it: sessions that have ended, and sets that were emptied one by one, are kept for ever.
 #[test]
-fn what_has_ended_or_was_emptied_goes() {
-    let mut one = One::new();
+fn expired_or_emptied_hash_is_purged() {
+    let mut one = SingleNode::new();
     let birth = one.begin();
     one.field(birth, "a", Some("1"));
     one.field(birth, "a", None);

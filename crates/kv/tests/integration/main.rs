@@ -1,4 +1,4 @@
 //! Tests collections and flush watermarks through the public API.
 
 mod collections;
-mod floors;
+mod flush_watermarks;

@@ -1,11 +1,11 @@
-//! Tests whose messages are accepted, and for which purposes.
+//! Tests which messages are accepted, depending on the sender's identity.
 
 use bytes::Bytes;
 use rkv_messages::message::{Command, CopyId, Message, RequestId, Role, ServiceId};
 use rkv_ring::{Epoch, Incarnation, NodeName, Partition, RingId, Slot, boot};
 
 use super::Heard;
-use crate::alone::{engine, ring};
+use crate::test_node::{engine, ring};
 
 fn command(ring: RingId) -> Message {
     let key = Bytes::from("k");
@@ -35,14 +35,14 @@ fn fill(ring: RingId) -> Message {
     }
 }
 
-/// Lost without it: who runs on an older state of its disk, or under a member's name, is taken for that member; or one that
-/// joined anew is not heard by who has not learned of it yet.
+/// A process with a restored disk or a duplicate name must not pass as the member. A rejoined node
+/// must still reach peers that do not know its new incarnation yet.
 #[test]
-fn only_the_latest_start_of_the_listed_life_speaks_for_a_member() {
+fn only_latest_boot_of_listed_incarnation_is_accepted_as_member() {
     let ring = ring();
     let engine = engine(&ring);
     let (me, member) = ring.members.iter().next().unwrap();
-    let (life, other_life) = (member.incarnation, Incarnation(99));
+    let (life, other_incarnation) = (member.incarnation, Incarnation(99));
     let present = ring.id();
     let later = RingId {
         epoch: Epoch(present.epoch.0 + 1),
@@ -58,13 +58,19 @@ fn only_the_latest_start_of_the_listed_life_speaks_for_a_member() {
         assert_eq!(hears((life, put_back), &command(ring)), Heard::Not);
         assert_eq!(hears((life, put_back), &fill(ring)), Heard::Not);
     }
-    assert_eq!(hears((other_life, saved), &command(present)), Heard::Not);
-    assert_eq!(hears((other_life, saved), &command(later)), Heard::Stranger);
-    assert_eq!(hears((other_life, saved), &fill(later)), Heard::Not);
+    assert_eq!(
+        hears((other_incarnation, saved), &command(present)),
+        Heard::Not
+    );
+    assert_eq!(
+        hears((other_incarnation, saved), &command(later)),
+        Heard::Stranger
+    );
+    assert_eq!(hears((other_incarnation, saved), &fill(later)), Heard::Not);
 
     let nobody = NodeName::from("nobody");
     assert_eq!(
-        engine.hears(&nobody, (other_life, saved), &fill(present)),
+        engine.hears(&nobody, (other_incarnation, saved), &fill(present)),
         Heard::Not
     );
 }

@@ -1,80 +1,81 @@
-//! A request as it was asked: operation, key, place and deadline.
+//! The parameters of a request: key location, timing and command.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_ring::{NodeName, RingId, Slot};
 
-/// Where a key lies.
+/// The location of a key.
 #[derive(Debug, Clone)]
 pub struct Place {
-    /// Its slot.
+    /// The hash slot.
     pub slot: Slot,
-    /// The key of its entry in every store.
+    /// The store key, which is the same on every replica.
     pub key: Bytes,
 }
 
-/// A moment of the world's time, known to the microsecond where something is measured, else to the millisecond.
+/// A monotonic instant. It has microsecond precision where latency is measured, and millisecond
+/// precision elsewhere.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Now {
     us: u64,
 }
 
 impl Now {
-    /// A moment to the microsecond.
+    /// Creates an instant from microseconds.
     pub fn at_us(us: u64) -> Now {
         Now { us }
     }
 
-    /// A moment to the millisecond.
+    /// Creates an instant from milliseconds.
     pub fn at_ms(ms: u64) -> Now {
         let us = ms.saturating_mul(1_000);
         Now { us }
     }
 
-    /// Its microsecond.
+    /// Returns the instant in microseconds.
     pub(crate) fn us(self) -> u64 {
         self.us
     }
 
-    /// Its millisecond.
+    /// Returns the instant in milliseconds.
     pub fn ms(self) -> u64 {
         self.us / 1_000
     }
 }
 
-/// When a request began and when it ends at the latest.
+/// The start time and deadline of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Times {
-    /// Now.
+    /// The start time.
     pub now: Now,
-    /// Its deadline.
+    /// The deadline, in monotonic milliseconds.
     pub until_ms: u64,
 }
 
-/// What one vnode answered to a [`Question`].
+/// A vnode's reply to a [`Question`].
 #[derive(Debug, Clone)]
 pub struct Reply {
-    /// Who.
+    /// The node that replied.
     pub node: NodeName,
-    /// What.
+    /// The result.
     pub answer: Answer,
-    /// The object that went with it.
+    /// The payload of the reply.
     pub body: Bytes,
 }
 
-/// One command for one vnode.
+/// A command addressed to a single vnode.
 #[derive(Debug, Clone)]
 pub struct Question {
-    /// Whose vnode.
+    /// The target service.
     pub service: ServiceId,
-    /// Of which slot's partition.
+    /// The slot that selects the partition.
     pub slot: Slot,
-    /// The ring that it is routed by.
+    /// The ring used for routing.
     pub ring: RingId,
-    /// What to do.
+    /// The command to execute.
     pub command: Command,
-    /// The object that goes with it.
+    /// The payload of the command.
     pub body: Bytes,
-    /// How long to wait.
+    /// How long to wait for the reply.
     pub timeout_ms: u64,
 }

@@ -1,4 +1,4 @@
-//! Tests which requests are answered within the call.
+//! Tests which requests take the local fast path.
 
 use std::sync::Arc;
 use std::sync::mpsc;
@@ -9,15 +9,15 @@ use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_ring::{Addresses, Incarnation, Member, Ring, Status};
 use rkv_storage::{BackendKind, Durability, Faults};
 
-use crate::alone::{engine, engine_over, ring};
+use crate::test_node::{engine, engine_with_store, ring};
 use crate::{Engine, Write};
 
 fn get(engine: &Arc<Engine>, key: &[u8]) -> Option<Bytes> {
-    let (tell, told) = mpsc::channel();
-    let done = Box::new(move |got: Result<_, _>| tell.send(got).expect("somebody waits"));
+    let (tx, rx) = mpsc::channel();
+    let done = Box::new(move |got: Result<_, _>| tx.send(got).expect("receiver dropped"));
     let keyspace = engine.default_keyspace();
     engine.get(keyspace, key, &GetOptions::default(), done);
-    let got: rkv_quorum::outcome::GetOutcome = told.recv().unwrap().unwrap();
+    let got: rkv_quorum::outcome::GetOutcome = rx.recv().unwrap().unwrap();
     got.object.and_then(|o| o.read(engine.wall_ms()).cloned())
 }
 
@@ -34,14 +34,13 @@ fn put_at_once(engine: &Arc<Engine>, key: &[u8], value: &'static str) -> bool {
 }
 
 #[test]
-fn both_ways_see_the_same() {
-    // Lost without it: a client of the short way reads what one of the long way has replaced or deleted, or the reverse.
+fn fast_path_and_quorum_path_see_each_others_writes() {
     let engine = engine(&ring());
     assert_eq!(get_at_once(&engine, b"k"), Some(None));
     assert!(put_at_once(&engine, b"k", "1"));
     assert_eq!(get(&engine, b"k").as_deref(), Some(&b"1"[..]));
-    let (tell, told) = mpsc::channel();
-    let done = Box::new(move |put: Result<_, _>| tell.send(put.is_ok()).expect("somebody waits"));
+    let (tx, rx) = mpsc::channel();
+    let done = Box::new(move |put: Result<_, _>| tx.send(put.is_ok()).expect("receiver dropped"));
     let options = PutOptions::default();
     engine.put(
         engine.default_keyspace(),
@@ -50,7 +49,7 @@ fn both_ways_see_the_same() {
         &options,
         done,
     );
-    assert_eq!(told.recv(), Ok(true));
+    assert_eq!(rx.recv(), Ok(true));
     assert_eq!(get_at_once(&engine, b"k"), Some(None), "deleted");
     assert!(put_at_once(&engine, b"k", "2"));
     assert_eq!(get_at_once(&engine, b"k"), Some(Some("2".into())));
@@ -58,10 +57,11 @@ fn both_ways_see_the_same() {
 }
 
 #[test]
-fn a_put_overtakes_queued_puts_of_other_keys_only() {
-    // Lost without it: one queued put keeps a busy copy off the short way for good; or it lands on a newer value of its key.
-    let folder = tempfile::tempdir().unwrap();
-    let backend = rkv_storage::open(BackendKind::Fjall, folder.path())
+fn inline_put_overtakes_only_queued_puts_of_other_keys() {
+    // One queued put must not disable the fast path for a busy replica, nor overwrite a newer value
+    // of its own key.
+    let dir = tempfile::tempdir().unwrap();
+    let backend = rkv_storage::open(BackendKind::Fjall, dir.path())
         .unwrap()
         .backend;
     let store = rkv_storage::start(
@@ -71,10 +71,10 @@ fn a_put_overtakes_queued_puts_of_other_keys_only() {
         Faults::default(),
     )
     .unwrap();
-    let engine = engine_over(&ring(), store.clone());
+    let engine = engine_with_store(&ring(), store.clone());
     let put = |key: &[u8]| {
-        let (tell, told) = mpsc::channel();
-        let done = Box::new(move |put: Result<_, _>| tell.send(put.is_ok()).unwrap_or(()));
+        let (tx, rx) = mpsc::channel();
+        let done = Box::new(move |put: Result<_, _>| tx.send(put.is_ok()).unwrap_or(()));
         let write = Write::Value {
             body: "queued".into(),
             at_ms: None,
@@ -86,10 +86,10 @@ fn a_put_overtakes_queued_puts_of_other_keys_only() {
             &PutOptions::default(),
             done,
         );
-        told
+        rx
     };
     assert_eq!(put(b"{k}first").recv(), Ok(true));
-    // The writer's thread stands still until `go_on` is dropped.
+    // The writer thread blocks until `go_on` is dropped.
     let (go_on, held) = mpsc::sync_channel(0);
     store.sync(Box::new(move |_| held.iter().for_each(|()| {})));
     go_on.send(()).unwrap();
@@ -103,8 +103,7 @@ fn a_put_overtakes_queued_puts_of_other_keys_only() {
 }
 
 #[test]
-fn what_ends_is_ended() {
-    // Lost without it: a value that was put with a deadline is read after it.
+fn inline_get_does_not_return_expired_value() {
     let engine = engine(&ring());
     let body = Bytes::from_static(b"v");
     let space = engine.default_keyspace();
@@ -116,8 +115,7 @@ fn what_ends_is_ended() {
 }
 
 #[test]
-fn what_is_not_plain_is_left_alone() {
-    // Lost without it: a key that is refused is stored, or one that others hold too is answered by this node alone.
+fn fast_path_declines_oversized_keys_and_keys_with_remote_replicas() {
     let engine_alone = engine(&ring());
     let long = vec![b'k'; 1 << 20];
     assert!(!put_at_once(&engine_alone, &long, "v") && get_at_once(&engine_alone, &long).is_none());
@@ -135,14 +133,14 @@ fn what_is_not_plain_is_left_alone() {
         (0..100_u32)
             .map(|n| n.to_string().into_bytes())
             .find(is_of_both)
-            .expect("some rows have b and some have not")
+            .expect("b must be in some replica sets but not in all")
     };
     assert!(!put_at_once(&engine_of_two, &key(true), "v"));
     assert!(get_at_once(&engine_of_two, &key(true)).is_none());
     assert!(put_at_once(&engine_of_two, &key(false), "v"));
 }
 
-/// A ring in which `b` has a place in every other row.
+/// Returns a ring in which `b` is in every other replica set.
 fn shared() -> Ring {
     let mut ring = ring();
     let member = Member {

@@ -1,4 +1,4 @@
-//! A single node for the tests of this crate.
+//! A single-node fixture for this crate's tests.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,10 +13,10 @@ use rkv_vnode::{Beginning, Fault, Host, Settings, World};
 
 use crate::{Bounds, Engine, Keyspace, KvService, Surroundings};
 
-/// The world of a node that is alone.
-struct Alone(Instant);
+/// An environment that discards all outgoing messages.
+struct NullWorld(Instant);
 
-impl World for Alone {
+impl World for NullWorld {
     fn now_ms(&self) -> u64 {
         1 + self.0.elapsed().as_millis() as u64
     }
@@ -28,7 +28,7 @@ impl World for Alone {
     fn send(&self, _: &NodeName, _: Message) {}
 }
 
-impl Surroundings for Alone {
+impl Surroundings for NullWorld {
     fn tell_keeper(&self, _: Event) {}
     fn send_cluster(&self, _: Target, _: ClusterMessage) {}
     fn publish(&self, _: Facts) {}
@@ -37,7 +37,7 @@ impl Surroundings for Alone {
     fn warn(&self, _: String) {}
 }
 
-/// A ring of 16 partitions whose only member is `a`.
+/// Returns a ring of 16 partitions with `a` as its only member.
 pub(crate) fn ring() -> Ring {
     let member = Member {
         incarnation: Incarnation(1),
@@ -50,12 +50,12 @@ pub(crate) fn ring() -> Ring {
     Ring::found(ClusterId(1), "test", q, 3, "a".into(), member)
 }
 
-/// A ring in which every row is `a`, `b` and `c`; nobody answers for the latter two.
-pub(crate) fn of_three() -> Ring {
+/// Returns a ring in which every replica set is `a`, `b` and `c`. Only `a` runs.
+pub(crate) fn ring_of_three() -> Ring {
     let mut ring = ring();
-    for (life, name) in [(2, "b"), (3, "c")] {
+    for (incarnation_id, name) in [(2, "b"), (3, "c")] {
         let member = Member {
-            incarnation: Incarnation(life),
+            incarnation: Incarnation(incarnation_id),
             status: Status::Valid,
             addresses: Addresses::default(),
             zone: None,
@@ -67,19 +67,19 @@ pub(crate) fn of_three() -> Ring {
     ring
 }
 
-/// The engine of `a`, in memory.
+/// Starts node `a` with an in-memory store.
 pub(crate) fn engine(ring: &Ring) -> Arc<Engine> {
-    let folder = tempfile::tempdir().unwrap();
-    let opened = rkv_storage::open(BackendKind::Memory, folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let opened = rkv_storage::open(BackendKind::Memory, dir.path()).unwrap();
     let faults = rkv_storage::Faults::default();
     let sync = Duration::from_millis(100);
     let store = rkv_storage::start(opened.backend, Durability::Os, sync, faults).unwrap();
-    engine_over(ring, store)
+    engine_with_store(ring, store)
 }
 
-/// The engine of `a` over this store.
-pub(crate) fn engine_over(ring: &Ring, store: Arc<dyn Store>) -> Arc<Engine> {
-    let world = Arc::new(Alone(Instant::now()));
+/// Starts node `a` on `store`.
+pub(crate) fn engine_with_store(ring: &Ring, store: Arc<dyn Store>) -> Arc<Engine> {
+    let world = Arc::new(NullWorld(Instant::now()));
     let settings = Settings {
         boot: 1,
         max_drift_ms: 500,

@@ -1,4 +1,4 @@
-//! Brings one command of a service to an owner of its key.
+//! Routes a command of any service to an owner of its key.
 
 use std::sync::Arc;
 
@@ -9,24 +9,27 @@ use rkv_ring::{NodeName, Partition};
 use crate::coordinate::{Question, Reply};
 use crate::engine::{Done, Engine};
 
-/// One command on its way to whoever owns a key.
-struct Errand {
+/// A command that is being routed to an owner of its key.
+struct ServiceCall {
     service: ServiceId,
     /// The name that an owner must have for the service; `None`: the same as this node.
     name: Option<String>,
     key: Bytes,
     command: Bytes,
     until_ms: u64,
-    /// Owners that would not now.
+    /// Owners that have replied that they are busy.
     refused_by: Vec<NodeName>,
-    /// What the last of them said.
+    /// The most recent rejection.
     refusal: Option<(Partition, Reply)>,
     done: Done<Option<(Partition, Reply)>>,
 }
 
 impl Engine {
-    /// Sends one command to the first live owner's vnode of a service, with `key` as its body; `None`: no answer. Who has done nothing, being
-    /// busy or no owner any more, is passed over for the next, as long as there is time.
+    /// Sends a command, with `key` as its body, to the service's vnode on the first live owner.
+    /// Calls `done` with the reply, or with `None` if there is none.
+    ///
+    /// If an owner does not execute the command because it is busy or no longer an owner, the call
+    /// is retried, on the next owner where possible, until the timeout expires.
     pub fn ask(
         self: &Arc<Self>,
         service: ServiceId,
@@ -48,7 +51,7 @@ impl Engine {
         timeout_ms: u64,
         done: Done<Option<(Partition, Reply)>>,
     ) {
-        self.run_errand(Errand {
+        self.run_call(ServiceCall {
             service,
             name,
             key: Bytes::copy_from_slice(key),
@@ -60,63 +63,63 @@ impl Engine {
         });
     }
 
-    fn run_errand(self: &Arc<Self>, mut errand: Errand) {
-        let (slot, preflist) = self.preflist(&errand.key);
-        let timeout_ms = errand.until_ms.saturating_sub(self.now_ms());
+    fn run_call(self: &Arc<Self>, mut call: ServiceCall) {
+        let (slot, preflist) = self.preflist(&call.key);
+        let timeout_ms = call.until_ms.saturating_sub(self.now_ms());
         if timeout_ms == 0 {
-            return (errand.done)(errand.refusal);
+            return (call.done)(call.refusal);
         }
         let view = self.view();
         let mut places = preflist.places.iter();
         let place = places.find(|place| {
-            let has_refused = errand.refused_by.contains(&place.node);
-            let runs_it = match &errand.name {
-                Some(name) => view.offers_named(&place.node, errand.service, name),
-                None => view.offers(&place.node, errand.service),
+            let has_refused = call.refused_by.contains(&place.node);
+            let runs_it = match &call.name {
+                Some(name) => view.offers_named(&place.node, call.service, name),
+                None => view.offers(&place.node, call.service),
             };
             place.up && !has_refused && runs_it
         });
         let Some(place) = place else {
-            if errand.refused_by.is_empty() {
-                return (errand.done)(None);
+            if call.refused_by.is_empty() {
+                return (call.done)(None);
             }
-            errand.refused_by.clear();
-            return self.run_errand_later(errand);
+            call.refused_by.clear();
+            return self.run_call_later(call);
         };
         let question = Question {
-            service: errand.service,
+            service: call.service,
             slot,
             ring: preflist.ring,
-            command: Command::Custom(errand.command.clone()),
-            body: errand.key.clone(),
+            command: Command::Custom(call.command.clone()),
+            body: call.key.clone(),
             timeout_ms,
         };
         let partition = preflist.partition;
         let engine = Arc::downgrade(self);
-        let tell = Box::new(move |reply: Option<Reply>| match reply {
+        let on_reply = Box::new(move |reply: Option<Reply>| match reply {
             Some(reply) if matches!(reply.answer, Answer::NotOwner(_) | Answer::Behind(_)) => {
-                errand.refusal = Some((partition, reply));
+                call.refusal = Some((partition, reply));
                 match engine.upgrade() {
-                    Some(engine) => engine.run_errand_later(errand),
-                    None => (errand.done)(errand.refusal),
+                    Some(engine) => engine.run_call_later(call),
+                    None => (call.done)(call.refusal),
                 }
             }
             Some(reply) if matches!(reply.answer, Answer::Busy) => {
-                errand.refused_by.push(reply.node.clone());
-                errand.refusal = Some((partition, reply));
+                call.refused_by.push(reply.node.clone());
+                call.refusal = Some((partition, reply));
                 match engine.upgrade() {
-                    Some(engine) => engine.run_errand(errand),
-                    None => (errand.done)(errand.refusal),
+                    Some(engine) => engine.run_call(call),
+                    None => (call.done)(call.refusal),
                 }
             }
-            reply => (errand.done)(reply.map(|reply| (partition, reply))),
+            reply => (call.done)(reply.map(|reply| (partition, reply))),
         });
         self.coordinator()
-            .ask(&place.node, question, self.now(), tell);
+            .ask(&place.node, question, self.now(), on_reply);
     }
 
-    /// The ring is changing, or all owners are busy: the errand is tried again at the next tick.
-    fn run_errand_later(&self, errand: Errand) {
-        self.later(Box::new(move |engine| engine.run_errand(errand)));
+    /// Retries the call on the next tick, because the ring is changing or all owners are busy.
+    fn run_call_later(&self, call: ServiceCall) {
+        self.later(Box::new(move |engine| engine.run_call(call)));
     }
 }

@@ -1,9 +1,11 @@
-//! Answers requests within the call when this node alone holds the row.
+//! Executes requests inline when this node holds all replicas of the key.
 //!
-//! That is a single node, or n = 1 with this node first, when the vnode is idle. The same vnode takes the same step under the same
-//! lock; only the state machine that gathers the answers of several nodes is left out. What is written so has to land before anybody is
-//! told of it: [`Engine::land_at_once`].
-//! Every other request takes the way of [`Engine::get`] and [`Engine::put`].
+//! The fast path applies to a single node, or to n = 1 with this node first in the preference list,
+//! provided that the vnode is idle. The vnode runs the same step under the same lock as usual; only
+//! the quorum state machine is skipped. The caller must persist inline writes with
+//! [`Engine::land_at_once`] before it acknowledges them.
+//!
+//! All other requests go through [`Engine::get`] and [`Engine::put`].
 
 use std::sync::Arc;
 
@@ -18,21 +20,24 @@ use rkv_vnode::router::Route;
 use smallvec::SmallVec;
 
 use crate::engine::Engine;
-use crate::figures::{End, Op, SAMPLED, is_sampled};
+use crate::figures::{End, Op, SAMPLE_INTERVAL, is_sampled};
 use crate::keyspace::{Keyspace, Strings};
 use crate::replica::KV;
 
-/// No answer to a request of this number is ever awaited: its answer is in the call.
-const UNNUMBERED: RequestId = RequestId(0);
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_kv::at_once";
 
-/// In front of a disk a larger value takes the usual way.
-const MOST_BYTES: usize = 64 << 10;
+/// The request ID of inline requests. Their reply is returned directly, so it is never looked up.
+const INLINE_REQUEST_ID: RequestId = RequestId(0);
 
-/// Which writes are to land.
+/// Maximum value size for an inline write to a disk-backed store.
+const MAX_INLINE_VALUE_BYTES: usize = 64 << 10;
+
+/// Identifies inline writes that still have to be persisted, by the generation of their store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Landing(u64);
 
-/// Where a key lies, found out ahead of its request.
+/// The precomputed slot and store key of a key.
 #[derive(Debug)]
 pub struct Located {
     slot: Slot,
@@ -40,18 +45,18 @@ pub struct Located {
 }
 
 impl Engine {
-    /// Where `key` lies.
+    /// Computes the slot and store key of `key`.
     pub fn locate(&self, keyspace: &Keyspace, key: &[u8]) -> Located {
         let (slot, entry) = keyspace.locate(key);
         Located { slot, entry }
     }
 
-    /// These keys are asked for in a moment, one after the other: what the store has of them in memory is fetched meanwhile.
+    /// Prefetches the in-memory entries of keys that are about to be requested.
     pub fn expect<'a>(&self, located: impl Iterator<Item = &'a Located>) {
         self.expect_keys(located.map(|located| &located.entry));
     }
 
-    /// The same of store keys.
+    /// Like [`Engine::expect`], but takes store keys.
     pub fn expect_keys<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
         let keys: SmallVec<[&[u8]; 32]> = keys.map(|key| &key[..]).collect();
         if keys.len() > 1 {
@@ -59,45 +64,49 @@ impl Engine {
         }
     }
 
-    /// What [`Engine::land_at_once`] is to be told of what is put at once from now on; none: that lands at once.
+    /// Returns the token to pass to [`Engine::land_at_once`] for inline writes made from now on.
+    /// `None` if the store is volatile, so that nothing needs to be persisted.
     pub fn landing(&self) -> Option<Landing> {
         let store = self.host().store();
         (!store.is_volatile()).then(|| Landing(store.life()))
     }
 
-    /// What was put at once survives what other writes survive, when this returns. `None`: that takes a while, and
-    /// [`Engine::land`] does it.
+    /// Makes earlier inline writes as durable as regular writes before it returns.
+    ///
+    /// `None` if that cannot be done without a long wait; call [`Engine::land`] instead.
     pub fn land_at_once(&self, landing: Landing) -> Option<Result<(), Error>> {
-        let landed = self.host().store().land_at_once(landing.0)?;
-        self.has_landed(&landed);
-        Some(landed)
+        let result = self.host().store().land_at_once(landing.0)?;
+        self.handle_persist_result(&result);
+        Some(result)
     }
 
-    /// The same, told when it is so.
+    /// Like [`Engine::land_at_once`], but asynchronous: calls `done` with the result.
     pub fn land(
         self: &Arc<Self>,
         landing: Landing,
         done: impl FnOnce(Result<(), Error>) + Send + 'static,
     ) {
         let engine = Arc::downgrade(self);
-        let done = Box::new(move |landed| {
+        let done = Box::new(move |result| {
             if let Some(engine) = engine.upgrade() {
-                engine.has_landed(&landed);
+                engine.handle_persist_result(&result);
             }
-            done(landed);
+            done(result);
         });
         self.host().store().land(landing.0, done);
     }
 
-    fn has_landed(&self, landed: &Result<(), Error>) {
-        if let Err(error) = landed {
-            tracing::warn!(%error, "writes were lost before anybody was told of them");
+    fn handle_persist_result(&self, result: &Result<(), Error>) {
+        if let Err(error) = result {
+            tracing::warn!(target: LOG_TARGET, %error, "failed to persist inline writes; none of them was acknowledged");
             self.host().has_lost();
         }
     }
 
-    /// What is held under `key`, by the keyspace's own n and r; `None`: nothing was asked yet. `located` is where the key
-    /// lies, if that was found out.
+    /// Reads `key` inline, with the keyspace's default n and r. `located` may supply the result of
+    /// [`Engine::locate`].
+    ///
+    /// Returns `Some(None)` if the key is absent, and `None` if the fast path does not apply.
     pub fn get_at_once(
         &self,
         keyspace: &Keyspace,
@@ -118,11 +127,11 @@ impl Engine {
         let began_us = is_sampled().then(|| self.now_us());
         let slot = located.as_ref().map_or_else(|| Slot::of(key), |l| l.slot);
         let preflist = view.preflist(view.ring().partition_of(slot));
-        if !is_alone(&view, preflist, policy.n) {
+        if !holds_all_replicas(&view, preflist, policy.n) {
             return None;
         }
         let key = located.map_or_else(|| keyspace.entry(slot, key), |l| l.entry);
-        let route = self.route_at_once(slot, preflist, policy.timeout_ms);
+        let route = self.inline_route(slot, preflist, policy.timeout_ms);
         let command = Command::Get { key };
         let host = self.host();
         let answered = host.ask_at_once(preflist.partition, route, command, Bytes::new());
@@ -132,12 +141,13 @@ impl Engine {
             _ => return None,
         };
         let end = End::of_object(object.as_ref(), || self.wall_ms());
-        self.ended_at_once(Op::Get, end, began_us);
+        self.record_inline(Op::Get, end, began_us);
         Some(object)
     }
 
-    /// Writes a value by the keyspace's own n and w. Not stored is not written: it is to be put as if nothing had
-    /// been tried.
+    /// Writes a value inline, with the keyspace's default n and w.
+    ///
+    /// Returns `false` if nothing was written; the caller should then use [`Engine::put`].
     pub fn put_at_once(
         &self,
         keyspace: &Keyspace,
@@ -147,7 +157,7 @@ impl Engine {
         at_ms: Option<u64>,
     ) -> bool {
         let store = self.host().store();
-        let is_small = store.is_volatile() || body.len() <= MOST_BYTES;
+        let is_small = store.is_volatile() || body.len() <= MAX_INLINE_VALUE_BYTES;
         if !store.takes_at_once() || !is_small || keyspace.strings == Strings::Siblings {
             return false;
         }
@@ -168,27 +178,27 @@ impl Engine {
         let began_us = is_sampled().then(|| self.now_us());
         let slot = located.as_ref().map_or_else(|| Slot::of(key), |l| l.slot);
         let preflist = view.preflist(view.ring().partition_of(slot));
-        if !is_alone(&view, preflist, policy.n) {
+        if !holds_all_replicas(&view, preflist, policy.n) {
             return false;
         }
         let key = located.map_or_else(|| keyspace.entry(slot, key), |l| l.entry);
         let stamp = self.stamp(&view);
         let encoded = Bytes::from(Version::of_value(stamp, at_ms).encode_with(body));
-        let route = self.route_at_once(slot, preflist, policy.timeout_ms);
+        let route = self.inline_route(slot, preflist, policy.timeout_ms);
         let hint_for = Vec::new();
         let command = Command::Put { key, hint_for };
         let host = self.host();
         let answered = host.ask_at_once(preflist.partition, route, command, encoded);
         let is_stored = matches!(answered, Some((Answer::Stored, _)));
         if is_stored {
-            self.ended_at_once(Op::Put, End::Ok, began_us);
+            self.record_inline(Op::Put, End::Ok, began_us);
         }
         is_stored
     }
 
-    fn route_at_once(&self, slot: Slot, preflist: &Preflist, timeout_ms: u64) -> Route {
+    fn inline_route(&self, slot: Slot, preflist: &Preflist, timeout_ms: u64) -> Route {
         Route {
-            id: UNNUMBERED,
+            id: INLINE_REQUEST_ID,
             service: KV,
             slot,
             ring: preflist.ring,
@@ -197,23 +207,24 @@ impl Engine {
         }
     }
 
-    fn ended_at_once(&self, op: Op, end: End, began_us: Option<u64>) {
+    fn record_inline(&self, op: Op, end: End, began_us: Option<u64>) {
         let counters = self.coordinator().counters();
         counters.ended(op, end);
         if let Some(began_us) = began_us {
             let us = self.now_us().saturating_sub(began_us);
-            counters.took(op, end, us, SAMPLED);
+            counters.took(op, end, us, SAMPLE_INTERVAL);
         }
     }
 }
 
-/// Whether the first n places are this node's: one answer speaks for all of them.
-fn is_alone(view: &View, preflist: &Preflist, n: u8) -> bool {
+/// Returns whether this node holds all of the first `n` replica positions, so that one reply counts
+/// for all of them.
+fn holds_all_replicas(view: &View, preflist: &Preflist, n: u8) -> bool {
     let me: &NodeName = view.me();
     let mut places = preflist.places.iter().take(usize::from(n));
     places.all(|place| place.up && place.node == *me)
 }
 
 #[cfg(test)]
-#[path = "at_once_tests.rs"]
+#[path = "local_fast_path_tests.rs"]
 mod tests;

@@ -1,11 +1,14 @@
-//! INCR and its kin: adds to a number that several nodes count at once.
+//! INCR and related commands: a counter CRDT that several nodes can increment concurrently.
 //!
-//! Each start of a node has a part of its own, which nobody else writes: the sum of all that it has added. It reads that with a quorum and
-//! writes it while nothing else is added to the key here; what comes meanwhile is written together. So the next sum holds all that was
-//! acknowledged.
+//! Each boot of a node owns one element of the counter, which holds the sum of that boot's
+//! increments and has no other writer. The node reads it with a quorum and writes the new sum. It
+//! runs one such round per key at a time, and batches the increments that arrive meanwhile into the
+//! next round. Each sum therefore includes all acknowledged increments.
 //!
-//! A write whose end is unknown may turn up late, and would take the place of a later sum. So its part is left as it is, counted or not,
-//! and the next addition begins another one. The same where a node stood in for an owner: the next read may miss what it has.
+//! A write with an unknown outcome may arrive late and would overwrite a later sum. Its element is
+//! therefore retired, whether or not the write took effect, and the next increment starts a new
+//! one. The same applies after a fallback acknowledged the write, because the next read may miss
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +23,7 @@ use rkv_quorum::put::Draft;
 use rkv_quorum::tally::Role;
 
 use super::text::{beneath, counted, number_of, sum_of};
-use super::{Held, Wanted, What, place_of, place_of_whole};
+use super::{Held, Wanted, What, place_of, place_of_key};
 use crate::deadline::{Ending, When};
 use crate::engine::{Done, Engine};
 use crate::error::KvError;
@@ -28,63 +31,65 @@ use crate::figures::Op;
 use crate::keyspace::{Keyspace, Strings};
 
 const TEXT: Collection = Collection::Text;
-/// How often a key is read anew whose copies took no sum.
-const TRIES: u8 = 20;
-/// Of so many keys it is kept that their next part is not the usual one. Then all begin another.
-const MOST_APART: usize = 10_000;
+/// Maximum number of retries after replicas reject a sum.
+const MAX_RETRIES: u8 = 20;
+/// Maximum number of keys with their own element number. Beyond it, all keys switch to a new
+/// element.
+const MAX_KEY_OVERRIDES: usize = 10_000;
 
-/// What came of an addition.
+/// The result of an increment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Added {
-    /// The number is this now.
+    /// The counter's new value.
     Number(i64),
-    /// The key is no string.
+    /// The key is not a string.
     OtherType,
-    /// It is a string, and no whole number of 64 bits.
+    /// The key is a string, but not a 64-bit integer.
     NoNumber,
-    /// The number would have more than 64 bits.
+    /// The result would not fit in 64 bits.
     Overflow,
 }
 
-/// One addition that somebody waits for.
-struct Addition {
+/// A pending increment.
+struct Increment {
     by: i64,
     until_ms: u64,
     done: Done<Result<Added, KvError>>,
 }
 
-/// What is being added at this node.
+/// The counter increments in progress on this node.
 #[derive(Default)]
-pub(crate) struct Numbers(Mutex<State>);
+pub(crate) struct CounterQueues(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// By store key, of those to which something is being added: what comes next.
-    waiting: BTreeMap<Bytes, Vec<Addition>>,
-    /// The numbers of the parts that are written next, of keys that left one.
-    apart: BTreeMap<Bytes, u32>,
-    /// The same of all others.
+    /// For each store key with a round in progress, the increments queued for the next round.
+    waiting: BTreeMap<Bytes, Vec<Increment>>,
+    /// The current element number of each key that has retired an element.
+    overrides: BTreeMap<Bytes, u32>,
+    /// The current element number of all other keys.
     usual: u32,
-    /// The highest of them all.
+    /// The highest element number allocated so far.
     last: u32,
 }
 
-impl Numbers {
-    /// Whether nothing is being added to this key: then the caller is to begin with it.
-    fn begins(&self, key: &Bytes, addition: Addition) -> Option<Addition> {
+impl CounterQueues {
+    /// Queues the increment if a round is in progress for `key`. Otherwise returns it, and the
+    /// caller must start a round.
+    fn enqueue(&self, key: &Bytes, increment: Increment) -> Option<Increment> {
         let mut state = self.0.lock();
         match state.waiting.get_mut(key) {
-            Some(waiting) => waiting.push(addition),
+            Some(waiting) => waiting.push(increment),
             None => {
                 state.waiting.insert(key.clone(), Vec::new());
-                return Some(addition);
+                return Some(increment);
             }
         }
         None
     }
 
-    /// What is to be added next; nothing: others may begin.
-    fn next(&self, key: &Bytes) -> Vec<Addition> {
+    /// Takes the queued increments. If there are none, marks the key as idle.
+    fn next(&self, key: &Bytes) -> Vec<Increment> {
         let mut state = self.0.lock();
         let waiting = state.waiting.get_mut(key);
         let next = waiting.map(std::mem::take).unwrap_or_default();
@@ -94,61 +99,61 @@ impl Numbers {
         next
     }
 
-    /// Which of this start's parts is written next.
+    /// Returns the number of the element that this boot writes next.
     fn part(&self, key: &Bytes) -> u32 {
         let state = self.0.lock();
-        state.apart.get(key).copied().unwrap_or(state.usual)
+        state.overrides.get(key).copied().unwrap_or(state.usual)
     }
 
-    /// The part written last stays as it is.
-    fn leaves_part(&self, key: &Bytes) {
+    /// Retires the key's current element, so that it is never written again.
+    fn retire_element(&self, key: &Bytes) {
         let mut state = self.0.lock();
         state.last += 1;
-        if state.apart.len() >= MOST_APART {
+        if state.overrides.len() >= MAX_KEY_OVERRIDES {
             state.usual = state.last;
-            state.apart.clear();
+            state.overrides.clear();
         } else {
             let next = state.last;
-            state.apart.insert(key.clone(), next);
+            state.overrides.insert(key.clone(), next);
         }
     }
 }
 
-/// Additions that are written together.
+/// A batch of increments that is written as one sum.
 struct Round {
     keyspace: Keyspace,
     key: Bytes,
     whole: Bytes,
     policy: PutPolicy,
     until_ms: u64,
-    additions: Vec<Addition>,
+    increments: Vec<Increment>,
     tries: u8,
-    tried: Option<Tried>,
-    /// A node stood in for an owner: what is written now may be missed by the next read.
-    is_apart: bool,
+    tried: Option<UncertainWrite>,
+    /// Set if a fallback acknowledged a write of this round, so that the next read may miss it.
+    used_fallback: bool,
 }
 
-/// A sum that some copies may have taken, and too few did.
-struct Tried {
+/// A write that missed its quorum but may have reached some replicas.
+struct UncertainWrite {
     birth: Birth,
-    /// What the part held before.
+    /// The element's value before the write.
     before: i128,
     error: KvError,
 }
 
-/// A sum that is to be written, and what is told then.
+/// A sum to write, and the replies to send once it is written.
 struct Sum {
     name: Bytes,
-    /// What the part held before.
+    /// The element's value before the write.
     before: i128,
     more: i128,
-    told: Vec<Added>,
-    /// It is the first of a key whose values end by themselves.
+    replies: Vec<Added>,
+    /// The expiry time to set, if this write creates the key in a keyspace with a default TTL.
     ends_ms: Option<u64>,
 }
 
 impl Engine {
-    /// Adds to the number that a key is, and tells what it is then.
+    /// Adds `by` to the counter `key` and calls `done` with the new value.
     pub fn add(
         self: &Arc<Self>,
         keyspace: &Keyspace,
@@ -158,24 +163,24 @@ impl Engine {
     ) {
         if keyspace.strings != Strings::Counted {
             let error = KvError::NotCounted(keyspace.name.clone());
-            return self.refuse(Op::Put, error, done);
+            return self.reject(Op::Put, error, done);
         }
-        let whole = place_of_whole(keyspace, key).key;
+        let whole = place_of_key(keyspace, key).key;
         let until_ms = self.now_ms() + keyspace.defaults.timeout_ms;
-        let addition = Addition { by, until_ms, done };
-        if let Some(first) = self.numbers().begins(&whole, addition) {
+        let increment = Increment { by, until_ms, done };
+        if let Some(first) = self.numbers().enqueue(&whole, increment) {
             let key = Bytes::copy_from_slice(key);
-            self.add_together(keyspace.clone(), (key, whole), vec![first]);
+            self.start_round(keyspace.clone(), (key, whole), vec![first]);
         }
     }
 
-    fn add_together(
+    fn start_round(
         self: &Arc<Self>,
         keyspace: Keyspace,
         (key, whole): (Bytes, Bytes),
-        additions: Vec<Addition>,
+        increments: Vec<Increment>,
     ) {
-        let soonest = additions.iter().map(|it| it.until_ms).min();
+        let soonest = increments.iter().map(|it| it.until_ms).min();
         let mut round = Round {
             policy: PutPolicy {
                 n: 1,
@@ -187,19 +192,21 @@ impl Engine {
             key,
             whole,
             until_ms: soonest.unwrap_or(0),
-            additions,
+            increments,
             tries: 0,
             tried: None,
-            is_apart: false,
+            used_fallback: false,
         };
         match self.policy_to_count(&round) {
             Ok(policy) => round.policy = policy,
-            Err(error) => return self.not_added(round, error),
+            Err(error) => return self.fail_round(round, error),
         }
         self.read_number(round);
     }
 
-    /// Whatever the keyspace says, reads meet writes here: a sum that is read too low would take back what was counted.
+    /// Returns a policy with at least a majority write quorum, regardless of the keyspace settings.
+    /// Read and write quorums must intersect, because a stale sum would undo acknowledged
+    /// increments.
     fn policy_to_count(&self, round: &Round) -> Result<PutPolicy, KvError> {
         let (view, keyspace) = (self.view(), &round.keyspace);
         self.may_write(&view, keyspace, &round.key, 0)?;
@@ -229,40 +236,40 @@ impl Engine {
             ..GetOptions::default()
         };
         let (engine, keyspace, key) = (self.clone(), round.keyspace.clone(), round.key.clone());
-        let told = Box::new(move |held: Result<Held, KvError>| match held {
+        let callback = Box::new(move |held: Result<Held, KvError>| match held {
             Ok(held) => engine.number_read(round, held),
             Err(KvError::NotListed { .. }) => {
                 let counted = (0, usize::from(w));
                 let error = QuorumError::of_put(ErrorKind::Timeout, counted, false);
-                engine.not_added(round, error.into());
+                engine.fail_round(round, error.into());
             }
-            Err(error) => engine.not_added(round, error),
+            Err(error) => engine.fail_round(round, error),
         });
-        self.read_parts(&keyspace, &key, Wanted::All, &options, told);
+        self.read_parts(&keyspace, &key, Wanted::All, &options, callback);
     }
 
     fn number_read(self: &Arc<Self>, mut round: Round, held: Held) {
         let wall_ms = self.wall_ms();
         let head = held.head.as_ref().map(|head| *head.version());
         let head = head.unwrap_or_default();
-        // What was tried is dead where somebody has deleted or set the number meanwhile.
+        // The earlier attempt is void if the key has been deleted or overwritten since.
         if let Some(tried) = &round.tried
             && tried.birth.time <= head.buries(wall_ms)
         {
-            self.numbers().leaves_part(&round.whole);
+            self.numbers().retire_element(&round.whole);
             round.tried = None;
         }
-        let name = self.own_part(&round.whole);
+        let name = self.own_element(&round.whole);
         let own = held.parts.iter().find(|(part, _)| *part == name);
         let own = own.map_or(0, |(_, sum)| sum_of(sum));
-        // Nobody else writes that part: what is new in it was tried before.
+        // The element has no other writer, so any change in it stems from the earlier attempt.
         let before = round.tried.as_ref().map_or(own, |tried| tried.before);
-        let by: Vec<i64> = round.additions.iter().map(|it| it.by).collect();
-        let (told, more) = add_up(&held, own - before, &by);
+        let by: Vec<i64> = round.increments.iter().map(|it| it.by).collect();
+        let (replies, more) = add_up(&held, own - before, &by);
         let Some(more) = more else {
             return match round.tried.take() {
-                Some(tried) => self.not_added(round, tried.error),
-                None => self.added(round, told),
+                Some(tried) => self.fail_round(round, tried.error),
+                None => self.added(round, replies),
             };
         };
         let is_new = head.collection_at(wall_ms).is_none() && !head.is_live(wall_ms);
@@ -270,7 +277,7 @@ impl Engine {
             name,
             before,
             more,
-            told,
+            replies,
             ends_ms: round.keyspace.ends_ms(wall_ms).filter(|_| is_new),
         };
         let above = held
@@ -280,7 +287,8 @@ impl Engine {
             Some(birth) if birth.of == TEXT && round.tries == 0 => {
                 return self.write_sum(round, sum, birth);
             }
-            // A copy has forgotten about the number, or takes it for ended: another birth joins the others.
+            // A replica has reaped the counter or considers it expired. Add another collection
+            // version, which keeps the existing ones live.
             Some(birth) if birth.of == TEXT => Draft::Text { above },
             None if head.is_live(wall_ms) => Draft::Text { above },
             _ => Draft::Birth {
@@ -291,8 +299,8 @@ impl Engine {
         self.begin_number(round, sum, (draft, head));
     }
 
-    /// The name of the part that this start of the node writes.
-    fn own_part(&self, whole: &Bytes) -> Bytes {
+    /// Returns the name of the element that this boot writes.
+    fn own_element(&self, whole: &Bytes) -> Bytes {
         let (boot, number) = (self.next_stamp().boot, self.numbers().part(whole));
         let name = [&boot.to_be_bytes()[..], &number.to_be_bytes()].concat();
         Bytes::from(name)
@@ -301,67 +309,73 @@ impl Engine {
     fn begin_number(self: &Arc<Self>, mut round: Round, sum: Sum, (draft, head): (Draft, Version)) {
         let stamp = match self.next_stamp_above(head.all_seen()) {
             Ok(stamp) => stamp,
-            Err(error) => return self.not_added(round, error),
+            Err(error) => return self.fail_round(round, error),
         };
-        let place = place_of_whole(&round.keyspace, &round.key);
+        let place = place_of_key(&round.keyspace, &round.key);
         let (policy, engine) = (round.policy_now(self), self.clone());
-        let told = Box::new(move |put: Result<PutOutcome, KvError>| match put {
+        let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
-                round.is_apart |= is_stood_in(&put);
+                round.used_fallback |= counted_fallback(&put);
                 let time = put.stamp.time;
                 engine.write_sum(round, sum, Birth { time, of: TEXT });
             }
-            // Nothing is counted by that alone.
+            // The metadata write alone does not change the count.
             Err(KvError::Quorum(error)) => {
                 let counted = (error.got, error.needed);
                 let error = QuorumError::of_put(error.kind, counted, false);
-                engine.not_added(round, error.into());
+                engine.fail_round(round, error.into());
             }
-            Err(error) => engine.not_added(round, error),
+            Err(error) => engine.fail_round(round, error),
         });
-        self.start_put_at(place, (draft, stamp), policy, told);
+        self.start_put_at(place, (draft, stamp), policy, callback);
     }
 
     fn write_sum(self: &Arc<Self>, mut round: Round, sum: Sum, birth: Birth) {
         let stamp = match self.next_stamp_above(Some(Stamp::last_of(birth.time))) {
             Ok(stamp) => stamp,
-            Err(error) => return self.not_added(round, error),
+            Err(error) => return self.fail_round(round, error),
         };
         let place = place_of(&round.keyspace, &round.key, TEXT, &sum.name);
         let body = Some(Bytes::copy_from_slice(
             &(sum.before + sum.more).to_be_bytes(),
         ));
         let (policy, engine) = (round.policy_now(self), self.clone());
-        let told = Box::new(move |put: Result<PutOutcome, KvError>| match put {
+        let callback = Box::new(move |put: Result<PutOutcome, KvError>| match put {
             Ok(put) => {
-                if round.is_apart || is_stood_in(&put) {
-                    engine.numbers().leaves_part(&round.whole);
+                if round.used_fallback || counted_fallback(&put) {
+                    engine.numbers().retire_element(&round.whole);
                 }
                 engine.end_number(&round, sum.ends_ms);
-                engine.added(round, sum.told);
+                engine.added(round, sum.replies);
             }
             Err(error) => {
                 let is_refused = matches!(&error, KvError::Quorum(error) if error.kind == ErrorKind::QuorumNotMet);
-                let may_go_on = round.tries < TRIES && round.left_ms(&engine) > 0;
+                let may_go_on = round.tries < MAX_RETRIES && round.left_ms(&engine) > 0;
                 if error.was_maybe_applied() {
                     let (before, error) = (sum.before, error.clone());
-                    round.tried = Some(Tried {
+                    round.tried = Some(UncertainWrite {
                         birth,
                         before,
                         error,
                     });
                 }
                 if !(is_refused && may_go_on) {
-                    return engine.not_added(round, error);
+                    return engine.fail_round(round, error);
                 }
                 round.tries += 1;
                 engine.later(Box::new(move |engine| engine.read_number(round)));
             }
         });
-        self.start_put_at(place, (Draft::Part { birth, body }, stamp), policy, told);
+        self.start_put_at(
+            place,
+            (Draft::Part { birth, body }, stamp),
+            policy,
+            callback,
+        );
     }
 
-    /// Where values end by themselves, a number does from its first count on. It is counted whether or not that is written.
+    /// Applies the keyspace's default TTL to a new counter. The increment stands even if this write
+    /// fails.
     fn end_number(self: &Arc<Self>, round: &Round, at_ms: Option<u64>) {
         if at_ms.is_some() {
             let when = When::Unset;
@@ -376,31 +390,31 @@ impl Engine {
         }
     }
 
-    fn added(self: &Arc<Self>, round: Round, told: Vec<Added>) {
-        let told = told.into_iter().map(Ok).collect();
-        self.round_ends(round, told);
+    fn added(self: &Arc<Self>, round: Round, replies: Vec<Added>) {
+        let replies = replies.into_iter().map(Ok).collect();
+        self.finish_round(round, replies);
     }
 
-    fn not_added(self: &Arc<Self>, mut round: Round, error: KvError) {
+    fn fail_round(self: &Arc<Self>, mut round: Round, error: KvError) {
         let error = match round.tried.take() {
             Some(tried) => {
-                self.numbers().leaves_part(&round.whole);
+                self.numbers().retire_element(&round.whole);
                 tried.error
             }
             None => error,
         };
-        let told = round.additions.iter().map(|_| Err(error.clone()));
-        let told = told.collect();
-        self.round_ends(round, told);
+        let replies = round.increments.iter().map(|_| Err(error.clone()));
+        let replies = replies.collect();
+        self.finish_round(round, replies);
     }
 
-    fn round_ends(self: &Arc<Self>, round: Round, told: Vec<Result<Added, KvError>>) {
+    fn finish_round(self: &Arc<Self>, round: Round, replies: Vec<Result<Added, KvError>>) {
         let next = self.numbers().next(&round.whole);
-        for (addition, told) in round.additions.into_iter().zip(told) {
-            (addition.done)(told);
+        for (increment, reply) in round.increments.into_iter().zip(replies) {
+            (increment.done)(reply);
         }
         if !next.is_empty() {
-            self.add_together(round.keyspace, (round.key, round.whole), next);
+            self.start_round(round.keyspace, (round.key, round.whole), next);
         }
     }
 }
@@ -418,15 +432,16 @@ impl Round {
     }
 }
 
-/// Whether a node that is no owner was counted among those that have it.
-fn is_stood_in(put: &PutOutcome) -> bool {
+/// Returns whether a fallback counted towards the write quorum.
+fn counted_fallback(put: &PutOutcome) -> bool {
     put.replicas.iter().any(|it| it.role == Role::Fallback)
 }
 
-/// What each of several additions is told, one after the other, and what they come to; none: nothing is to be written. Of what was read so
-/// much was `seen` of an earlier try.
+/// Applies the increments in order. Returns the reply to each and their total, which is `None` if
+/// there is nothing to write. `seen` is the share of the value read that stems from an earlier
+/// attempt.
 fn add_up(held: &Held, seen: i128, by: &[i64]) -> (Vec<Added>, Option<i128>) {
-    let all = |told| (vec![told; by.len()], None);
+    let all = |reply| (vec![reply; by.len()], None);
     if matches!(held.what, What::Collection(_)) {
         return all(Added::OtherType);
     }
@@ -442,10 +457,10 @@ fn add_up(held: &Held, seen: i128, by: &[i64]) -> (Vec<Added>, Option<i128>) {
         }
         Err(_) => Added::Overflow,
     };
-    let told = by.iter().map(add).collect();
-    (told, is_counted.then_some(now - before))
+    let replies = by.iter().map(add).collect();
+    (replies, is_counted.then_some(now - before))
 }
 
 #[cfg(test)]
-#[path = "count_tests.rs"]
+#[path = "counter_tests.rs"]
 mod tests;

@@ -1,4 +1,4 @@
-//! Numbers on one node: what is counted is read as a string, and what took its place holds.
+//! Tests counters on one node: they read as strings, and SET and DEL replace them.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -11,33 +11,33 @@ use rkv_ring::keyspace::Settings;
 use super::Added;
 use super::Added::{NoNumber, Number, OtherType, Overflow};
 use crate::engine::{Done, Engine};
-use crate::{Ending, KvError, When, Write, alone};
+use crate::{Ending, KvError, When, Write, test_node};
 
-/// A node on whose keyspace `default` numbers merge.
+/// Returns a node with counters enabled in the keyspace `default`.
 fn engine() -> Arc<Engine> {
-    let mut ring = alone::ring();
+    let mut ring = test_node::ring();
     let change = KeyspaceChange::Set {
         name: "default".to_owned(),
         settings: Settings::of(&[("counters", "true")]),
     };
     ring.keyspaces = ring.keyspaces.after(&change, 3).unwrap();
-    alone::engine(&ring)
+    test_node::engine(&ring)
 }
 
-fn told<T: Send + 'static>(ask: impl FnOnce(Done<Result<T, KvError>>)) -> T {
-    let (tell, told) = mpsc::channel();
-    ask(Box::new(move |result| tell.send(result).unwrap()));
-    told.recv_timeout(Duration::from_secs(30)).unwrap().unwrap()
+fn await_result<T: Send + 'static>(ask: impl FnOnce(Done<Result<T, KvError>>)) -> T {
+    let (tx, rx) = mpsc::channel();
+    ask(Box::new(move |result| tx.send(result).unwrap()));
+    rx.recv_timeout(Duration::from_secs(30)).unwrap().unwrap()
 }
 
 fn add(engine: &Arc<Engine>, by: i64) -> Added {
     let keyspace = engine.keyspace(None).unwrap();
-    told(|done| engine.add(&keyspace, b"k", by, done))
+    await_result(|done| engine.add(&keyspace, b"k", by, done))
 }
 
 fn write(engine: &Arc<Engine>, write: Write) {
     let keyspace = engine.keyspace(None).unwrap();
-    told(|done| engine.put(&keyspace, b"k", write, &PutOptions::default(), done));
+    await_result(|done| engine.put(&keyspace, b"k", write, &PutOptions::default(), done));
 }
 
 fn set(engine: &Arc<Engine>, text: &str, at_ms: Option<u64>) {
@@ -45,10 +45,10 @@ fn set(engine: &Arc<Engine>, text: &str, at_ms: Option<u64>) {
     write(engine, Write::Value { body, at_ms });
 }
 
-/// The value, and when it ends.
+/// Returns the value and its expiry time.
 fn get(engine: &Arc<Engine>) -> (Option<String>, Option<u64>) {
     let keyspace = engine.keyspace(None).unwrap();
-    let got = told(|done| engine.get(&keyspace, b"k", &GetOptions::default(), done));
+    let got = await_result(|done| engine.get(&keyspace, b"k", &GetOptions::default(), done));
     let Some(object) = got.object else {
         return (None, None);
     };
@@ -57,9 +57,8 @@ fn get(engine: &Arc<Engine>) -> (Option<String>, Option<u64>) {
     (value, object.version().ends_ms())
 }
 
-/// Lost without it: a counter does not begin with what SET wrote, or goes on with what was deleted.
 #[test]
-fn numbers_are_strings() {
+fn counter_interoperates_with_set_get_and_delete() {
     let engine = engine();
     assert_eq!(get(&engine), (None, None));
     assert_eq!(
@@ -91,9 +90,8 @@ fn numbers_are_strings() {
     );
 }
 
-/// Lost without it: a limiter that counts within a minute counts for ever, or ends what is counted after it.
 #[test]
-fn counting_leaves_the_deadline_alone() {
+fn increment_preserves_expiry() {
     let engine = engine();
     let at_ms = engine.wall_ms() + 60_000;
     set(&engine, "1", Some(at_ms));
@@ -105,7 +103,7 @@ fn counting_leaves_the_deadline_alone() {
         let when = When::Always;
         let (keyspace, options) = (engine.keyspace(None).unwrap(), PutOptions::default());
         let ending = Ending { at_ms, when };
-        told(|done| engine.end(&keyspace, b"k", ending, &options, done))
+        await_result(|done| engine.end(&keyspace, b"k", ending, &options, done))
             .put
             .is_some()
     };
@@ -123,18 +121,17 @@ fn counting_leaves_the_deadline_alone() {
     assert_eq!(get(&engine), (Some("3".into()), None));
 }
 
-/// Lost without it: of two who count at once one is forgotten, or one waits for ever.
 #[test]
-fn additions_at_once_are_all_counted() {
+fn concurrent_increments_are_all_counted() {
     let engine = engine();
     let keyspace = engine.keyspace(None).unwrap();
-    let (tell, told) = mpsc::channel();
+    let (tx, rx) = mpsc::channel();
     std::thread::scope(|scope| {
         for _ in 0..4 {
             scope.spawn(|| {
                 for _ in 0..200 {
-                    let tell = tell.clone();
-                    let done = Box::new(move |added| tell.send(added).unwrap());
+                    let tx = tx.clone();
+                    let done = Box::new(move |added| tx.send(added).unwrap());
                     engine.add(&keyspace, b"k", 1, done);
                 }
             });
@@ -142,7 +139,7 @@ fn additions_at_once_are_all_counted() {
     });
     let mut seen: Vec<i64> = Vec::new();
     for _ in 0..800 {
-        match told.recv_timeout(Duration::from_secs(30)).unwrap() {
+        match rx.recv_timeout(Duration::from_secs(30)).unwrap() {
             Ok(Number(number)) => seen.push(number),
             other => panic!("{other:?}"),
         }
@@ -151,9 +148,8 @@ fn additions_at_once_are_all_counted() {
     assert!(seen.into_iter().eq(1..=800));
 }
 
-/// Lost without it: a number is counted into a hash, or where its parts would be dropped.
 #[test]
-fn what_is_no_counter_is_refused() {
+fn increment_is_rejected_on_hash_and_without_counters_enabled() {
     let counts = engine();
     let keyspace = counts.keyspace(None).unwrap();
     let of = rkv_quorum::object::Collection::Hash;
@@ -163,18 +159,18 @@ fn what_is_no_counter_is_refused() {
         crate::parts::Held::default(),
     );
     let options = PutOptions::default();
-    told(|done| counts.change_parts(&keyspace, b"k", change, &options, done));
+    await_result(|done| counts.change_parts(&keyspace, b"k", change, &options, done));
     assert_eq!(add(&counts, 1), OtherType);
-    let plain = alone::engine(&alone::ring());
-    let (tell, told) = mpsc::channel();
+    let plain = test_node::engine(&test_node::ring());
+    let (tx, rx) = mpsc::channel();
     let keyspace = plain.keyspace(None).unwrap();
     plain.add(
         &keyspace,
         b"k",
         1,
-        Box::new(move |added| tell.send(added).unwrap()),
+        Box::new(move |added| tx.send(added).unwrap()),
     );
-    let refused = told
+    let refused = rx
         .recv_timeout(Duration::from_secs(30))
         .unwrap()
         .unwrap_err();

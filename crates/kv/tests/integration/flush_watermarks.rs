@@ -1,4 +1,4 @@
-//! What a copy shows, counts and keeps when a keyspace's floor rises.
+//! Tests what a replica returns, counts and stores when a keyspace's flush watermark rises.
 
 use std::sync::Arc;
 
@@ -21,17 +21,17 @@ fn at(time: u64) -> Stamp {
     }
 }
 
-/// One node, all of whose keys lie in one slot.
-struct One {
+/// A single node with all keys in one slot.
+struct SingleNode {
     trial: Trial,
 }
 
 const SLOT: Slot = Slot(0);
 
-impl One {
-    fn new() -> One {
+impl SingleNode {
+    fn new() -> SingleNode {
         let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(KvService)] };
-        One {
+        SingleNode {
             trial: Trial::found("a", 1, SETTINGS, services),
         }
     }
@@ -94,15 +94,15 @@ fn value(time: u64) -> Object {
     Object::value(at(time), Bytes::from("v"))
 }
 
-/// Lost without it: a flush that waits until everything is deleted, or a copy that shows what it has not deleted yet.
 #[test]
-fn what_is_flushed_is_gone_at_once_and_deleted_later() {
+fn flushed_keys_are_hidden_immediately_and_deleted_later() {
     for later in [0, 100] {
-        let mut one = One::new();
+        let mut one = SingleNode::new();
         for i in 0..10_000 {
             assert_eq!(one.put(&format!("old{i}"), &value(5)), Answer::Stored);
         }
-        // With some above the floor the copy is counted, without any it is known to be empty.
+        // With keys above the watermark the replica is recounted. Without any, it is known to be
+        // empty.
         for i in 0..later {
             assert_eq!(one.put(&format!("new{i}"), &value(9)), Answer::Stored);
         }
@@ -111,11 +111,11 @@ fn what_is_flushed_is_gone_at_once_and_deleted_later() {
         assert_eq!(one.copy().totals.entries, later);
         assert_eq!(one.get("old1"), None);
         assert_eq!(one.get("new1").is_some(), later > 0);
-        assert!(one.stored() > 5_000, "deleting takes its time");
+        assert!(one.stored() > 5_000, "deletion must be incremental");
         assert_eq!(
             one.put("old1", &value(8)),
             Answer::Stored,
-            "and is not waited for"
+            "writes must not wait for the deletion"
         );
         one.trial.pass(5_000);
         assert_eq!(one.stored() as u64, later + 1);
@@ -124,16 +124,20 @@ fn what_is_flushed_is_gone_at_once_and_deleted_later() {
     }
 }
 
-/// Lost without it: a write or a repair from before the flush that arrives after it.
 #[test]
-fn what_lies_below_the_floor_is_not_taken() {
-    let mut one = One::new();
+fn writes_and_repairs_below_the_watermark_are_not_stored() {
+    let mut one = SingleNode::new();
     one.raise(7);
     assert_eq!(one.put("a", &value(7)), Answer::Floor(Stamp::last_of(7)));
-    assert_eq!(one.repair("a", &value(7)), Answer::Stored, "it is covered");
+    assert_eq!(
+        one.repair("a no-op success", &value(7)),
+        Answer::Stored,
+        "it is covered"
+    );
     assert_eq!((one.get("a"), one.stored()), (None, 0));
     assert_eq!(one.put("a", &value(8)), Answer::Stored);
-    // A deadline for a value that is dead ends nothing; one for a value that is not here is asked for with that.
+    // An expiry for a flushed value is a no-op. One for a missing value must be resent with the
+    // value.
     let deadline = |of| {
         Object::deadline(Deadline {
             at_ms: Some(1),
@@ -150,10 +154,9 @@ fn what_lies_below_the_floor_is_not_taken() {
     assert_eq!(one.get("b"), Some(whole));
 }
 
-/// Lost without it: a second flush that comes while the first is still swept, or one that is behind it.
 #[test]
-fn floors_rise_while_copies_are_swept() {
-    let mut one = One::new();
+fn watermark_can_rise_during_a_sweep_and_never_falls() {
+    let mut one = SingleNode::new();
     for i in 0..10_000 {
         assert_eq!(
             one.put(&format!("k{i}"), &value(i % 10 + 1)),
@@ -170,10 +173,9 @@ fn floors_rise_while_copies_are_swept() {
     assert_eq!((one.stored(), one.copy().live), (4_000, 4_000));
 }
 
-/// Lost without it: tools that list a slot see deleted keys, or all of a large slot in one step.
 #[test]
-fn keys_are_listed_page_by_page() {
-    let mut one = One::new();
+fn live_keys_are_listed_in_pages() {
+    let mut one = SingleNode::new();
     for i in 0..5_000 {
         one.put(&format!("k{i}"), &value(5));
     }
@@ -200,12 +202,11 @@ fn keys_are_listed_page_by_page() {
         (next, counted, pages) = (further, counted + live, pages + 1);
     }
     assert_eq!(counted, 4_998);
-    assert!(pages > 1, "no page holds all");
+    assert!(pages > 1, "the listing must take several pages");
 }
 
-/// Lost without it: a copy knows what it has let go of, and whoever takes its place does not.
 #[test]
-fn what_was_let_go_of_is_known_to_the_next_owner() {
+fn reap_watermark_is_handed_off_to_the_next_owner() {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(KvService)] };
     let settings = rkv_vnode::Settings {
         delete_grace_ms: 1_000,
@@ -233,7 +234,7 @@ fn what_was_let_go_of_is_known_to_the_next_owner() {
         trial.pass(1_000);
         assert!(
             trial.now_ms() < deleted_ms + 60_000,
-            "it is never let go of"
+            "the tombstone was never reaped"
         );
     }
     let older = Object::value(of_ms(deleted_ms - 1), Bytes::from("v"));
@@ -246,9 +247,10 @@ fn what_was_let_go_of_is_known_to_the_next_owner() {
     assert_eq!(put(&mut trial, "b", &newer), Answer::Stored);
 }
 
-/// Lost without it: a node whose clock was ahead for a moment lets go of what is deleted after that, while an older write may still come.
+/// A clock that was briefly ahead must not cause later tombstones to be reaped while older writes
+/// can still arrive.
 #[test]
-fn what_is_deleted_after_a_clock_was_set_right_is_kept() {
+fn tombstone_written_after_clock_correction_gets_full_grace_period() {
     const GRACE_MS: u64 = 60_000;
     let (right_ms, wrong_ms) = (2 * GRACE_MS, 9 * GRACE_MS);
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(KvService)] };
@@ -257,7 +259,7 @@ fn what_is_deleted_after_a_clock_was_set_right_is_kept() {
         ..SETTINGS
     };
     let trial = Trial::found("a", 1, settings, services);
-    let mut one = One { trial };
+    let mut one = SingleNode { trial };
     one.trial.host("a").clock_fits(true);
     one.trial.set_clocks(wrong_ms);
     let long_gone = Object::tombstone(at(0));
@@ -270,5 +272,9 @@ fn what_is_deleted_after_a_clock_was_set_right_is_kept() {
     assert_eq!(one.put("k", &deleted), Answer::Stored);
     one.trial.pass(GRACE_MS / 2);
     assert_eq!(one.get("k"), Some(deleted));
-    assert_eq!(one.get("long gone"), None, "this one may go");
+    assert_eq!(
+        one.get("the old tombstone must be reaped"),
+        None,
+        "this one may go"
+    );
 }

@@ -1,4 +1,4 @@
-//! Runs many requests side by side, so many at a time, and tells when all have ended.
+//! Runs many requests with bounded concurrency and collects their results.
 
 use std::sync::Arc;
 
@@ -6,13 +6,13 @@ use parking_lot::Mutex;
 
 use crate::engine::{Done, Engine};
 
-/// So many of one caller are under way at once.
-const AT_ONCE: usize = 256;
+/// Maximum number of in-flight requests per caller.
+const MAX_IN_FLIGHT: usize = 256;
 
-/// Begins one of them.
+/// Starts one request.
 pub(super) type Begin<T, R> = Box<dyn Fn(&Arc<Engine>, T, Done<R>) + Send + Sync>;
 
-struct Several<T, R> {
+struct FanOut<T, R> {
     engine: Arc<Engine>,
     begin: Begin<T, R>,
     state: Mutex<State<T, R>>,
@@ -22,13 +22,13 @@ struct State<T, R> {
     rest: std::vec::IntoIter<T>,
     results: Vec<Option<R>>,
     begun: usize,
-    under_way: usize,
-    goes_on: bool,
+    in_flight: usize,
+    is_starting: bool,
     done: Option<Done<Vec<R>>>,
 }
 
-/// Begins one request for each of `all`, and tells the results in the same order.
-pub(super) fn several<T, R>(
+/// Starts one request for each item of `all`, and calls `done` with the results in the same order.
+pub(super) fn fan_out<T, R>(
     engine: &Arc<Engine>,
     all: Vec<T>,
     begin: Begin<T, R>,
@@ -42,45 +42,46 @@ pub(super) fn several<T, R>(
         rest: all.into_iter(),
         results,
         begun: 0,
-        under_way: 0,
-        goes_on: false,
+        in_flight: 0,
+        is_starting: false,
         done: Some(done),
     });
-    let several = Several {
+    let fan_out = FanOut {
         engine: engine.clone(),
         begin,
         state,
     };
-    Arc::new(several).go_on();
+    Arc::new(fan_out).start_more();
 }
 
-impl<T: Send + 'static, R: Send + 'static> Several<T, R> {
-    /// Begins what may begin, unless somebody does already: one that ends within the call that began it is no deeper call.
-    fn go_on(self: &Arc<Self>) {
+impl<T: Send + 'static, R: Send + 'static> FanOut<T, R> {
+    /// Starts as many requests as the limit allows, unless another call is already doing so. That
+    /// check keeps requests that complete inline from recursing.
+    fn start_more(self: &Arc<Self>) {
         let mut state = self.state.lock();
-        if std::mem::replace(&mut state.goes_on, true) {
+        if std::mem::replace(&mut state.is_starting, true) {
             return;
         }
-        while state.under_way < AT_ONCE
+        while state.in_flight < MAX_IN_FLIGHT
             && let Some(next) = state.rest.next()
         {
             let at = state.begun;
             state.begun += 1;
-            state.under_way += 1;
+            state.in_flight += 1;
             drop(state);
             let all = self.clone();
             let ended = Box::new(move |result| {
                 let mut state = all.state.lock();
                 state.results[at] = Some(result);
-                state.under_way -= 1;
+                state.in_flight -= 1;
                 drop(state);
-                all.go_on();
+                all.start_more();
             });
             (self.begin)(&self.engine, next, ended);
             state = self.state.lock();
         }
-        state.goes_on = false;
-        if state.under_way == 0
+        state.is_starting = false;
+        if state.in_flight == 0
             && let Some(done) = state.done.take()
         {
             let results = std::mem::take(&mut state.results);

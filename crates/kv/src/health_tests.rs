@@ -1,0 +1,104 @@
+//! Tests the health alarms over simulated time.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::test_node::ring_of_three;
+
+/// Returns the view of `a` in a cluster of three, with the given peers up.
+fn seeing(up: &[&str]) -> View {
+    let view = View::new("a".into(), Arc::new(ring_of_three()));
+    ["b", "c"].iter().fold(view, |view, node| {
+        view.with_node(&(*node).into(), up.contains(node))
+    })
+}
+
+const RIGHT: Clocks = Clocks {
+    ahead_ms: 3,
+    fits: true,
+};
+
+fn found(findings: Vec<Finding>) -> Vec<(Cause, String)> {
+    let found = findings.into_iter();
+    found
+        .filter_map(|(cause, found)| Some((cause, found?.0)))
+        .collect()
+}
+
+#[test]
+fn no_majority_alarm_is_raised_only_when_it_persists() {
+    let mut watch = HealthMonitor::default();
+    let mut check = |up: &[&str], now_ms| {
+        let (vitals, findings) = watch.check(&seeing(up), RIGHT, now_ms);
+        (vitals.missing_ms, found(findings))
+    };
+    assert_eq!(check(&["b", "c"], 0), ([].into(), vec![]));
+    assert_eq!(check(&["b"], 1_000), ([("c".into(), 0)].into(), vec![]));
+    assert_eq!(check(&[], 5_000).1, vec![]);
+    let (missing, alarms) = check(&[], 7_000);
+    assert_eq!(missing, [("b".into(), 2_000), ("c".into(), 6_000)].into());
+    let what = "no majority: 1 of 3 members reachable, including itself";
+    assert_eq!(alarms, [(Cause::NoMajority, what.to_owned())]);
+    assert_eq!(check(&["b"], 8_000).1, vec![]);
+}
+
+#[test]
+fn link_is_cut_only_when_connections_keep_failing() {
+    let mut watch = HealthMonitor::default();
+    let node = NodeName::from("c");
+    let all = ["b", "c"];
+    let alarms = |watch: &mut HealthMonitor, up: &[&str], now_ms| {
+        found(watch.check(&seeing(up), RIGHT, now_ms).1)
+    };
+    watch.failed(&node, 1_000);
+    assert_eq!(alarms(&mut watch, &all, 6_000), []);
+    for now_ms in (10_000..13_000).step_by(500) {
+        watch.failed(&node, now_ms);
+    }
+    let what = "no connection to c, although gossip reports it up";
+    let cut = [(Cause::CutLinks, what.to_owned())];
+    assert_eq!(alarms(&mut watch, &all, 13_000), cut);
+    // With the link to b cut as well, there is no majority although all members are up.
+    for now_ms in (13_000..16_000).step_by(500) {
+        watch.failed(&node, now_ms);
+        watch.failed(&"b".into(), now_ms);
+    }
+    alarms(&mut watch, &all, 16_000);
+    let both = alarms(&mut watch, &all, 18_500);
+    assert_eq!(
+        both.first().map(|(cause, _)| *cause),
+        Some(Cause::NoMajority)
+    );
+    watch.connected(&node);
+    watch.connected(&"b".into());
+    assert_eq!(alarms(&mut watch, &all, 19_000), []);
+    for now_ms in (20_000..23_000).step_by(500) {
+        watch.failed(&node, now_ms);
+    }
+    assert_eq!(alarms(&mut watch, &["c is down"], 23_000), [], "it is gone");
+    assert_eq!(alarms(&mut watch, &all, 23_500), [], "c is up again");
+}
+
+#[test]
+fn clock_alarm_states_offset_from_the_nodes_perspective() {
+    let off = Clocks {
+        ahead_ms: 3_599_500,
+        fits: false,
+    };
+    let (vitals, findings) = HealthMonitor::default().check(&seeing(&["b", "c"]), off, 0);
+    assert_eq!(vitals.clock_ahead_ms, 3_599_500);
+    let what = "its clock is 3600 s ahead of its peers'";
+    assert_eq!(found(findings), [(Cause::ClockOff, what.to_owned())]);
+}
+
+#[test]
+fn flapping_alarm_is_logged_once_a_minute() {
+    let mut watch = HealthMonitor::default();
+    assert!(
+        !watch.should_log(Cause::ClockOff, false, 0),
+        "the alarm was never raised"
+    );
+    let lines = (1..=180)
+        .filter(|second| watch.should_log(Cause::ClockOff, second % 2 == 1, second * 1_000));
+    assert!((2..=4).contains(&lines.count()));
+}
