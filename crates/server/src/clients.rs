@@ -1,7 +1,7 @@
-//! Accepts or refuses the requests of clients on the peer listener.
+//! Admission control for client requests on the peer listener.
 //!
-//! Those of a member that is not about to stop, and of one connection only so many at once: what a client sends faster
-//! than the cluster answers is refused, not kept.
+//! A node accepts requests only while it is a member and is not shutting down. Each connection has
+//! a limit on in-flight requests. Requests beyond it are rejected rather than queued.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,22 +25,22 @@ use crate::strong_request;
 use crate::users::Users;
 use crate::world::RealWorld;
 
-/// Most requests of one client's connection that are under way.
+/// Maximum number of in-flight requests per client connection.
 pub const MAX_REQUESTS: usize = 1024;
-/// Most bytes of values in them; a single one may be larger.
+/// Maximum total size of their values. A request of any size is accepted if it is the only one.
 pub const MAX_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 
-/// The requests of all clients of a node.
+/// The in-flight requests of all clients of a node.
 pub(crate) struct Clients {
     world: Arc<RealWorld>,
     users: Users,
-    /// About to stop: clients are sent elsewhere.
+    /// Set during shutdown, when clients are redirected to other nodes.
     draining: AtomicBool,
-    /// By connection, those that have requests under way.
+    /// The load of each connection that has requests in flight.
     loads: Mutex<BTreeMap<NodeName, Load>>,
 }
 
-/// What one connection has under way.
+/// The in-flight requests of one connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 struct Load {
     requests: usize,
@@ -48,7 +48,7 @@ struct Load {
 }
 
 impl Load {
-    fn take_on(&mut self, bytes: usize) -> bool {
+    fn try_admit(&mut self, bytes: usize) -> bool {
         let fits = self.requests < MAX_REQUESTS
             && (self.requests == 0 || self.bytes + bytes <= MAX_REQUEST_BYTES);
         if fits {
@@ -69,12 +69,12 @@ impl Clients {
         }
     }
 
-    /// From now on clients are sent elsewhere.
+    /// Redirects all further requests to other nodes.
     pub(crate) fn drain(&self) {
         self.draining.store(true, Ordering::Release);
     }
 
-    /// A client asks.
+    /// Checks a client's request, then dispatches or rejects it.
     pub(crate) fn request(
         self: &Arc<Self>,
         engine: &Arc<Engine>,
@@ -97,18 +97,18 @@ impl Clients {
             }
         };
         if self.draining.load(Ordering::Acquire) {
-            let text = "this node is about to stop; ask another";
+            let text = "this node is shutting down; use another node";
             let draining = refusal(Remedy::Elsewhere, "refused", "draining", text);
             return reply(draining, Bytes::new());
         }
         if cluster.is_some_and(|cluster| cluster != ring.cluster) {
-            let text = "this node is in another cluster than the one that was meant; ask another";
+            let text = "this node belongs to a different cluster; use another node";
             let other = refusal(Remedy::Elsewhere, "refused", "other_cluster", text);
             return reply(other, Bytes::new());
         }
-        let is_led = |name: &str| machine_request::is_led(engine, name);
+        let is_raft_machine = |name: &str| machine_request::is_raft_machine(engine, name);
         if let Some(user) = &from.user
-            && let Err(text) = self.users.authorize(user, &request, &body, is_led)
+            && let Err(text) = self.users.authorize(user, &request, &body, is_raft_machine)
         {
             let denied = refusal(Remedy::Yours, "refused", "no_permission", text);
             return reply(denied, Bytes::new());
@@ -118,9 +118,10 @@ impl Clients {
             return reply(refused(&error), Bytes::new());
         }
         let bytes = body.len();
-        if !self.take_on(&from.name, bytes) {
+        if !self.try_admit(&from.name, bytes) {
             let text = format!(
-                "more than {MAX_REQUESTS} requests or {MAX_REQUEST_BYTES} bytes of this client are under way"
+                "this connection has more than {MAX_REQUESTS} requests or {MAX_REQUEST_BYTES} \
+                 bytes in flight"
             );
             return reply(refusal(Remedy::Again, "busy", "busy", text), Bytes::new());
         }
@@ -136,11 +137,11 @@ impl Clients {
                 command,
             } if service == STRONG_SERVICE => {
                 if let Some(args) = keyspace_request::read(&body) {
-                    let asked = (command, args);
-                    return keyspace_request::begin(engine, &self.world, asked, done);
+                    let call = (command, args);
+                    return keyspace_request::begin(engine, &self.world, call, done);
                 }
-                let asked = (command, key, body);
-                strong_request::begin(engine, self.world.strong(), asked, within_ms, done);
+                let call = (command, key, body);
+                strong_request::begin(engine, self.world.strong(), call, within_ms, done);
             }
             Request::Custom {
                 service,
@@ -153,25 +154,25 @@ impl Clients {
                 service,
                 key,
                 command,
-            } if machine_request::is_led(engine, &service) => {
-                let asked = (
+            } if machine_request::is_raft_machine(engine, &service) => {
+                let call = (
                     service,
                     key,
                     if command.is_empty() { body } else { command },
                 );
-                machine_request::begin(engine, self.world.strong(), asked, within_ms, done);
+                machine_request::begin(engine, self.world.strong(), call, within_ms, done);
             }
-            request if plain_values::is_one(engine, &request) => {
-                let asked = (request, body);
-                plain_values::begin(engine, self.world.strong(), asked, within_ms, done);
+            request if plain_values::is_strong_value_request(engine, &request) => {
+                let call = (request, body);
+                plain_values::begin(engine, self.world.strong(), call, within_ms, done);
             }
             request => begin(engine, request, body, within_ms, done),
         }
     }
 
-    fn take_on(&self, client: &NodeName, bytes: usize) -> bool {
+    fn try_admit(&self, client: &NodeName, bytes: usize) -> bool {
         let mut loads = self.loads.lock();
-        loads.entry(client.clone()).or_default().take_on(bytes)
+        loads.entry(client.clone()).or_default().try_admit(bytes)
     }
 
     fn done(&self, client: &NodeName, bytes: usize) {
@@ -190,16 +191,18 @@ impl Clients {
 mod tests {
     use super::*;
 
-    /// Lost without it: one client that does not wait for answers fills a node's memory.
     #[test]
-    fn a_client_has_only_so_much_under_way() {
+    fn in_flight_requests_per_connection_are_bounded() {
         let mut load = Load::default();
-        assert!((0..MAX_REQUESTS).all(|_| load.take_on(1)));
-        assert!(!load.take_on(1));
+        assert!((0..MAX_REQUESTS).all(|_| load.try_admit(1)));
+        assert!(!load.try_admit(1));
         let mut load = Load::default();
-        assert!(load.take_on(MAX_REQUEST_BYTES + 1), "alone it is taken");
-        assert!(!load.take_on(0));
+        assert!(
+            load.try_admit(MAX_REQUEST_BYTES + 1),
+            "a single oversized request must be accepted"
+        );
+        assert!(!load.try_admit(0));
         let mut load = Load::default();
-        assert!(load.take_on(MAX_REQUEST_BYTES) && load.take_on(0) && !load.take_on(1));
+        assert!(load.try_admit(MAX_REQUEST_BYTES) && load.try_admit(0) && !load.try_admit(1));
     }
 }

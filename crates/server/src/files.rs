@@ -1,7 +1,8 @@
-//! Writes a small file so that a crash leaves the old content or the new one, never a mixture.
+//! Atomic writes of small files: a crash leaves either the old or the new content.
 //!
-//! A magic and a version, the length, a BLAKE3 of the content, the content; to a temporary file, synced, renamed, and the
-//! folder synced.
+//! A file consists of a magic number with a version, the content length, a BLAKE3 hash of the
+//! content, and the content. It is written to a temporary file, synced and renamed, and then the
+//! directory is synced.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -10,32 +11,33 @@ use std::path::{Path, PathBuf};
 use crate::permissions;
 
 const MAGIC: &[u8; 4] = b"rkv\x01";
-const HEAD: usize = 4 + 8 + 32;
+const HEADER_BYTES: usize = 4 + 8 + 32;
 
-/// Why a small file cannot be read or written.
+/// A failure to read or write a small file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// The disk or its rights.
-    #[error("cannot use {}: {error}; check node.data_dir and its rights", path.display())]
+    /// An I/O or permission error.
+    #[error("failed to access {}: {error}; check node.data_dir and its permissions", path.display())]
     Io {
-        /// Which.
+        /// The affected file or directory.
         path: PathBuf,
-        /// Why not.
+        /// The cause.
         error: io::Error,
     },
-    /// It is there and is not what was written.
+    /// The file exists but is corrupt.
     #[error(
-        "{} is damaged; restore it from this node's other files or start the node on an empty node.data_dir and let it join again",
+        "{} is damaged; restore it, or start the node with an empty node.data_dir and join the \
+         cluster again",
         path.display()
     )]
     Damaged {
-        /// Which.
+        /// The corrupt file.
         path: PathBuf,
     },
 }
 
 impl FileError {
-    /// For use with `map_err`.
+    /// Returns a closure for `map_err` that attaches `path` to an I/O error.
     pub fn io(path: &Path) -> impl FnOnce(io::Error) -> FileError + '_ {
         move |error| FileError::Io {
             path: path.to_owned(),
@@ -44,24 +46,26 @@ impl FileError {
     }
 }
 
-/// Writes `content` to `path` in place of what was there. After an error the old or the new content is there.
+/// Atomically replaces the content of `path`. After an error, the file has either the old or the
+/// new content.
 pub fn write(path: &Path, content: &[u8]) -> Result<(), FileError> {
     let temporary = path.with_extension("new");
-    // A file whose sync has failed may say of the next one that it worked: so it is another file each time.
+    // After a failed fsync, the next one on the same file may falsely succeed. Always start with a
+    // new file.
     let _ = fs::remove_file(&temporary);
     let written = write_by(&temporary, path, content);
     if written.is_err() {
-        // Half a file would only take space, of which there may be none.
+        // A partial file would only waste space, and the disk may be full.
         let _ = fs::remove_file(&temporary);
     }
     written
 }
 
 fn write_by(temporary: &Path, path: &Path, content: &[u8]) -> Result<(), FileError> {
-    let folder = path.parent().unwrap_or(Path::new("."));
+    let dir = path.parent().unwrap_or(Path::new("."));
     let file = permissions::file_options().create_new(true).open(temporary);
     let mut file = file.map_err(FileError::io(temporary))?;
-    let mut bytes = Vec::with_capacity(HEAD + content.len());
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + content.len());
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&(content.len() as u64).to_le_bytes());
     bytes.extend_from_slice(blake3::hash(content).as_bytes());
@@ -69,12 +73,13 @@ fn write_by(temporary: &Path, path: &Path, content: &[u8]) -> Result<(), FileErr
     file.write_all(&bytes).map_err(FileError::io(temporary))?;
     file.sync_all().map_err(FileError::io(temporary))?;
     fs::rename(temporary, path).map_err(FileError::io(path))?;
-    File::open(folder)
-        .and_then(|folder| folder.sync_all())
-        .map_err(FileError::io(folder))
+    File::open(dir)
+        .and_then(|dir| dir.sync_all())
+        .map_err(FileError::io(dir))
 }
 
-/// Reads what [`write()`] wrote; `None` when there is no such file.
+/// Reads a file written by [`write()`]. Returns `None` if it does not exist, and fails if it is
+/// corrupt.
 pub fn read(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
     let mut bytes = match fs::read(path) {
         Ok(bytes) => bytes,
@@ -84,12 +89,14 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
     let damaged = || FileError::Damaged {
         path: path.to_owned(),
     };
-    if bytes.len() < HEAD || bytes[..4] != *MAGIC {
+    if bytes.len() < HEADER_BYTES || bytes[..4] != *MAGIC {
         return Err(damaged());
     }
-    let content = bytes.split_off(HEAD);
+    let content = bytes.split_off(HEADER_BYTES);
     let length = u64::from_le_bytes(bytes[4..12].try_into().expect("eight bytes"));
-    if length != content.len() as u64 || bytes[12..HEAD] != *blake3::hash(&content).as_bytes() {
+    if length != content.len() as u64
+        || bytes[12..HEADER_BYTES] != *blake3::hash(&content).as_bytes()
+    {
         return Err(damaged());
     }
     Ok(Some(content))
@@ -99,11 +106,10 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, FileError> {
 mod tests {
     use super::*;
 
-    /// Lost without it: a node that starts from half a file.
     #[test]
-    fn a_damaged_file_is_never_taken_for_whole() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("f");
+    fn truncation_and_bit_flips_are_detected() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("f");
         assert_eq!(read(&path).unwrap(), None);
         write(&path, b"content").unwrap();
         assert_eq!(read(&path).unwrap().unwrap(), b"content");
@@ -111,9 +117,9 @@ mod tests {
         for at in 0..whole.len() {
             fs::write(&path, &whole[..at]).unwrap();
             assert!(matches!(read(&path), Err(FileError::Damaged { .. })));
-            let mut bent = whole.clone();
-            bent[at] ^= 0x10;
-            fs::write(&path, &bent).unwrap();
+            let mut corrupted = whole.clone();
+            corrupted[at] ^= 0x10;
+            fs::write(&path, &corrupted).unwrap();
             assert!(matches!(read(&path), Err(FileError::Damaged { .. })));
         }
     }

@@ -1,50 +1,68 @@
-//! What nodes publish about themselves, and who seems to be alive.
+//! Spreads the state that nodes publish about themselves, and detects failures.
 //!
-//! Each node publishes small facts of its own. Only facts and suspicions come out; both may be late or false, and nothing
-//! depends on their being right. The ring itself never travels here: who hears of a higher epoch pulls it.
+//! Each node publishes a small record. The only outputs are those records and suspicions. Both may
+//! be late or wrong, and correctness never depends on them. The ring itself is not gossiped: a node
+//! that sees a higher epoch pulls it.
 //!
-//! Small clusters gossip by chitchat, large ones by SWIM; `gossip/README.md` says why, and what each costs.
+//! Small clusters use chitchat and large ones use SWIM. `gossip/README.md` explains why, and what
+//! each costs.
 //!
-//! In reading order: `chat` gossip beside the node · `talk` both forms · `forms` which is spoken · `swim` the machine of large
-//! clusters · `by_swim`, `by_chitchat` their carriers · `listener` what has changed · `sealed`, `sockets`, `names` the way to others.
+//! ```text
+//!          +-- chitchat_driver --+
+//! UDP <--> |                     | <--> transport --> listener --> GossipEvent
+//!          +-- swim_driver ------+          ^
+//!                                           |
+//!                                    protocol_choice
+//! ```
+//!
+//! Modules in reading order:
+//!
+//! - `runner`: the gossip thread and its handle.
+//! - `transport`: runs both protocols and merges their views.
+//! - `protocol_choice`: decides which protocols are active.
+//! - `swim`: the SWIM state machine.
+//! - `swim_driver` and `chitchat_driver`: the I/O around each protocol.
+//! - `listener`: turns changes into events.
+//! - `encryption`, `sockets` and `dns`: datagrams and addresses.
 
 use rkv_ring::cluster::Facts;
 use rkv_ring::{Addresses, NodeName};
 use rkv_vnode::Offered;
 use serde::{Deserialize, Serialize};
 
-mod by_chitchat;
-mod by_swim;
-mod chat;
-mod forms;
+mod chitchat_driver;
+mod dns;
+mod encryption;
 mod listener;
-mod names;
-mod sealed;
+mod protocol_choice;
+mod runner;
 mod sockets;
 mod swim;
-mod talk;
+mod swim_driver;
+mod transport;
 
-pub use chat::{Chat, ChatConfig, GossipError, SMALL};
-pub use sealed::{Blocked, Way};
+pub use encryption::{Blocked, Way};
+pub use runner::{Chat, ChatConfig, GossipError, SMALL};
 
-/// What a node tells of itself.
+/// The state that a node publishes about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Published {
-    /// Its life, its boot and the ring that it routes by.
+    /// Its incarnation, boot ID and current ring.
     pub facts: Facts,
-    /// Where it accepts peers.
+    /// Its peer address.
     #[serde(default)]
     pub peer: String,
-    /// Where each of its listeners is reached; versions before this one do not say so.
+    /// The addresses of all its listeners. `None` from older versions.
     #[serde(default)]
     pub addresses: Option<Addresses>,
-    /// Whether it is about to stop: to be treated as down at once.
+    /// Set when it is about to stop. Peers then treat it as down immediately.
     #[serde(default)]
     pub stopping: bool,
-    /// Which services its program has beside rkv's.
+    /// Its user-defined services.
     #[serde(default, skip_serializing_if = "Offered::is_empty")]
     pub services: Offered,
-    /// How many things it has published since its start; 0: its version speaks chitchat only, and does not say.
+    /// A counter of its publications since boot. 0 marks an older version that supports only
+    /// chitchat.
     #[serde(default)]
     pub number: u64,
 }
@@ -58,25 +76,25 @@ impl Published {
         rmp_serde::from_slice(bytes).ok()
     }
 
-    fn knows_swim(&self) -> bool {
+    fn supports_swim(&self) -> bool {
         self.number > 0
     }
 }
 
-/// What comes out of gossip. The facts of a node come before it is said to be up.
+/// An output of gossip. A node's `Facts` always precede its `Up`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GossipEvent {
-    /// A node published this.
+    /// A node has published new state.
     Facts {
-        /// Who.
+        /// The publishing node.
         node: NodeName,
-        /// What.
+        /// Its state.
         published: Published,
     },
-    /// It seems to be alive.
+    /// A node appears to be alive.
     Up(NodeName),
-    /// It seems to be dead.
+    /// A node appears to be down.
     Down(NodeName),
-    /// Another process speaks under this node's own name, and is alive. Said again at each look.
+    /// Another live process uses this node's name. Repeated on every poll.
     Namesake(Published),
 }

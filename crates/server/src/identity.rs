@@ -1,7 +1,8 @@
-//! The identity of a data folder, and the number of its starts.
+//! The node identity stored in a data directory.
 //!
-//! A folder has an incarnation, drawn at random when it is made, the node's name, and a count of its starts. All three are
-//! on disk before another node hears of them. The running process holds a lock on the folder.
+//! The file `identity` holds the node's name, a boot counter and an incarnation that is chosen at
+//! random when the directory is created. All three are on disk before any other node learns of
+//! them. The running process holds a lock on the directory.
 
 use std::fs::{self, File, TryLockError};
 use std::path::{Path, PathBuf};
@@ -12,39 +13,41 @@ use serde::{Deserialize, Serialize};
 use crate::files::{self, FileError};
 use crate::permissions;
 
-/// Why a folder cannot be used.
+/// The reason why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The disk, its rights, or damage.
+    /// An I/O error, a permission error or a corrupt file.
     #[error(transparent)]
     File(#[from] FileError),
-    /// Another process has it.
+    /// Another process holds the lock.
     #[error(
-        "node.data_dir {} is in use by another process; stop that one or give this node another folder",
+        "node.data_dir {} is in use by another process; stop that process or use another directory",
         .0.display()
     )]
     InUse(PathBuf),
-    /// It is another node's.
+    /// The directory belongs to another node.
     #[error(
-        "node.data_dir {} belongs to node '{holds}', and node.name is '{wanted}'; set node.name back or give this node another folder",
+        "node.data_dir {} belongs to node '{holds}', but node.name is '{wanted}'; restore \
+         node.name or use another directory",
         dir.display()
     )]
     OtherNode {
-        /// The folder.
+        /// The data directory.
         dir: PathBuf,
-        /// Whose it is.
+        /// The node name stored in it.
         holds: NodeName,
-        /// Who this is.
+        /// The configured node name.
         wanted: NodeName,
     },
-    /// There is data and no ring that says what it is.
+    /// The directory contains data but no ring.
     #[error(
-        "node.data_dir {} holds data but no readable ring; restore ring.a or ring.b, or move the folder away: founding a new cluster here would lose that data",
+        "node.data_dir {} holds data but no readable ring, and bootstrapping a new cluster would \
+         lose that data; restore ring.a or ring.b, or move the directory away",
         .0.display()
     )]
     DataWithoutRing(PathBuf),
-    /// The system gave no random numbers.
-    #[error("the system gives no random numbers: {0}")]
+    /// The operating system failed to provide random numbers.
+    #[error("failed to get random numbers from the operating system: {0}")]
     Random(getrandom::Error),
 }
 
@@ -53,25 +56,27 @@ struct Record {
     name: NodeName,
     incarnation: Incarnation,
     boot: u64,
-    /// The machine's own boot, by the kernel, during which the data was last known to be whole; empty: it did not say.
+    /// The kernel boot ID under which the data was last known to be complete. Empty if unavailable.
     machine: String,
-    /// Whether every write since then was synced before it was acknowledged. Versions that do not know this leave it out.
+    /// Whether every write since then was synced before it was acknowledged. Older versions omit
+    /// it.
     #[serde(default)]
     synced: bool,
-    /// Whether the last start ended with a clean stop.
+    /// Whether the last run ended with a clean shutdown.
     clean: bool,
-    /// The peer address under which this folder's node was last reached; empty when a version before this field wrote it.
+    /// The node's last advertised peer address. Empty if an older version wrote the record.
     #[serde(default)]
     peer: String,
-    /// The incarnation in whose place the node is to be listed, if another process took that one.
+    /// The incarnation to replace in the ring, if another process has taken it over.
     #[serde(default)]
     former: Option<Incarnation>,
-    /// Unix time in milliseconds at which this folder was last known to be the one that its cluster goes by. 0: not known.
+    /// Unix time in milliseconds at which this directory's membership was last confirmed. 0 if
+    /// unknown.
     #[serde(default)]
     member_ms: u64,
 }
 
-/// One start of one folder. Unlocks it when dropped.
+/// A locked data directory and the current boot. Dropping it releases the lock.
 #[derive(Debug)]
 pub struct Identity {
     dir: PathBuf,
@@ -82,7 +87,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Locks the folder, making it if need be, and counts this start.
+    /// Creates the directory if necessary, locks it and increments the boot counter. Fails if it is
+    /// locked or belongs to another node.
     pub fn open(dir: &Path, name: &NodeName) -> Result<Identity, IdentityError> {
         permissions::create_dir(dir).map_err(FileError::io(dir))?;
         let lock_path = dir.join("lock");
@@ -126,7 +132,7 @@ impl Identity {
                 before.as_ref().map_or(0, |record| record.boot),
                 random()? as u16,
             ),
-            // What a power cut took is judged again until a start has come as far as `data_is_known`.
+            // Keep the evidence of a possible power loss until a boot reaches `data_is_known`.
             machine: unclean.map_or(&machine, |record| &record.machine).clone(),
             synced: unclean.is_none_or(|record| record.synced),
             clean: false,
@@ -146,21 +152,21 @@ impl Identity {
     }
 
     fn save(&self) -> Result<(), FileError> {
-        let content = rmp_serde::to_vec_named(&self.record).expect("a record is plain");
+        let content = rmp_serde::to_vec_named(&self.record).expect("failed to encode the identity");
         files::write(&self.dir.join("identity"), &content)
     }
 
-    /// This folder's life.
+    /// Returns the directory's incarnation.
     pub fn incarnation(&self) -> Incarnation {
         self.record.incarnation
     }
 
-    /// The [number](rkv_ring::boot) of this start.
+    /// Returns the [boot number](rkv_ring::boot) of this run.
     pub fn boot(&self) -> u64 {
         self.record.boot
     }
 
-    /// A number that no other start of any node has.
+    /// Returns an ID that is unique across all boots of all nodes.
     pub fn boot_id(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&self.record.incarnation.0.to_le_bytes());
@@ -169,27 +175,28 @@ impl Identity {
         u64::from_le_bytes(bytes.as_bytes()[..8].try_into().expect("32 bytes hold 8"))
     }
 
-    /// Whether acknowledged writes may be missing: the machine stopped, or may have, without a clean stop of the node, and
-    /// by the settings of that time writes were acknowledged before they were synced.
+    /// Returns whether acknowledged writes may be missing. That is the case if the host has, or may
+    /// have, rebooted without a clean shutdown of the node, and the node was acknowledging writes
+    /// before syncing them.
     pub fn may_lack_writes(&self) -> bool {
         self.may_lack_writes
     }
 
-    /// The data is on the disk as it is now, and so is what may be missing in it. From now on writes are synced before they
-    /// are acknowledged, or not.
+    /// Records that the data, including any record of missing writes, is now durable. `synced` says
+    /// whether writes will be synced before they are acknowledged from now on.
     pub fn data_is_known(&mut self, synced: bool) -> Result<(), FileError> {
         self.record.machine.clone_from(&self.machine);
         self.record.synced = synced;
         self.save()
     }
 
-    /// The peer address at which a node on this folder, or on the one that it was copied from, was reached last. Empty: not
-    /// known.
+    /// Returns the last peer address of the node in this directory, or in the one that it was
+    /// cloned from. Empty if unknown.
     pub fn last_address(&self) -> &str {
         &self.record.peer
     }
 
-    /// This node is reached at `peer` from now on.
+    /// Records `peer` as this node's address.
     pub fn moves_to(&mut self, peer: &str) -> Result<(), FileError> {
         if self.record.peer == peer {
             return Ok(());
@@ -198,37 +205,39 @@ impl Identity {
         self.save()
     }
 
-    /// The folder gets a new incarnation, with which the node is to take the place of `listed`.
+    /// Chooses a new incarnation, with which the node will replace `listed` in the ring.
     pub fn begin_anew(&mut self, listed: Incarnation) -> Result<(), IdentityError> {
         self.record.former = Some(listed);
         self.record.incarnation = Incarnation(random()?);
         Ok(self.save()?)
     }
 
-    /// The incarnation whose place the node is to take, if there is one.
+    /// Returns the incarnation that the node is to replace, if any.
     pub fn former(&self) -> Option<Incarnation> {
         self.record.former
     }
 
-    /// Until when the data may be merged with the cluster's, in Unix time: for `grace_ms` after this folder was last the one that
-    /// the cluster goes by.
+    /// Returns the Unix time in milliseconds until which the data may be merged with the cluster's:
+    /// `grace_ms` after the membership was last confirmed.
     pub fn merges_until_ms(&self, grace_ms: u64) -> u64 {
         self.record.member_ms.saturating_add(grace_ms)
     }
 
-    /// The folder is the one that its cluster goes by, or holds nothing from before `now_ms`.
+    /// Records that the directory's membership is confirmed at `now_ms`, or that it holds no older
+    /// data.
     pub fn is_member_at(&mut self, now_ms: u64) -> Result<(), FileError> {
         self.record.member_ms = now_ms;
         self.save()
     }
 
-    /// The node stopped cleanly: everything is synced.
+    /// Records a clean shutdown, after which all data is synced.
     pub fn mark_clean(&mut self) -> Result<(), FileError> {
         self.record.clean = true;
         self.save()
     }
 
-    /// Refuses a folder whose storage holds something although there is no ring: founding a cluster there would lose it.
+    /// Fails if `storage` is not empty. Call it when there is no ring: bootstrapping a new cluster
+    /// would lose that data.
     pub fn check_foundable(&self, storage: &Path) -> Result<(), IdentityError> {
         let holds_data = fs::read_dir(storage).is_ok_and(|mut entries| entries.next().is_some());
         if holds_data {
@@ -238,14 +247,14 @@ impl Identity {
     }
 }
 
-/// Whose folder `dir` is, if it is a node's and can be read.
+/// Returns the node name stored in `dir`. `None` if there is no readable identity.
 pub fn name_in(dir: &Path) -> Option<NodeName> {
     let content = files::read(&dir.join("identity")).ok().flatten()?;
     let record: Record = rmp_serde::from_slice(&content).ok()?;
     Some(record.name)
 }
 
-/// A random number from the system.
+/// Returns a random number from the operating system.
 pub fn random() -> Result<u128, IdentityError> {
     let mut bytes = [0u8; 16];
     getrandom::fill(&mut bytes).map_err(IdentityError::Random)?;
@@ -256,36 +265,37 @@ pub fn random() -> Result<u128, IdentityError> {
 mod tests {
     use super::*;
 
-    /// Lost without it: two processes in one folder, a boot number used twice, or a node in another's folder.
     #[test]
-    fn a_folder_has_one_owner_and_counts_its_starts() {
-        let folder = tempfile::tempdir().unwrap();
+    fn data_directory_has_one_owner_and_counts_its_boots() {
+        let temp = tempfile::tempdir().unwrap();
         let name = NodeName::from("a");
-        let first = Identity::open(folder.path(), &name).unwrap();
+        let first = Identity::open(temp.path(), &name).unwrap();
         assert_eq!(boot::count(first.boot()), 1);
-        let again = Identity::open(folder.path(), &name);
+        let again = Identity::open(temp.path(), &name);
         assert!(matches!(again, Err(IdentityError::InUse(_))));
-        let (life, id) = (first.incarnation(), first.boot_id());
+        let (first_incarnation, id) = (first.incarnation(), first.boot_id());
         drop(first);
-        let mut second = Identity::open(folder.path(), &name).unwrap();
+        let mut second = Identity::open(temp.path(), &name).unwrap();
         assert_eq!(
             (boot::count(second.boot()), second.incarnation()),
-            (2, life)
+            (2, first_incarnation)
         );
         assert_ne!(second.boot_id(), id);
         assert!(!second.may_lack_writes());
         second.mark_clean().unwrap();
         drop(second);
-        let other = Identity::open(folder.path(), &"b".into());
+        let other = Identity::open(temp.path(), &"b".into());
         assert!(matches!(other, Err(IdentityError::OtherNode { .. })));
     }
 
-    /// Lost without it: a copy that lost acknowledged writes in a power cut votes as if it had them, because today's settings
-    /// sync each write, the kernel does not tell its boots apart, or the first start after the cut ended early.
+    /// A replica that may have lost writes in a power cut must not vote as if it had them. That
+    /// holds even if the current settings sync every write, the kernel has no boot ID, or the first
+    /// boot after the cut exited early.
     #[test]
-    fn a_power_cut_is_judged_by_how_the_data_was_written() {
+    fn write_loss_is_judged_by_the_settings_at_the_time_of_writing() {
         let cases = [
-            // Synced, the boot of that time, clean, and whether writes may be missing.
+            // Synced, kernel boot ID at the time, clean shutdown, and whether writes may be
+            // missing.
             (true, "earlier", false, false),
             (false, "earlier", false, true),
             (false, "earlier", true, false),
@@ -293,8 +303,8 @@ mod tests {
             (false, "today's", false, false),
         ];
         for (synced, machine, clean, lacks) in cases {
-            let folder = tempfile::tempdir().unwrap();
-            let open = || Identity::open(folder.path(), &NodeName::from("a")).unwrap();
+            let temp = tempfile::tempdir().unwrap();
+            let open = || Identity::open(temp.path(), &NodeName::from("a")).unwrap();
             let mut written = open();
             let today = written.machine.clone();
             written.data_is_known(synced).unwrap();
@@ -307,17 +317,20 @@ mod tests {
             let case = format!("{synced} {machine} {clean}");
             assert_eq!(open().may_lack_writes(), lacks, "{case}");
             let mut again = open();
-            assert_eq!(again.may_lack_writes(), lacks, "{case}: nothing was done");
+            assert_eq!(
+                again.may_lack_writes(),
+                lacks,
+                "{case}: the verdict must survive an aborted boot"
+            );
             again.data_is_known(true).unwrap();
             drop(again);
             assert!(!open().may_lack_writes(), "{case}");
-            assert!(!today.is_empty(), "this test needs the boot's number");
+            assert!(!today.is_empty(), "this test needs the kernel boot ID");
         }
     }
 
-    /// Lost without it: after a power cut a folder of an earlier version, which does not say how it was written, counts as whole.
     #[test]
-    fn a_record_that_does_not_say_how_writes_went_is_no_proof() {
+    fn record_of_an_older_version_counts_as_unsynced() {
         #[derive(Serialize)]
         struct Earlier {
             name: NodeName,
@@ -327,7 +340,7 @@ mod tests {
             clean: bool,
         }
         for (clean, lacks) in [(false, true), (true, false)] {
-            let folder = tempfile::tempdir().unwrap();
+            let temp = tempfile::tempdir().unwrap();
             let earlier = Earlier {
                 name: "a".into(),
                 incarnation: Incarnation(7),
@@ -336,8 +349,8 @@ mod tests {
                 clean,
             };
             let content = rmp_serde::to_vec_named(&earlier).unwrap();
-            files::write(&folder.path().join("identity"), &content).unwrap();
-            let identity = Identity::open(folder.path(), &"a".into()).unwrap();
+            files::write(&temp.path().join("identity"), &content).unwrap();
+            let identity = Identity::open(temp.path(), &"a".into()).unwrap();
             assert_eq!(identity.may_lack_writes(), lacks);
             assert_eq!(identity.incarnation(), Incarnation(7));
         }

@@ -15,7 +15,7 @@ use crate::redis_peers::RedisPeers;
 use crate::strong::Strong;
 use crate::world::RealWorld;
 
-/// The store key that a plain command is about.
+/// Returns the store key of a get or put command.
 fn key_of(envelope: &Envelope) -> Option<&Bytes> {
     match &envelope.message {
         Message::Command {
@@ -26,7 +26,7 @@ fn key_of(envelope: &Envelope) -> Option<&Bytes> {
     }
 }
 
-/// What arrives by sockets, on its way to the engine.
+/// The transport's handler, which passes incoming messages to the node core.
 pub(crate) struct Inbox {
     pub(crate) engine: Weak<Engine>,
     pub(crate) strong: Weak<Strong>,
@@ -36,8 +36,9 @@ pub(crate) struct Inbox {
 }
 
 impl Inbox {
-    /// A client asks, and that is all: it has no clock to learn from, and no address, whatever it calls itself.
-    fn client_asks(&self, engine: &Arc<Engine>, from: &PeerInfo, envelope: Envelope) {
+    /// Handles a client's message. Only requests are accepted: a client's clock and address are
+    /// ignored, whatever name it uses.
+    fn handle_client(&self, engine: &Arc<Engine>, from: &PeerInfo, envelope: Envelope) {
         if let Message::Request {
             id,
             within_ms,
@@ -46,8 +47,8 @@ impl Inbox {
             body,
         } = envelope.message
         {
-            let asked = (cluster, request, body);
-            self.clients.request(engine, from, id, within_ms, asked);
+            let call = (cluster, request, body);
+            self.clients.request(engine, from, id, within_ms, call);
         }
     }
 
@@ -63,12 +64,12 @@ impl Inbox {
         }
     }
 
-    /// What a peer says together: who it is and what its clock shows is looked at once.
-    fn peer_says(&self, engine: &Engine, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
+    /// Handles a batch of messages from a peer. Its identity and clock are checked once per batch.
+    fn handle_peer(&self, engine: &Engine, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
         let start = (from.incarnation, from.boot);
         let is_itself = engine.is_itself(&from.name, start.0, start.1);
         if is_itself {
-            self.world.heard_address(&from.name, &from.address);
+            self.world.record_address(&from.name, &from.address);
             let clocks = envelopes.iter().map(|envelope| envelope.clock);
             engine.hears_clock(&from.name, clocks.max().unwrap_or(0));
         }
@@ -102,19 +103,20 @@ impl Handler for Inbox {
             Role::Client => {
                 rkv_yielding::came(envelopes.len());
                 for envelope in envelopes.drain(..) {
-                    self.client_asks(&engine, from, envelope);
+                    self.handle_client(&engine, from, envelope);
                 }
             }
             Role::Peer => {
                 rkv_yielding::came(envelopes.iter().filter_map(key_of).count());
                 engine.expect_keys(envelopes.iter().filter_map(key_of));
-                self.peer_says(&engine, from, envelopes);
+                self.handle_peer(&engine, from, envelopes);
             }
         }
     }
 
     fn unreachable(&self, name: &NodeName, undelivered: Vec<Envelope>) {
-        // Only clients are sent replies. That one is gone says nothing about a node, even one of the same name.
+        // Replies go only to clients. Losing a client says nothing about any node, even one with
+        // the same name.
         let is_reply = |envelope: &Envelope| matches!(envelope.message, Message::Reply { .. });
         if undelivered.iter().any(is_reply) {
             return;
@@ -128,10 +130,10 @@ impl Handler for Inbox {
     fn refused(&self, name: &NodeName) {
         let engine = self.engine.upgrade();
         let is_member = |engine: &Arc<Engine>| engine.view().ring().members.contains_key(name);
-        if !engine.as_ref().is_some_and(is_member) && !self.world.presence.is_heard(name) {
+        if !engine.as_ref().is_some_and(is_member) && !self.world.liveness.is_heard(name) {
             return;
         }
-        self.world.presence.refused(name, |up| {
+        self.world.liveness.refused(name, |up| {
             tracing::info!(node = %name, "is gone: nobody listens at its address");
             if let Some(engine) = engine {
                 engine.suspect(name, up);
@@ -149,8 +151,8 @@ impl Handler for Inbox {
         if let Some(engine) = &engine {
             engine.connected(&peer.name);
         }
-        self.world.presence.appeared(&peer.name, |up| {
-            tracing::info!(node = %peer.name, "is there again");
+        self.world.liveness.appeared(&peer.name, |up| {
+            tracing::info!(node = %peer.name, "is reachable again");
             if let Some(engine) = engine {
                 engine.suspect(&peer.name, up);
             }
@@ -159,8 +161,8 @@ impl Handler for Inbox {
 
     fn holds_back(&self, peer: &PeerInfo) -> bool {
         let start = (peer.incarnation, peer.boot);
-        let presence = &self.world.presence;
-        presence.holds_back(&peer.name, start, &peer.address)
+        let liveness = &self.world.liveness;
+        liveness.holds_back(&peer.name, start, &peer.address)
     }
 
     fn twin_called(&self, peer: &PeerInfo, from: SocketAddr) {
@@ -168,16 +170,17 @@ impl Handler for Inbox {
             let view = engine.view();
             let own = view.ring().members.get(view.me());
             let at = match own.is_some_and(|own| own.addresses.peer == peer.address) {
-                // Its configuration was copied too.
+                // The clone has a copy of the configuration too, so it advertises this node's
+                // address.
                 true => format!("a port of {}", from.ip()),
                 false => peer.address.clone(),
             };
-            self.world.twins.is_heard(&self.world, &engine, &at);
+            self.world.clones.is_heard(&self.world, &engine, &at);
         }
     }
 
     fn is_missed(&self, name: &NodeName) -> bool {
-        self.world.presence.is_heard(name)
+        self.world.liveness.is_heard(name)
     }
 
     fn overloaded(&self, name: &NodeName, undelivered: Vec<Envelope>) {

@@ -1,4 +1,4 @@
-//! Creates strong keyspaces for Rust clients, and tells them how keys are spread.
+//! Creates strong keyspaces and lists their shards for Rust clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,22 +17,22 @@ use rkv_ring::{KeyspaceChange, Keyspaces, NodeName, Refusal, Slot};
 use crate::request::{Done, refusal};
 use crate::world::RealWorld;
 
-/// What the first argument is of commands that are about a keyspace, and not about its keys.
+/// The name of the commands that operate on a keyspace rather than on its keys.
 const NAME: &[u8] = b"rkv.keyspace";
-/// Where that stands in a command as it travels.
-const AT: usize = 3;
-/// How long members may take to follow that are up.
-const FOLLOW_WITHIN: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
-const REPORT_WITHIN_MS: u64 = 1_000;
+/// The offset of the name in an encoded command.
+const NAME_OFFSET: usize = 3;
+/// Timeout for the live members to adopt the ring with a new keyspace.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const REPORT_TIMEOUT_MS: u64 = 1_000;
 
-/// Its arguments, if a command is about a keyspace.
+/// Returns the arguments of a keyspace command. `None` for any other command.
 pub(crate) fn read(command: &Bytes) -> Option<Vec<Bytes>> {
-    let is_one = command.get(AT..AT + NAME.len()) == Some(NAME);
+    let is_one = command.get(NAME_OFFSET..NAME_OFFSET + NAME.len()) == Some(NAME);
     is_one.then(|| rmp_serde::from_slice(command).unwrap_or_default())
 }
 
-/// Begins it; `done` is called once.
+/// Starts a keyspace command. `done` is called exactly once.
 pub(crate) fn begin(
     engine: &Arc<Engine>,
     world: &Arc<RealWorld>,
@@ -44,7 +44,7 @@ pub(crate) fn begin(
         Some(b"create") => create(engine, world, name, &args[2..], done),
         Some(b"shards") => shards(engine, world, name, done),
         _ => {
-            let text = "this node's program knows no such request about keyspaces";
+            let text = "this node does not support this keyspace command";
             done(
                 refusal(Remedy::Yours, "usage", "bad_command", text),
                 Bytes::new(),
@@ -78,7 +78,8 @@ fn refused(refused: &Refusal, done: Done) {
     );
 }
 
-/// Answers whether it is new. One that differs is refused.
+/// Creates a keyspace. Replies with 1 if it is new and 0 if an identical one exists. Fails if it
+/// exists with other settings.
 fn create(
     engine: &Arc<Engine>,
     world: &Arc<RealWorld>,
@@ -112,14 +113,14 @@ fn create(
         let engine = engine.clone();
         move |result| match result {
             Ok(_) => world.spawn(async move {
-                // The next request may go to any member.
+                // Wait for the other members, because the next request may go to any of them.
                 let follow = async {
                     while !engine.view().all_reachable_agree() {
-                        tokio::time::sleep(LOOK_AGAIN).await;
+                        tokio::time::sleep(POLL_INTERVAL).await;
                     }
                 };
-                // Who is late follows by itself.
-                let _ = tokio::time::timeout(FOLLOW_WITHIN, follow).await;
+                // A slow member will adopt the ring later.
+                let _ = tokio::time::timeout(ADOPTION_TIMEOUT, follow).await;
                 answer(&engine, &Answer::Integer(1), done);
             }),
             Err(refusal) => refused(&refusal, done),
@@ -128,15 +129,15 @@ fn create(
     engine.admin(AdminRequest::Keyspace(change), Box::new(then));
 }
 
-/// Answers with first and last slot, keys and leader of each shard.
+/// Replies with the first slot, last slot, key count and leader of each shard.
 fn shards(engine: &Arc<Engine>, world: &Arc<RealWorld>, name: String, done: Done) {
     let asked = engine.clone();
-    // The first request makes them.
-    let will_be = name == STRONG_NAME || world.strong().is_some_and(|it| it.has_machine(&name));
+    // These keyspaces are created by their first request.
+    let is_implicit = name == STRONG_NAME || world.strong().is_some_and(|it| it.has_machine(&name));
     let then = move |reports: BTreeMap<NodeName, Report>| {
         let ring = asked.view().ring().clone();
         let listed = ring.keyspaces.named(&name);
-        if listed.is_none() && !will_be {
+        if listed.is_none() && !is_implicit {
             let keyspace = u32::MAX;
             return refused(&Refusal::NoSuchKeyspace { keyspace, name }, done);
         }
@@ -166,5 +167,5 @@ fn shards(engine: &Arc<Engine>, world: &Arc<RealWorld>, name: String, done: Done
         });
         answer(&asked, &Answer::Array(shown.collect()), done);
     };
-    engine.reports(REPORT_WITHIN_MS, Box::new(then));
+    engine.reports(REPORT_TIMEOUT_MS, Box::new(then));
 }

@@ -1,49 +1,81 @@
-//! One node without its Redis and HTTP listeners.
+//! One rkv node, without its Redis and HTTP listeners.
 //!
-//! It puts data folder, ring, store, vnodes, keeper, gossip and the peers' listener together, and takes them apart in
-//! reverse order. The program adds the other listeners, signals and configuration; a test cluster adds nothing.
+//! This crate assembles the data directory, ring, store, vnodes, ring driver, gossip and peer
+//! listener, and shuts them down in reverse order. The `rkv` binary adds the other listeners,
+//! signal handling and configuration. A test cluster needs nothing more.
 //!
-//! **Invariant:** whatever a part needs is open before it, and closed after it; a node that is stopped finishes what it has
-//! begun. A ring or a promise is synced to disk before anything that depends on it is sent; only facts and suspicions come out of
-//! gossip.
+//! **Invariant:** a component's dependencies are opened before it and closed after it, and a
+//! stopping node completes the work that it has started. A ring or a Paxos promise is synced to
+//! disk before any message that depends on it is sent. Gossip yields only node state and
+//! suspicions.
 //!
-//! In reading order: [`settings`] a node's settings · `services` what runs on its ring · [`node`] how its parts start and stop · `opening` the folder and the
-//! machines on it · [`identity`] whose folder it is · [`ring_file`] the ring on disk · [`files`] how small files are written · [`permissions`] file modes · [`gossip`]
-//! what nodes publish · `twins` whether another process has that folder's identity · `comeback` what follows from that ·
-//! `hearing` events from gossip · `routine` periodic work · `membership` whether the cluster goes by this node · `seeds`
-//! which node it asks to join · `join_gate` rejects strong requests until it has joined · `address_book` which node is at
-//! which address · `reached` whether addresses lead to members · `ring_disk` makes the ring's files fail on
-//! purpose · `world` sockets and clocks · [`process`] resource usage and limits · `strong` the strong keyspaces, `asides` what is kept of theirs · `redis_peers` what Redis listeners tell each other · `inbox` messages that arrive ·
-//! [`clients`] which requests of clients are accepted · [`users`] ACL rules for them · `request` carries them out, `strong_request` those to strong keyspaces, [`plain_values`] gets and puts there, `keyspace_request` those about them, `siblings_request` those about values side by side.
+//! Modules in reading order, starting with startup and shutdown:
 //!
-//! For user-defined state machines: `service_numbers` assigns their numbers · `service_registry`
-//! persists them · `service_call` validates calls · `stopped_replicas` raises their alarms.
+//! - [`settings`]: a node's settings.
+//! - `services`: the services that run on the ring.
+//! - [`node`]: starts and stops the components.
+//! - `startup`: opens the data directory and builds the state machines.
+//! - [`identity`]: the identity stored in the data directory.
+//! - [`ring_file`]: the ring on disk. `ring_disk` injects faults into it.
+//! - [`files`] and [`permissions`]: atomic file writes and file modes.
+//! - `world`: the sockets and clocks behind the state machines.
+//! - `ticker`: periodic work and the ring driver's thread.
+//! - [`process`]: resource usage and limits.
+//!
+//! Membership and failure detection:
+//!
+//! - [`gossip`]: spreads node state. `gossip_events` passes its output to the node core.
+//! - `liveness`: combines gossip with connection failures.
+//! - `clone_detection`: detects another process with this node's identity.
+//! - `rejoin`: reclaims the identity after a clone has taken it over.
+//! - `membership`: confirms that the cluster still recognises this node.
+//! - `seeds`: chooses the seed to join.
+//! - `join_gate`: rejects strong requests until the node has joined.
+//! - `address_book`: maps node names to addresses.
+//! - `reachability`: diagnoses wrong addresses and blocked UDP.
+//!
+//! Messages and requests:
+//!
+//! - `inbox`: dispatches incoming messages.
+//! - `strong`: connects the strong keyspaces. `diverged_export` saves their diverged writes.
+//! - `redis_peers`: messages between the Redis listeners.
+//! - [`clients`] and [`users`]: admission control and ACLs for Rust clients.
+//! - `request`: executes their requests on eventual keyspaces and services.
+//! - `strong_request` and [`plain_values`]: commands, gets and puts on strong keyspaces.
+//! - `keyspace_request`: creates and describes strong keyspaces.
+//! - `siblings_request`: requests on keyspaces with siblings.
+//!
+//! User-defined state machines:
+//!
+//! - `machine_request`: executes calls of Raft-backed machines.
+//! - `service_numbers` and `service_registry`: assign and persist service numbers.
+//! - `service_call`: validates calls.
+//! - `stopped_replicas`: raises alarms for stopped replicas.
 
 mod address_book;
-mod asides;
 pub mod clients;
-mod comeback;
+mod clone_detection;
+mod diverged_export;
 pub mod files;
 pub mod gossip;
-mod hearing;
+mod gossip_events;
 pub mod identity;
 mod inbox;
 mod join_gate;
 mod keyspace_request;
+mod liveness;
 mod machine_request;
 mod membership;
 pub mod node;
-mod opening;
 pub mod permissions;
 pub mod plain_values;
-mod presence;
 pub mod process;
-mod reached;
+mod reachability;
 mod redis_peers;
+mod rejoin;
 mod request;
 mod ring_disk;
 pub mod ring_file;
-mod routine;
 mod seeds;
 mod service_call;
 mod service_numbers;
@@ -51,17 +83,18 @@ mod service_registry;
 mod services;
 pub mod settings;
 mod siblings_request;
+mod startup;
 mod stopped_replicas;
 mod strong;
 mod strong_request;
-mod twins;
+mod ticker;
 pub mod users;
 mod world;
 
+pub use clone_detection::Twin;
 pub use node::{Ending, Node};
 pub use redis_peers::RedisPeers;
 pub use rkv_raft::GroupId;
 pub use services::{Services, Unnumbered, custom_names, led};
 pub use settings::{Settings, Switches};
 pub use strong::{Strong, seen_by_groups};
-pub use twins::Twin;

@@ -1,4 +1,5 @@
-//! Carries out a Rust client's calls of a machine that has a leader. Machines without one are services on the ring.
+//! Executes a Rust client's calls of Raft-backed state machines. Merging machines are services on
+//! the ring instead.
 
 use std::sync::Arc;
 
@@ -13,25 +14,26 @@ use rkv_ring::{NodeName, Slot};
 use crate::request::{Done, refusal, refused};
 use crate::services::led;
 use crate::strong::Strong;
-use crate::strong_request::{failed, refuses_stale_reads};
+use crate::strong_request::{failed, stale_read_error};
 
-/// Whether a machine of this name has a leader.
-pub(crate) fn is_led(engine: &Engine, name: &str) -> bool {
+/// Returns whether `name` is a Raft-backed state machine.
+pub(crate) fn is_raft_machine(engine: &Engine, name: &str) -> bool {
     is_listed(engine, name) || engine.host().service_named(&led(name)).is_some()
 }
 
-/// Whether it was ever asked for anything.
+/// Returns whether the ring lists the machine, which it does from the first call on.
 fn is_listed(engine: &Engine, name: &str) -> bool {
     let view = engine.view();
     let listed = view.ring().keyspaces.named(name);
     listed.is_some_and(|(_, listed)| listed.rule == Rule::Machine)
 }
 
-/// Begins a call; `done` is called once. `asked` is the machine's name, the key, and what is asked.
+/// Starts a call, given the machine's name, the key and the encoded call. `done` is called exactly
+/// once.
 pub(crate) fn begin(
     engine: &Arc<Engine>,
     strong: Option<Arc<Strong>>,
-    (name, key, asked): (String, Bytes, Bytes),
+    (name, key, call): (String, Bytes, Bytes),
     within_ms: u32,
     done: Done,
 ) {
@@ -40,37 +42,37 @@ pub(crate) fn begin(
     if length > most {
         return done(refused(&KvError::Key { length, most }), Bytes::new());
     }
-    let (length, most) = (asked.len(), bounds.value_bytes);
+    let (length, most) = (call.len(), bounds.value_bytes);
     if length > most {
         return done(refused(&KvError::Value { length, most }), Bytes::new());
     }
-    let Some(asked) = opaque(&asked) else {
-        let text = "this is nothing that a machine is asked";
+    let Some(call) = opaque(&call) else {
+        let text = "failed to decode the state machine call";
         let reply = refusal(Remedy::Yours, "usage", "bad_command", text);
         return done(reply, Bytes::new());
     };
     let Some(strong) = strong else {
-        let text = "this node is about to stop; ask another";
+        let text = "this node is shutting down; use another node";
         let reply = refusal(Remedy::Elsewhere, "refused", "draining", text);
         return done(reply, Bytes::new());
     };
     if !is_listed(engine, &name) && !strong.has_machine(&name) {
-        // Only a node that runs it can begin it.
-        let text = format!("this node's program has no machine {name}: another member's has");
+        // Only a node that runs the machine can create its keyspace.
+        let text = format!("this node does not run the machine {name}; another member does");
         let reply = refusal(Remedy::Again, "refused", "no_such_machine", text);
         return done(reply, Bytes::new());
     }
-    let is_stale = matches!(asked, machine::Ask::Stale(_));
-    if let Some(refusal) = refuses_stale_reads(engine, &name).filter(|_| is_stale) {
+    let is_stale = matches!(call, machine::Ask::Stale(_));
+    if let Some(refusal) = stale_read_error(engine, &name).filter(|_| is_stale) {
         return done(refusal, Bytes::new());
     }
     let slot = Slot::of(&key);
     let partition = engine.view().ring().partition_of(slot);
     let node = strong.leader(engine, &name, slot);
     let until_ms = engine.now_ms() + u64::from(within_ms);
-    let is_write = matches!(asked, machine::Ask::Write(_));
-    let is_name = matches!(asked, machine::Ask::Leader(()) | machine::Ask::HandOver(_));
-    let request = meant(asked).of(&name, key);
+    let is_write = matches!(call, machine::Ask::Write(_));
+    let is_name = matches!(call, machine::Ask::Leader(()) | machine::Ask::HandOver(_));
+    let request = to_group_call(call).of(&name, key);
     strong.ask(&name, request, until_ms, move |result| {
         let answer = result.map(|answer| answered(&answer));
         match answer {
@@ -103,8 +105,8 @@ pub(crate) fn begin(
     });
 }
 
-fn meant(asked: machine::Opaque) -> Ask {
-    match asked {
+fn to_group_call(call: machine::Opaque) -> Ask {
+    match call {
         machine::Ask::Write(command) => Ask::Write(command),
         machine::Ask::Read(query) => Ask::Read(query),
         machine::Ask::Stale(query) => Ask::Stale(query),
@@ -113,8 +115,10 @@ fn meant(asked: machine::Opaque) -> Ask {
     }
 }
 
-/// A node's name as the client's type.
+/// Encodes a node name as the client expects it.
 fn packed_name(name: &Bytes) -> Bytes {
     let name = NodeName::from(&*String::from_utf8_lossy(name));
-    rmp_serde::to_vec_named(&name).expect("a text").into()
+    rmp_serde::to_vec_named(&name)
+        .expect("failed to encode a node name")
+        .into()
 }

@@ -1,4 +1,4 @@
-//! Finds out whether this node is still the one that its cluster goes by.
+//! Confirms periodically that the cluster still recognises this process as the node.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -10,49 +10,51 @@ use rkv_ring::NodeName;
 
 use crate::identity::Identity;
 
-/// How often a member is asked for a later ring. Whoever knows a later start of this node answers with that.
-const MEMBERSHIP: Duration = Duration::from_secs(1);
-/// After so many times in a row without such an answer this node is the one that its cluster goes by.
-const SURE_AFTER: u32 = 5;
-/// After how many more that is noted again.
-const NOTED_EVERY: u32 = 600;
+/// Interval between requests for a newer ring. A member that knows a later boot of this node says
+/// so in its reply.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of consecutive checks without such a reply after which the membership counts as
+/// confirmed.
+const CONFIRM_AFTER_CHECKS: u32 = 5;
+/// Number of checks between updates of the confirmation time on disk.
+const RECORD_EVERY_CHECKS: u32 = 600;
 
-/// Finds out whether this node is still the one that its cluster goes by, and notes in the folder when it was last. `comes_back`: it waits
-/// to have its place back.
-pub(crate) async fn note_membership(
+/// Runs the check and records the time of the last confirmation in the data directory.
+/// `is_rejoining` is set if the node is waiting to reclaim its identity from a clone.
+pub(crate) async fn confirm_membership(
     identity: Arc<Mutex<Identity>>,
     engine: Weak<Engine>,
-    mut comes_back: bool,
+    mut is_rejoining: bool,
 ) {
-    let mut looks = 0;
+    let mut checks = 0;
     loop {
-        tokio::time::sleep(MEMBERSHIP).await;
+        tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(engine) = engine.upgrade() else {
             return;
         };
         let view = engine.view();
-        let life = identity.lock().incarnation();
+        let own_incarnation = identity.lock().incarnation();
         let listed = view.ring().members.get(view.me());
-        let is_listed = listed.is_some_and(|member| member.incarnation == life);
+        let is_listed = listed.is_some_and(|member| member.incarnation == own_incarnation);
         let up: Vec<&NodeName> = view.peers_up().collect();
-        let is_heard = up.len() + 1 > view.peers().count().div_ceil(2);
-        if !is_listed || !is_heard {
-            looks = 0;
+        let has_majority = up.len() + 1 > view.peers().count().div_ceil(2);
+        if !is_listed || !has_majority {
+            checks = 0;
             continue;
         }
-        if std::mem::take(&mut comes_back) {
-            tracing::info!("this node has its place back");
+        if std::mem::take(&mut is_rejoining) {
+            tracing::info!("this node has reclaimed its identity");
             engine.host().recovered(Cause::Cloned);
         }
         if !up.is_empty() {
-            engine.looks_for_ring(up[looks as usize % up.len()]);
+            engine.looks_for_ring(up[checks as usize % up.len()]);
         }
-        looks += 1;
-        if looks % NOTED_EVERY == SURE_AFTER {
+        checks += 1;
+        if checks % RECORD_EVERY_CHECKS == CONFIRM_AFTER_CHECKS {
             let (identity, now_ms) = (identity.clone(), engine.wall_ms());
             let noted = move || identity.lock().is_member_at(now_ms);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(noted).await {
-                tracing::warn!(%error, "cannot note that this node is a member");
+                tracing::warn!(%error, "failed to record the membership confirmation");
             }
         }
     }

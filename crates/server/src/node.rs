@@ -1,7 +1,7 @@
-//! Starts and stops the parts of a node in order.
+//! Starts and stops the components of a node in order.
 //!
-//! Up: folder, ring, store, vnodes, keeper, gossip, and last the peers' listener. Down: the reverse, each part finishing
-//! what it has begun.
+//! Startup order: data directory, ring, store, vnodes, ring driver, gossip and finally the peer
+//! listener. Shutdown runs in reverse, and each component completes the work that it has started.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,134 +13,141 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 
 use crate::clients::Clients;
+use crate::clone_detection::Twin;
 use crate::inbox::Inbox;
-use crate::membership::note_membership;
-use crate::opening::{Parts, open};
-use crate::reached::look_for_members;
+use crate::membership::confirm_membership;
+use crate::reachability::probe_members;
 use crate::redis_peers::RedisPeers;
-use crate::routine::{TICK, go_on, tick};
 use crate::seeds::join_seeds;
 use crate::settings::{Settings, Switches};
+use crate::startup::{Components, open};
 use crate::strong::Strong;
-use crate::twins::Twin;
+use crate::ticker::{TICK, resume_transfers, tick};
 
-/// How long clients are still told to ask elsewhere before connections close.
-const LAST_CALL: Duration = Duration::from_millis(300);
-/// How often it is looked whether every part is still there.
-const VITAL_SIGNS: Duration = Duration::from_millis(500);
-/// How long the start waits for the result of probing the seeds.
+/// How long clients are redirected to other nodes before their connections close.
+const REDIRECT_PERIOD: Duration = Duration::from_millis(300);
+/// Interval between checks that all components are still running.
+const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long startup waits for the result of probing the seeds.
 const FIRST_SEED_CHOICE: Duration = Duration::from_secs(1);
-/// How long the last messages may take to leave.
-const LAST_WORDS: Duration = Duration::from_secs(1);
+/// Timeout for sending queued messages at shutdown.
+const SEND_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a node that holds its data in memory waits until its groups can do without it.
-const GROUPS_LET_GO: Duration = Duration::from_secs(10);
+/// How long an in-memory node waits for its Raft groups to remove it.
+const LEAVE_GROUPS_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What [`Node::broken`] says when the disk has kept the store from opening again for a minute.
+/// The result of [`Node::broken`] when the store has failed to reopen for a minute.
 pub const DISK: &str = "the disk";
 
-/// Why a node ends by itself.
+/// The reason why a node stops on its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ending {
-    /// The cluster let it go.
+    /// It was removed from the cluster.
     LetGo,
-    /// Another process was started from its folder or a copy of it, and took its place in the cluster.
+    /// A process started from its data directory, or from a clone of it, has taken over its
+    /// identity.
     Superseded {
-        /// Whether its folder may be started again: the node then takes its place back with a new incarnation, and keeps its
-        /// data. Else the folder is older than its cluster.
+        /// Whether the node may be restarted. It then rejoins with a new incarnation and keeps its
+        /// data. If not, the data directory is older than the cluster's membership.
         may_return: bool,
     },
-    /// It runs on a copy of the folder of a node that is there.
+    /// It runs on a clone of the data directory of a running node.
     IsCopy(Twin),
 }
 
-/// One node that runs. To be closed: dropping it leaves its threads running.
+/// A running node. It must be closed explicitly: dropping it leaves its threads running.
 pub struct Node {
-    parts: Parts,
+    components: Components,
     clients: Arc<Clients>,
     redis: Arc<RedisPeers>,
     ticker: JoinHandle<()>,
-    usher: JoinHandle<()>,
-    joiner: JoinHandle<()>,
-    scout: JoinHandle<()>,
-    notary: JoinHandle<()>,
+    transfer_task: JoinHandle<()>,
+    join_task: JoinHandle<()>,
+    probe_task: JoinHandle<()>,
+    membership_task: JoinHandle<()>,
     ending: watch::Receiver<Option<Ending>>,
 }
 
 impl Node {
-    /// Opens the folder, or makes it, and serves peers on `listener` (and gossip on the same number). Tasks run on the
-    /// runtime that this is called in. Fails with a [`Twin`] where the folder is a copy of a running node's.
+    /// Opens or creates the data directory, and serves peers on `listener` and gossip on the same
+    /// port number. Tasks run on the calling runtime.
+    ///
+    /// Fails with a [`Twin`] if the directory is a clone of a running node's.
     pub async fn start(
         settings: &Settings,
         listener: TcpListener,
         switches: Switches,
     ) -> anyhow::Result<Node> {
         let (end, ending) = watch::channel(None);
-        let parts = open(settings, &listener, switches, end).await?;
-        let clients = Arc::new(Clients::new(parts.world.clone(), settings.users.clone()));
-        let engine = Arc::downgrade(&parts.engine);
-        let redis = Arc::new(RedisPeers::new(parts.world.clone(), engine));
+        let components = open(settings, &listener, switches, end).await?;
+        let clients = Arc::new(Clients::new(
+            components.world.clone(),
+            settings.users.clone(),
+        ));
+        let engine = Arc::downgrade(&components.engine);
+        let redis = Arc::new(RedisPeers::new(components.world.clone(), engine));
         let inbox = Inbox {
             redis: redis.clone(),
-            engine: Arc::downgrade(&parts.engine),
-            strong: Arc::downgrade(&parts.strong),
-            world: parts.world.clone(),
+            engine: Arc::downgrade(&components.engine),
+            strong: Arc::downgrade(&components.strong),
+            world: components.world.clone(),
             clients: clients.clone(),
         };
-        parts.transport.start(Some(listener), Arc::new(inbox));
+        components.transport.start(Some(listener), Arc::new(inbox));
         let ticker = tokio::spawn(tick(
-            Arc::downgrade(&parts.engine),
-            Arc::downgrade(&parts.strong),
-            parts.pulse.clone(),
+            Arc::downgrade(&components.engine),
+            Arc::downgrade(&components.strong),
+            components.watchdog.clone(),
         ));
-        let usher = tokio::spawn(go_on(Arc::downgrade(&parts.engine)));
+        let transfer_task = tokio::spawn(resume_transfers(Arc::downgrade(&components.engine)));
         let seeds = settings.seeds.clone();
         let (has_chosen, chosen) = oneshot::channel();
-        let joiner = tokio::spawn(join_seeds(
+        let join_task = tokio::spawn(join_seeds(
             seeds,
-            Arc::downgrade(&parts.engine),
-            Arc::downgrade(&parts.world),
+            Arc::downgrade(&components.engine),
+            Arc::downgrade(&components.world),
             has_chosen,
         ));
-        let scout = tokio::spawn(look_for_members(
-            Arc::downgrade(&parts.engine),
-            Arc::downgrade(&parts.world),
+        let probe_task = tokio::spawn(probe_members(
+            Arc::downgrade(&components.engine),
+            Arc::downgrade(&components.world),
         ));
-        let engine = Arc::downgrade(&parts.engine);
-        let membership = note_membership(parts.identity.clone(), engine, parts.comes_back);
-        let notary = tokio::spawn(membership);
+        let engine = Arc::downgrade(&components.engine);
+        let membership =
+            confirm_membership(components.identity.clone(), engine, components.is_rejoining);
+        let membership_task = tokio::spawn(membership);
         // The bootstrap node of a new cluster should serve its very first request. After the
         // timeout the node starts anyway, and rejects requests until the seeds are probed.
         let _ = tokio::time::timeout(FIRST_SEED_CHOICE, chosen).await;
         Ok(Node {
-            parts,
+            components,
             clients,
             redis,
             ticker,
-            usher,
-            joiner,
-            scout,
-            notary,
+            transfer_task,
+            join_task,
+            probe_task,
+            membership_task,
             ending,
         })
     }
 
-    /// What coordinates requests and knows the ring.
+    /// Returns the node core, which coordinates requests and holds the ring.
     pub fn engine(&self) -> &Arc<Engine> {
-        &self.parts.engine
+        &self.components.engine
     }
 
-    /// The Redis listeners of other nodes.
+    /// Returns the channel to the Redis listeners of other nodes.
     pub fn redis_peers(&self) -> &Arc<RedisPeers> {
         &self.redis
     }
 
-    /// What serves strong keyspaces.
+    /// Returns the strong keyspaces.
     pub fn strong(&self) -> &Arc<Strong> {
-        &self.parts.strong
+        &self.components.strong
     }
 
-    /// Until this node is to end by itself, and why; never, if it is not.
+    /// Resolves with the reason when this node must stop on its own. Stays pending otherwise.
     pub async fn let_go(&self) -> Ending {
         let mut ending = self.ending.clone();
         let why = ending.wait_for(Option::is_some).await;
@@ -153,39 +160,45 @@ impl Node {
     /// Compares this node's service numbers with those of its cluster. Returns whether the node has
     /// adopted other numbers, which take effect when it is started again.
     pub fn reconcile_services(&self) -> bool {
-        self.parts.registry.reconcile(self.parts.engine.host())
+        self.components
+            .registry
+            .reconcile(self.components.engine.host())
     }
 
     /// Calls [`reconcile_services`](Node::reconcile_services) periodically until it returns true.
     pub async fn services_renumbered(&self) {
         while !self.reconcile_services() {
-            tokio::time::sleep(VITAL_SIGNS).await;
+            tokio::time::sleep(HEALTH_CHECK_INTERVAL).await;
         }
     }
 
-    /// Whether this node is on its way out of the cluster. It may not know yet that nothing is left to hand off.
+    /// Returns whether this node is leaving the cluster. It may not know yet that its handoff is
+    /// complete.
     pub fn is_leaving_ring(&self) -> bool {
-        let view = self.parts.engine.view();
+        let view = self.components.engine.view();
         let me = view.ring().members.get(view.me());
         me.is_some_and(|member| matches!(member.status, Status::Leaving | Status::Exiting))
     }
 
-    /// Until a part without which a node only seems to live has ended by a fault, nearly always a panic: what it was.
-    /// Never, if none does. Then [`kill`](Node::kill) is the way out: a crash is what every promise is made for.
+    /// Resolves with the name of an essential component when that has failed, nearly always by a
+    /// panic. Stays pending otherwise.
+    ///
+    /// The caller should then [`kill`](Node::kill) the node: all guarantees hold across crashes,
+    /// but not for a partly working node.
     pub async fn broken(&self) -> &'static str {
-        let mut pulse = tokio::time::interval(VITAL_SIGNS);
+        let mut interval = tokio::time::interval(HEALTH_CHECK_INTERVAL);
         loop {
-            pulse.tick().await;
-            let parts = &self.parts;
+            interval.tick().await;
+            let components = &self.components;
             let signs = [
-                ("the clock of the vnodes", self.ticker.is_finished()),
-                ("the usher of the transfers", self.usher.is_finished()),
-                ("the keeper of the ring", parts.keeper.is_finished()),
-                ("gossip", parts.gossip.has_ended()),
-                ("the strong keyspaces", parts.strong.has_ended()),
-                ("the writer of the storage", parts.store.has_ended()),
-                (DISK, parts.store.is_lost()),
-                ("a step of a vnode", parts.engine.host().is_broken()),
+                ("the tick task", self.ticker.is_finished()),
+                ("the transfer task", self.transfer_task.is_finished()),
+                ("the ring driver", components.ring_driver.is_finished()),
+                ("gossip", components.gossip.has_ended()),
+                ("the strong keyspaces", components.strong.has_ended()),
+                ("the storage writer", components.store.has_ended()),
+                (DISK, components.store.is_lost()),
+                ("a vnode", components.engine.host().is_broken()),
             ];
             if let Some((part, _)) = signs.into_iter().find(|(_, has_ended)| *has_ended) {
                 return part;
@@ -193,124 +206,138 @@ impl Node {
         }
     }
 
-    /// Until the groups of strong keyspaces have let this node go, where its data ends with it: else they would lose a voter with
-    /// each node that is restarted. To be called before [`say_goodbye`](Node::say_goodbye).
+    /// If the store is volatile, waits until the Raft groups have removed this node. They would
+    /// otherwise lose a voter with every restart. Call it before
+    /// [`say_goodbye`](Node::say_goodbye).
     pub async fn leave_groups(&self) {
-        let is_alone = self.parts.engine.view().peers_up().next().is_none();
-        if self.parts.is_volatile && !is_alone {
-            let left = tokio::time::timeout(GROUPS_LET_GO, self.parts.strong.leave()).await;
+        let is_alone = self.components.engine.view().peers_up().next().is_none();
+        if self.components.is_volatile && !is_alone {
+            let left =
+                tokio::time::timeout(LEAVE_GROUPS_TIMEOUT, self.components.strong.leave()).await;
             if left.is_err() {
                 tracing::warn!(
-                    "this node stops before the strong keyspaces have another copy of what it holds: wait for `rkv cluster can-stop`"
+                    "stopping before the strong keyspaces have replaced this node's replicas; \
+                     wait for `rkv cluster can-stop` before stopping another node"
                 );
             }
         }
     }
 
-    /// Tells the other nodes, and clients that ask, that this one is about to stop.
+    /// Announces the shutdown to the other nodes, and redirects further client requests.
     pub fn say_goodbye(&self) {
         self.clients.drain();
-        self.parts.gossip.say_goodbye();
-        self.joiner.abort();
+        self.components.gossip.say_goodbye();
+        self.join_task.abort();
     }
 
-    /// Until clients had the time to hear that they are to ask elsewhere, and no request is under way here. What is on its
-    /// way when the connection closes would have to count as unknown.
+    /// Waits until clients have had time to be redirected and no request is in flight. A request in
+    /// transit when its connection closes would have an unknown outcome.
     pub async fn finished(&self) {
-        if self.parts.transport.has_clients() {
-            tokio::time::sleep(LAST_CALL).await;
+        if self.components.transport.has_clients() {
+            tokio::time::sleep(REDIRECT_PERIOD).await;
         }
-        let in_flight = || self.parts.engine.in_flight() + self.parts.strong.in_flight();
+        let in_flight = || self.components.engine.in_flight() + self.components.strong.in_flight();
         while in_flight() > 0 {
             tokio::time::sleep(TICK).await;
         }
     }
 
-    /// Stops: what was written is on disk, and the folder says that the stop was clean.
+    /// Shuts down. Afterwards all writes are on disk and the data directory records a clean
+    /// shutdown.
     pub async fn close(self) -> anyhow::Result<()> {
         self.ticker.abort();
-        self.usher.abort();
-        self.joiner.abort();
-        self.scout.abort();
-        self.notary.abort();
-        let _ = self.notary.await;
-        // The ring's keeper ends when nobody can ask it for anything any more.
+        self.transfer_task.abort();
+        self.join_task.abort();
+        self.probe_task.abort();
+        self.membership_task.abort();
+        let _ = self.membership_task.await;
+        // The ring driver exits once all senders of its events are dropped.
         drop((self.clients, self.redis));
-        self.parts.transport.close(LAST_WORDS).await;
-        let closing = self.parts.store.clone();
-        let strong = self.parts.strong.clone();
+        self.components.transport.close(SEND_DRAIN_TIMEOUT).await;
+        let closing = self.components.store.clone();
+        let strong = self.components.strong.clone();
         let close = move || {
             strong.close();
             closing.close()
         };
         let closed = tokio::task::spawn_blocking(close).await?;
-        let parts = self.parts;
+        let components = self.components;
         match closed {
-            Ok(()) => parts.identity.lock().mark_clean()?,
+            Ok(()) => components.identity.lock().mark_clean()?,
             Err(error) => tracing::error!(%error, "storage did not close cleanly"),
         }
         if *self.ending.borrow() == Some(Ending::Superseded { may_return: true })
-            && let Some(me) = parts.engine.view().ring().members.get(parts.engine.me())
+            && let Some(me) = components
+                .engine
+                .view()
+                .ring()
+                .members
+                .get(components.engine.me())
         {
-            parts.identity.lock().begin_anew(me.incarnation)?;
+            components.identity.lock().begin_anew(me.incarnation)?;
         }
-        tokio::task::spawn_blocking(move || parts.end()).await?;
+        tokio::task::spawn_blocking(move || components.end()).await?;
         tracing::info!("stopped");
         Ok(())
     }
 
-    /// Ends at once, as a crash would: nobody is told and nothing is finished. For tests; afterwards the addresses and
-    /// the folder are free.
+    /// Stops immediately, like a crash: peers are not notified and no work is completed. Afterwards
+    /// the addresses and the data directory are free, so tests can restart the node.
     pub async fn kill(self) -> anyhow::Result<()> {
         self.ticker.abort();
-        self.usher.abort();
-        self.joiner.abort();
-        self.scout.abort();
-        self.notary.abort();
-        let _ = self.notary.await;
-        // The ring's keeper ends when nobody can ask it for anything any more.
+        self.transfer_task.abort();
+        self.join_task.abort();
+        self.probe_task.abort();
+        self.membership_task.abort();
+        let _ = self.membership_task.await;
+        // The ring driver exits once all senders of its events are dropped.
         drop((self.clients, self.redis));
-        self.parts.transport.abort().await;
-        let parts = self.parts;
-        Ok(tokio::task::spawn_blocking(move || parts.end()).await?)
+        self.components.transport.abort().await;
+        let components = self.components;
+        Ok(tokio::task::spawn_blocking(move || components.end()).await?)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::opening::KEEPER_ENDS;
+    use crate::startup::RING_DRIVER_EXIT_TIMEOUT;
 
-    /// Lost without it: a node goes on without a part that it needs, and is not missed, or ends though nothing is wrong.
     #[tokio::test]
-    async fn a_node_knows_when_a_part_of_it_is_gone() {
-        let folder = tempfile::tempdir().unwrap();
+    async fn broken_reports_a_failed_component_and_nothing_else() {
+        let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
-        let settings = Settings::in_memory("node1".into(), folder.path().to_owned(), peer);
+        let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
         let node = Node::start(&settings, listener, Switches::default())
             .await
             .unwrap();
-        let whole = tokio::time::timeout(2 * VITAL_SIGNS, node.broken()).await;
-        assert!(whole.is_err(), "{whole:?} is missed");
+        let whole = tokio::time::timeout(2 * HEALTH_CHECK_INTERVAL, node.broken()).await;
+        assert!(
+            whole.is_err(),
+            "{whole:?} was reported although it is running"
+        );
 
         node.ticker.abort();
-        assert_eq!(node.broken().await, "the clock of the vnodes");
+        assert_eq!(node.broken().await, "the tick task");
         node.kill().await.unwrap();
     }
 
-    /// Lost without it: each restart takes two seconds longer, in which nobody can be asked anything.
     #[tokio::test]
-    async fn nothing_is_waited_for_in_vain_at_a_stop() {
-        let folder = tempfile::tempdir().unwrap();
+    async fn clean_shutdown_does_not_wait_for_a_timeout() {
+        let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
-        let settings = Settings::in_memory("node1".into(), folder.path().to_owned(), peer);
+        let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
         let node = Node::start(&settings, listener, Switches::default())
             .await
             .unwrap();
         let begun = std::time::Instant::now();
         node.close().await.unwrap();
-        assert!(begun.elapsed() < KEEPER_ENDS, "{:?}", begun.elapsed());
+        assert!(
+            begun.elapsed() < RING_DRIVER_EXIT_TIMEOUT,
+            "{:?}",
+            begun.elapsed()
+        );
     }
 }

@@ -15,8 +15,8 @@ use crate::request::{refusal, refused};
 use crate::strong::Strong;
 use crate::strong_request::failed;
 
-/// Whether this is about a value of a strong keyspace.
-pub(crate) fn is_one(engine: &Engine, request: &Request) -> bool {
+/// Returns whether `request` is a get, put or delete on a strong keyspace.
+pub(crate) fn is_strong_value_request(engine: &Engine, request: &Request) -> bool {
     let (Request::Get { keyspace, .. }
     | Request::Put { keyspace, .. }
     | Request::Delete { keyspace, .. }) = request
@@ -28,7 +28,8 @@ pub(crate) fn is_one(engine: &Engine, request: &Request) -> bool {
         .is_some_and(|name| is_strong(engine, name))
 }
 
-/// Whether a keyspace has this rule; `strong` has it from its first request on.
+/// Returns whether `name` is a strong keyspace. The keyspace `strong` counts as one even before its
+/// first request creates it.
 pub fn is_strong(engine: &Engine, name: &str) -> bool {
     match engine.view().ring().keyspaces.named(name) {
         Some((_, listed)) => listed.rule == Rule::Strong,
@@ -36,7 +37,7 @@ pub fn is_strong(engine: &Engine, name: &str) -> bool {
     }
 }
 
-/// Begins it; `done` is called once.
+/// Starts a get, put or delete on a strong keyspace. `done` is called exactly once.
 pub fn begin(
     engine: &Arc<Engine>,
     strong: Option<Arc<Strong>>,
@@ -50,7 +51,7 @@ pub fn begin(
         Err(refusal) => return done(*refusal, Bytes::new()),
     };
     let Some(strong) = strong else {
-        let text = "this node is about to stop; ask another";
+        let text = "this node is shutting down; use another node";
         let stopping = refusal(Remedy::Elsewhere, "refused", "draining", text);
         return done(stopping, Bytes::new());
     };
@@ -70,12 +71,12 @@ pub fn begin(
     };
     let until_ms = engine.now_ms() + u64::from(within_ms);
     strong.ask(&name, request, until_ms, move |result| {
-        let (reply, value) = told(is_get, result);
+        let (reply, value) = to_reply(is_get, result);
         done(reply, value);
     });
 }
 
-/// The keyspace, the key, and the Redis command that does the same.
+/// Returns the keyspace, the key and the equivalent Redis command.
 fn command(
     engine: &Engine,
     request: Request,
@@ -114,23 +115,25 @@ fn command(
             (keyspace, key, args, [n, w, pw])
         }
         Request::Custom { .. } | Request::Ring => {
-            let text = "this is no request for a value";
+            let text = "expected a get, put or delete request";
             return Err(refusal(Remedy::Yours, "usage", "bad_command", text).into());
         }
     };
     let name = name.unwrap_or_default();
     if quorums.iter().any(Option::is_some) {
         let text = format!(
-            "keyspace '{name}' is strongly consistent: a majority decides, so there is no n, r, w, pr or pw"
+            "keyspace '{name}' is strongly consistent: a majority decides, so n, r, w, pr and pw \
+             do not apply"
         );
         return Err(refusal(Remedy::Yours, "usage", "bad_quorum", text).into());
     }
-    debug_assert!(is_strong(engine, &name), "only asked of strong keyspaces");
+    debug_assert!(is_strong(engine, &name), "the keyspace must be strong");
     Ok((name, key, args))
 }
 
-/// What the caller is told of Redis's reply. A majority has what was written; which nodes that are is not told.
-fn told(is_get: bool, result: Result<Bytes, Failure>) -> (Reply, Bytes) {
+/// Converts the Redis reply into the client's. A write is on a majority, but the reply does not
+/// list the replicas.
+fn to_reply(is_get: bool, result: Result<Bytes, Failure>) -> (Reply, Bytes) {
     let replies = match result {
         Ok(replies) => Replies::decode(replies).unwrap_or_default(),
         Err(failure) => return (failed(failure), Bytes::new()),

@@ -1,14 +1,14 @@
-//! What the system grants this process, and what it uses, read from `/proc`.
+//! Resource limits and usage of this process, mostly read from `/proc`.
 
 use std::path::Path;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Files and sockets of a node besides its clients': its store, its peers, HTTP.
+/// File descriptors that a node needs besides client connections: for the store, peers and HTTP.
 const OWN_FILES: u64 = 2_048;
 
-/// Takes as many files and sockets as the system lets this process have, and warns when `connections` clients may find
-/// that too few.
+/// Raises the open file limit to its hard maximum. Logs a warning if that may not suffice for
+/// `connections` clients.
 pub fn raise_open_files(connections: u64) {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else {
         return;
@@ -21,27 +21,29 @@ pub fn raise_open_files(connections: u64) {
     if granted < needed {
         tracing::warn!(
             target: "rkv_node::process",
-            "limits.connections = {connections} may not fit: this process may open {granted} files and sockets, and needs \
-             up to {needed}; raise the limit (ulimit -n, LimitNOFILE=) or lower limits.connections"
+            "limits.connections = {connections} may exceed the open file limit: this process may \
+             open {granted} files and sockets, but needs up to {needed}; raise the limit (ulimit \
+             -n, LimitNOFILE=) or lower limits.connections"
         );
     }
 }
 
-/// Memory in use.
+/// Returns the resident set size in bytes.
 pub fn resident_bytes() -> Option<u64> {
     let kib: u64 = status("VmRSS:")?.strip_suffix(" kB")?.trim().parse().ok()?;
     Some(kib * 1024)
 }
 
-/// Free and total bytes of the disk that `folder` is on.
+/// Returns the available and total bytes of the file system that contains `folder`.
 pub fn disk_space(folder: &Path) -> Option<(u64, u64)> {
     let disk = nix::sys::statvfs::statvfs(folder).ok()?;
     let block = disk.fragment_size();
     Some((disk.blocks_available() * block, disk.blocks() * block))
 }
 
-/// How much of its memory a node may fill with values unless it is told: three quarters of what the machine has, or the container
-/// if that has less. The rest is for requests, and for what an entry takes beside its bytes.
+/// Returns the default memory limit for stored values, in bytes: three quarters of the host's
+/// memory, or of the container's limit if that is lower. The rest is for requests and per-entry
+/// overhead.
 pub fn memory_share() -> Option<u64> {
     let machine = std::fs::read_to_string("/proc/meminfo").ok();
     let machine = machine.and_then(|text| {
@@ -55,7 +57,7 @@ pub fn memory_share() -> Option<u64> {
         "/sys/fs/cgroup/memory.max",
         "/sys/fs/cgroup/memory/memory.limit_in_bytes",
     ];
-    // A container without a limit says `max`, or a number beyond any machine.
+    // An unlimited container reports `max`, or a number larger than any host's memory.
     let container = limits
         .iter()
         .filter_map(|path| std::fs::read_to_string(path).ok()?.trim().parse().ok());
@@ -66,30 +68,30 @@ pub fn memory_share() -> Option<u64> {
         .map(|most| most / 4 * 3)
 }
 
-/// Threads.
+/// Returns the number of threads.
 pub fn threads() -> Option<u64> {
     status("Threads:")?.parse().ok()
 }
 
-/// Open files and sockets.
+/// Returns the number of open file descriptors.
 pub fn open_files() -> Option<u64> {
     let files = std::fs::read_dir("/proc/self/fd").ok()?.count() as u64;
-    // The folder that is being read is among them.
+    // The listing includes the descriptor that reads it.
     Some(files.saturating_sub(1))
 }
 
-/// How many it may open.
+/// Returns the soft limit on open file descriptors.
 pub fn most_files() -> Option<u64> {
     getrlimit(Resource::RLIMIT_NOFILE)
         .ok()
         .map(|(soft, _)| soft)
 }
 
-/// What it took of the processors, for itself and in the system.
+/// Returns the user and system CPU time in seconds.
 pub fn cpu_seconds() -> Option<(f64, f64)> {
     const TICKS_PER_S: f64 = 100.0;
     let text = std::fs::read_to_string("/proc/self/stat").ok()?;
-    // The second field is the program's name in parentheses, and may hold spaces.
+    // The second field is the program name in parentheses, which may contain spaces.
     let mut fields = text.rsplit_once(')')?.1.split_whitespace().skip(11);
     let mut seconds = || Some(fields.next()?.parse::<f64>().ok()? / TICKS_PER_S);
     Some((seconds()?, seconds()?))
@@ -105,10 +107,9 @@ fn status(field: &str) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Lost without it: a system that words its files otherwise would leave the figures out, unseen.
     #[test]
     #[cfg(target_os = "linux")]
-    fn the_system_tells_all_of_it() {
+    fn all_process_statistics_are_available() {
         assert!(resident_bytes().unwrap() > 1 << 20);
         assert!(memory_share().unwrap() > resident_bytes().unwrap());
         assert!(threads().unwrap() >= 1);

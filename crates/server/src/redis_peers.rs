@@ -1,4 +1,4 @@
-//! Carries messages between the Redis listeners of a cluster.
+//! Passes messages between the Redis listeners of a cluster.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -11,10 +11,10 @@ use rkv_vnode::World;
 
 use crate::world::RealWorld;
 
-/// Told what another node says, on one of the threads that read sockets.
+/// The handler for messages from other nodes. It runs on a thread that reads sockets.
 type Heard = Box<dyn Fn(&NodeName, RedisMessage, Bytes) + Send + Sync>;
 
-/// The other nodes, as a Redis listener sees them.
+/// A Redis listener's channel to those of the other nodes.
 pub struct RedisPeers {
     world: Arc<RealWorld>,
     engine: Weak<Engine>,
@@ -30,12 +30,12 @@ impl RedisPeers {
         }
     }
 
-    /// From now on `heard` is told what others say.
+    /// Registers the handler for incoming messages. Only the first call has an effect.
     pub fn listen(&self, heard: impl Fn(&NodeName, RedisMessage, Bytes) + Send + Sync + 'static) {
         let _ = self.heard.set(Box::new(heard));
     }
 
-    /// The members that are up and understand such messages.
+    /// Returns the other members that are not known to be down and support these messages.
     pub fn live(&self) -> Vec<NodeName> {
         let Some(engine) = self.engine.upgrade() else {
             return Vec::new();
@@ -49,7 +49,8 @@ impl RedisPeers {
             .collect()
     }
 
-    /// Sends a message, at most once; those to one node arrive in their order. A program that cannot read it is sent nothing.
+    /// Sends a message. Delivery is at most once, and in order per destination. Keyspace events are
+    /// not sent to versions that cannot decode them.
     pub fn send(&self, to: &NodeName, message: RedisMessage, body: Bytes) {
         let is_of_events = matches!(
             message,

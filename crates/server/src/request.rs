@@ -1,6 +1,7 @@
-//! Carries out a request of a Rust client.
+//! Executes the requests of Rust clients.
 //!
-//! The engine coordinates it as it does for every other door: the same quorums, bounds, stamps and errors.
+//! The node core coordinates them like those of every other protocol, with the same quorums,
+//! limits, timestamps and errors.
 
 use std::sync::Arc;
 
@@ -12,10 +13,10 @@ use rkv_quorum::outcome::{GetOutcome, PutOutcome, Replicas};
 use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_ring::{Partition, Status};
 
-/// Told once: the reply, and the value that goes with it.
+/// A callback that receives the reply and its value.
 pub(crate) type Done = Box<dyn FnOnce(Reply, Bytes) + Send>;
 
-/// Begins a request; `done` is called once, perhaps before this returns.
+/// Starts a request. `done` is called exactly once, possibly before this function returns.
 pub(crate) fn begin(
     engine: &Arc<Engine>,
     request: Request,
@@ -79,7 +80,7 @@ pub(crate) fn begin(
             key,
             command,
         } => {
-            // A long one is the body.
+            // A long command is sent as the body.
             let command = if command.is_empty() { body } else { command };
             custom(engine, &service, &key, command, within_ms, done);
         }
@@ -99,7 +100,7 @@ fn put(
         Ok(keyspace) => keyspace,
         Err(error) => return done(refused(&error), Bytes::new()),
     };
-    let told = Box::new(move |put: Result<PutOutcome, KvError>| {
+    let callback = Box::new(move |put: Result<PutOutcome, KvError>| {
         let reply = match put {
             Ok(put) => Reply::Written {
                 context: put.stamp,
@@ -109,7 +110,7 @@ fn put(
         };
         done(reply, Bytes::new());
     });
-    engine.put(&keyspace, key, write, options, told);
+    engine.put(&keyspace, key, write, options, callback);
 }
 
 fn get(
@@ -123,9 +124,9 @@ fn get(
         Ok(keyspace) => keyspace,
         Err(error) => return done(refused(&error), Bytes::new()),
     };
-    // What waits inside the engine must not keep it alive.
+    // The node core stores this callback, so a strong reference would form a cycle.
     let clock = Arc::downgrade(engine);
-    let told = Box::new(move |got: Result<GetOutcome, KvError>| match got {
+    let callback = Box::new(move |got: Result<GetOutcome, KvError>| match got {
         Ok(got) => {
             let now_ms = clock.upgrade().map_or(0, |engine| engine.wall_ms());
             let object = got.object.as_ref();
@@ -139,7 +140,7 @@ fn get(
         }
         Err(error) => done(refused(&error), Bytes::new()),
     });
-    engine.get(&keyspace, key, options, told);
+    engine.get(&keyspace, key, options, callback);
 }
 
 fn custom(
@@ -158,22 +159,22 @@ fn custom(
     let view = engine.view();
     let mut places = preflist.places.iter();
     let is_anyone_up = places.any(|place| place.up && view.offers_named(&place.node, id, service));
-    let told = Box::new(move |answered: Option<(Partition, coordinate::Reply)>| {
+    let callback = Box::new(move |answered: Option<(Partition, coordinate::Reply)>| {
         let reply = match answered {
             Some((partition, reply)) => answer(partition, reply),
             None if is_anyone_up => {
-                let text = "no answer in time; the command may have been carried out";
+                let text = "timed out waiting for the reply; the command may have been executed";
                 refusal(Remedy::Unknown, "timeout", "timeout", text)
             }
             None => {
-                let text = "no owner of its partition can be reached; nothing was sent";
+                let text = "no owner of the key's partition is reachable; nothing was sent";
                 refusal(Remedy::Again, "no_replicas", "too_few_nodes", text)
             }
         };
         done(reply, Bytes::new());
     });
     let service = (id, Some(service.to_owned()));
-    engine.ask_named(service, key, command, u64::from(within_ms), told);
+    engine.ask_named(service, key, command, u64::from(within_ms), callback);
 }
 
 fn answer(partition: Partition, reply: coordinate::Reply) -> Reply {
@@ -190,26 +191,26 @@ fn answer(partition: Partition, reply: coordinate::Reply) -> Reply {
         } => refusal(Remedy::Unknown, "internal", "failed", text),
         Answer::Failed { text, .. } => refusal(Remedy::Yours, "usage", "refused_command", text),
         Answer::Busy => {
-            let text = "too few owners of this key are up, or they catch up or have too much to do";
+            let text = "the owners of this key are down, catching up or overloaded";
             refusal(Remedy::Again, "busy", "busy", text)
         }
         Answer::NotOwner(_) | Answer::Behind(_) => {
-            let text = format!("the ring is changing, and {node} has another one");
+            let text = format!("the ring is changing, and {node} uses a different version");
             refusal(Remedy::Again, "refused", "ring_changing", text)
         }
         _ => {
             let text =
-                format!("{node} answered something else; the command may have been carried out");
+                format!("{node} sent an unexpected reply; the command may have been executed");
             refusal(Remedy::Unknown, "internal", "bad_answer", text)
         }
     }
 }
 
-/// The ring as this node routes by it, and whom it takes to be up.
+/// Returns this node's routing table, including the liveness of the members.
 fn table(engine: &Engine) -> RoutingTable {
     let view = engine.view();
     let ring = view.ring();
-    // Who is joining is no member yet: what it acknowledges is of its own cluster.
+    // Omit joining nodes: they still acknowledge writes for their own single-node cluster.
     let members = ring.members.iter();
     let members: Vec<_> = members
         .filter(|(_, member)| member.status != Status::Joining)
@@ -233,7 +234,7 @@ fn table(engine: &Engine) -> RoutingTable {
     }
 }
 
-/// What a client is told of the store's error.
+/// Converts a store error into a reply.
 pub(crate) fn refused(error: &KvError) -> Reply {
     let remedy = match error {
         error if error.was_maybe_applied() => Remedy::Unknown,
@@ -255,7 +256,7 @@ pub(crate) fn refused(error: &KvError) -> Reply {
     }))
 }
 
-/// A reply of this file's own.
+/// Builds an error reply without replica details.
 pub(crate) fn refusal(remedy: Remedy, kind: &str, reason: &str, text: impl Into<String>) -> Reply {
     Reply::Refused(Box::new(Refused {
         remedy,

@@ -1,4 +1,4 @@
-//! Lets the ring's files fail on purpose together with the store: they lie on one disk.
+//! Applies injected disk faults to the ring files, which share a disk with the store.
 
 use rkv_ring::cluster::Stored;
 use rkv_ring::keeper::RingStore;
@@ -6,7 +6,7 @@ use rkv_storage::{DiskFault, Faults};
 
 use crate::ring_file::RingFile;
 
-/// The ring's files, and the switch of the store's faults.
+/// The ring files and the store's fault switch.
 pub(crate) struct RingDisk {
     pub(crate) file: RingFile,
     pub(crate) faults: Faults,
@@ -16,8 +16,8 @@ impl RingStore for RingDisk {
     fn save(&mut self, stored: &Stored) -> Result<(), String> {
         match self.faults.get() {
             None => self.file.save(stored),
-            Some(DiskFault::Full) => Err("No space left on device (a fault was set)".to_owned()),
-            Some(DiskFault::Error) => Err("Input/output error (a fault was set)".to_owned()),
+            Some(DiskFault::Full) => Err("No space left on device (injected fault)".to_owned()),
+            Some(DiskFault::Error) => Err("Input/output error (injected fault)".to_owned()),
         }
     }
 }

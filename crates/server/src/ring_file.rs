@@ -1,8 +1,9 @@
-//! Persists the state of the ring's state machine.
+//! Persists the state of the ring state machine.
 //!
-//! Two files are written in turn, each with a counter; the valid one with the higher counter holds. A write that was cut
-//! short leaves its file as it was (the new content is renamed into place). A damaged file is an error, even if the other
-//! one is valid: it may have held a promise, and promises are kept.
+//! Two files, `ring.a` and `ring.b`, are written alternately. Each has a counter, and the higher
+//! one is current. An interrupted write leaves its file unchanged, because new content is renamed
+//! into place. A corrupt file is an error even if the other one is valid: it may have held a Paxos
+//! promise, which must not be forgotten.
 
 use std::path::{Path, PathBuf};
 
@@ -18,17 +19,18 @@ struct Numbered {
     stored: Stored,
 }
 
-/// The pair of files in a node's folder.
+/// The pair of ring files in a data directory.
 pub struct RingFile {
-    folder: PathBuf,
+    dir: PathBuf,
     number: u64,
 }
 
 impl RingFile {
-    /// The pair in `folder`, and what it holds.
-    pub fn open(folder: &Path) -> Result<(RingFile, Option<Stored>), FileError> {
+    /// Opens the files in `dir` and returns the latest state, if any. Fails if either file is
+    /// corrupt.
+    pub fn open(dir: &Path) -> Result<(RingFile, Option<Stored>), FileError> {
         let mut newest: Option<Numbered> = None;
-        for path in paths(folder) {
+        for path in paths(dir) {
             let Some(content) = files::read(&path)? else {
                 continue;
             };
@@ -40,7 +42,7 @@ impl RingFile {
         }
         let number = newest.as_ref().map_or(0, |n| n.number);
         let file = RingFile {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             number,
         };
         Ok((file, newest.map(|n| n.stored)))
@@ -54,15 +56,15 @@ impl RingStore for RingFile {
             stored: stored.clone(),
         };
         let content = rmp_serde::to_vec_named(&numbered).map_err(|e| e.to_string())?;
-        let path = &paths(&self.folder)[(numbered.number % 2) as usize];
+        let path = &paths(&self.dir)[(numbered.number % 2) as usize];
         files::write(path, &content).map_err(|e| e.to_string())?;
         self.number = numbered.number;
         Ok(())
     }
 }
 
-fn paths(folder: &Path) -> [PathBuf; 2] {
-    [folder.join("ring.a"), folder.join("ring.b")]
+fn paths(dir: &Path) -> [PathBuf; 2] {
+    [dir.join("ring.a"), dir.join("ring.b")]
 }
 
 #[cfg(test)]
@@ -85,18 +87,17 @@ mod tests {
         Stored::fresh(ring)
     }
 
-    /// Lost without it: a restart that forgets a promise, or takes an old ring for the last.
     #[test]
-    fn the_newest_state_counts() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut file, none) = RingFile::open(folder.path()).unwrap();
+    fn latest_state_is_loaded_and_corruption_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut file, none) = RingFile::open(dir.path()).unwrap();
         assert!(none.is_none());
         for epoch in 1..5 {
             file.save(&stored(epoch)).unwrap();
-            let (_, read) = RingFile::open(folder.path()).unwrap();
+            let (_, read) = RingFile::open(dir.path()).unwrap();
             assert_eq!(read.unwrap().ring.epoch.0, epoch);
         }
-        std::fs::write(folder.path().join("ring.a"), b"rubbish").unwrap();
-        assert!(RingFile::open(folder.path()).is_err());
+        std::fs::write(dir.path().join("ring.a"), b"rubbish").unwrap();
+        assert!(RingFile::open(dir.path()).is_err());
     }
 }

@@ -1,11 +1,15 @@
-//! Chooses the seed that a node asks to join, and the node that founds.
+//! Chooses the seed that a node joins, and the node that bootstraps a new cluster.
 //!
-//! The same list may stand on all machines. A cluster that is there already is joined. Where all are alone, the first of the
-//! list founds and the others ask it. A node that is not in the list asks the first that answers. In each case a person
-//! commits. Whom somebody has asked already counts as a cluster: who comes late asks it too, be he the first of the list, and one
-//! commit joins all.
+//! All hosts may use the same seed list. The rules are:
 //!
-//! A node without data serves no requests until it is a member or turns out to be the bootstrap node.
+//! - If a seed belongs to an existing cluster, join it.
+//! - If all seeds are standalone, the first in the list bootstraps and the others join it.
+//! - A node that is not in the list joins the first seed that replies.
+//! - A seed with a pending join counts as a cluster. A late node joins it too, even if the late
+//!   node is first in the list, so one commit admits all nodes.
+//!
+//! An operator always has to commit the join. A node without data serves no requests until it is a
+//! member or turns out to be the bootstrap node.
 
 use std::sync::Weak;
 use std::time::{Duration, Instant};
@@ -16,42 +20,43 @@ use tokio::sync::oneshot;
 
 use crate::world::RealWorld;
 
-/// How often a node without a cluster looks at its seeds.
-const AGAIN: Duration = Duration::from_secs(1);
-/// The same while a seed is up and gossip has not described it yet.
-const AGAIN_IF_UNKNOWN: Duration = Duration::from_millis(100);
-/// How long the nodes that stand further up in the list may take to start.
-const LATE: Duration = Duration::from_secs(10);
-/// How often what has not changed is said again.
-const SAY_AGAIN: Duration = Duration::from_secs(60);
+/// Interval at which a standalone node probes its seeds.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The probe interval while a seed is up but gossip has not described it yet.
+const UNKNOWN_PROBE_INTERVAL: Duration = Duration::from_millis(100);
+/// How long to wait for seeds earlier in the list to start.
+const SEED_START_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval at which an unchanged log line is repeated.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What a node sees at the address of a seed.
+/// The result of probing a seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Seen {
     /// No node accepts connections there.
-    Nobody,
+    Unreachable,
     /// A node that gossip has not described yet. It may be a member of a cluster.
     Unknown,
-    /// Itself.
+    /// This node itself.
     Itself,
-    /// A node that is a cluster of its own.
-    Alone,
-    /// A member of a cluster with others, or one that others have asked to join.
+    /// A standalone node: a cluster of one.
+    Standalone,
+    /// A member of a larger cluster, or a node with pending joins.
     Member,
 }
 
-/// What a node without a cluster does.
+/// The next action of a standalone node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Choice {
-    /// It asks this one of the list.
+    /// Ask the seed at this index to join.
     Ask(usize),
-    /// It is the one that the others ask.
-    Found,
-    /// It looks again later.
+    /// Bootstrap the cluster, and let the others join.
+    Bootstrap,
+    /// Probe again later.
     Wait,
 }
 
-/// The rule. `is_late` says that who has not turned up by now is not waited for.
+/// Applies the rules above. If `is_late` is set, seeds that are still unreachable are no longer
+/// waited for.
 fn choose(seeds: &[Seen], is_late: bool) -> Choice {
     let first = |seen: Seen| seeds.iter().position(|seed| *seed == seen);
     if let Some(member) = first(Seen::Member) {
@@ -60,26 +65,27 @@ fn choose(seeds: &[Seen], is_late: bool) -> Choice {
     if seeds.contains(&Seen::Unknown) {
         return Choice::Wait;
     }
-    let (alone, itself) = (first(Seen::Alone), first(Seen::Itself));
+    let (alone, itself) = (first(Seen::Standalone), first(Seen::Itself));
     let ahead = &seeds[..itself.unwrap_or(0).min(alone.unwrap_or(seeds.len()))];
-    if ahead.contains(&Seen::Nobody) && !is_late {
+    if ahead.contains(&Seen::Unreachable) && !is_late {
         return Choice::Wait;
     }
     match (alone, itself) {
-        (Some(alone), Some(itself)) if itself < alone => Choice::Found,
+        (Some(alone), Some(itself)) if itself < alone => Choice::Bootstrap,
         (Some(alone), _) => Choice::Ask(alone),
-        (None, Some(_)) => Choice::Found,
+        (None, Some(_)) => Choice::Bootstrap,
         (None, None) => Choice::Wait,
     }
 }
 
-/// Says a thing once, and again after a while.
+/// Rate-limits repeated log lines.
 #[derive(Default)]
-struct Said(Option<(String, Instant)>);
+struct LogLimiter(Option<(String, Instant)>);
 
-impl Said {
-    fn is_news(&mut self, text: &str) -> bool {
-        let is_known = |(said, at): &(String, Instant)| said == text && at.elapsed() < SAY_AGAIN;
+impl LogLimiter {
+    fn should_log(&mut self, text: &str) -> bool {
+        let is_known =
+            |(logged, at): &(String, Instant)| logged == text && at.elapsed() < LOG_INTERVAL;
         if self.0.as_ref().is_some_and(is_known) {
             return false;
         }
@@ -88,8 +94,8 @@ impl Said {
     }
 }
 
-/// Until this node is in a cluster with others, or has asked to be. A person commits.
-/// `has_chosen` is dropped after the first round of probes that gives a definite result.
+/// Probes the seeds until this node has joined a cluster or staged a join for an operator to
+/// commit. `has_chosen` is dropped after the first round of probes that gives a definite result.
 pub(crate) async fn join_seeds(
     seeds: Vec<String>,
     engine: Weak<Engine>,
@@ -97,24 +103,27 @@ pub(crate) async fn join_seeds(
     has_chosen: oneshot::Sender<()>,
 ) {
     let mut has_chosen = Some(has_chosen);
-    let (began, mut said) = (Instant::now(), Said::default());
+    let (began, mut logged) = (Instant::now(), LogLimiter::default());
     while !seeds.is_empty() {
-        if !engine.upgrade().is_some_and(|engine| is_free(&engine)) {
+        if !engine
+            .upgrade()
+            .is_some_and(|engine| is_standalone(&engine))
+        {
             return;
         }
-        let is_late = began.elapsed() > LATE;
+        let is_late = began.elapsed() > SEED_START_TIMEOUT;
         let mut seen = Vec::new();
         for seed in &seeds {
-            seen.push(look(seed, &engine, &world, is_late).await);
+            seen.push(probe(seed, &engine, &world, is_late).await);
         }
         let choice = choose(&seen, is_late);
         if choice != Choice::Wait
             && let Some(engine) = engine.upgrade()
         {
-            engine.expect_join(choice != Choice::Found);
+            engine.expect_join(choice != Choice::Bootstrap);
         }
         if choice == Choice::Wait && seen.contains(&Seen::Unknown) {
-            tokio::time::sleep(AGAIN_IF_UNKNOWN).await;
+            tokio::time::sleep(UNKNOWN_PROBE_INTERVAL).await;
             continue;
         }
         drop(has_chosen.take());
@@ -123,75 +132,76 @@ pub(crate) async fn join_seeds(
                 Some(Ok(())) => {
                     let seed = &seeds[at];
                     tracing::info!(
-                        "has asked {seed} to let it join: commit it there, with `rkv cluster commit`"
+                        "staged a join through {seed}; run `rkv cluster commit` there to complete \
+                         it"
                     );
                     return;
                 }
-                Some(Err(why)) if said.is_news(&why) => {
-                    tracing::warn!(seed = seeds[at], "cannot join: {why}");
+                Some(Err(why)) if logged.should_log(&why) => {
+                    tracing::warn!(seed = seeds[at], "failed to join: {why}");
                 }
                 Some(Err(_)) => {}
                 None => return,
             },
-            Choice::Found => {
-                let text = "is the first of `cluster.seeds` that is there: the others ask it to let them join";
-                if said.is_news(text) {
+            Choice::Bootstrap => {
+                let text = "this node is the first reachable entry of `cluster.seeds`; waiting for the others to join it";
+                if logged.should_log(text) {
                     tracing::info!("{text}");
                 }
             }
             Choice::Wait => {
-                let text = "no node of `cluster.seeds` answers yet";
-                if is_late && said.is_news(text) {
+                let text = "no node in `cluster.seeds` is reachable yet";
+                if is_late && logged.should_log(text) {
                     tracing::warn!("{text}");
                 }
             }
         }
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
 }
 
-/// Whether it is alone, and has not asked anybody yet.
-fn is_free(engine: &Engine) -> bool {
+/// Returns whether this node is standalone and has no staged join.
+fn is_standalone(engine: &Engine) -> bool {
     engine.view().ring().members.len() == 1 && engine.asked().is_none()
 }
 
-async fn look(seed: &str, engine: &Weak<Engine>, world: &Weak<RealWorld>, is_late: bool) -> Seen {
+async fn probe(seed: &str, engine: &Weak<Engine>, world: &Weak<RealWorld>, is_late: bool) -> Seen {
     let Some(transport) = world.upgrade().map(|world| world.transport()) else {
-        return Seen::Nobody;
+        return Seen::Unreachable;
     };
     let Ok(peer) = transport.connect(seed).await else {
-        return Seen::Nobody;
+        return Seen::Unreachable;
     };
     let (Some(engine), Some(world)) = (engine.upgrade(), world.upgrade()) else {
-        return Seen::Nobody;
+        return Seen::Unreachable;
     };
     let view = engine.view();
     let me = view.ring().members.get(view.me());
     if me.is_some_and(|me| me.incarnation == peer.incarnation) {
         return Seen::Itself;
     }
-    match world.has_company(&peer.name) {
+    match world.has_cluster_peers(&peer.name) {
         Some(true) => Seen::Member,
-        Some(false) => Seen::Alone,
-        // Gossip needs a moment, and may never get there.
-        None if is_late => Seen::Alone,
+        Some(false) => Seen::Standalone,
+        // Gossip needs a moment, and may never reach this seed.
+        None if is_late => Seen::Standalone,
         None => Seen::Unknown,
     }
 }
 
-/// None: this node ends.
+/// Asks `seed` to stage this node's join. `None` if the node is shutting down.
 async fn ask(seed: &str, engine: &Weak<Engine>) -> Option<Result<(), String>> {
-    let (tell, told) = tokio::sync::oneshot::channel();
+    let (tx, rx) = tokio::sync::oneshot::channel();
     let request = AdminRequest::Join {
         peer: seed.to_owned(),
     };
     engine.upgrade()?.admin(
         request,
         Box::new(move |result| {
-            let _ = tell.send(result);
+            let _ = tx.send(result);
         }),
     );
-    let result = told.await.ok()?;
+    let result = rx.await.ok()?;
     Some(result.map(drop).map_err(|refusal| refusal.message()))
 }
 
@@ -200,30 +210,37 @@ mod tests {
     use super::Seen::*;
     use super::*;
 
-    /// Lost without it: of machines with the same list each asks another, or none does, and no cluster comes about.
     #[test]
-    fn the_first_of_the_list_founds_and_the_others_ask_it() {
+    fn first_seed_bootstraps_and_the_others_join_it() {
         for (seeds, is_late, choice) in [
-            (&[Itself, Alone, Alone][..], false, Choice::Found),
-            (&[Alone, Itself, Alone], false, Choice::Ask(0)),
-            (&[Alone, Alone, Itself], false, Choice::Ask(0)),
-            // Others start later.
-            (&[Itself, Nobody, Nobody], false, Choice::Found),
-            (&[Nobody, Itself, Alone], false, Choice::Wait),
-            (&[Nobody, Alone, Itself], false, Choice::Wait),
-            (&[Nobody, Itself, Alone], true, Choice::Found),
-            (&[Nobody, Alone, Itself], true, Choice::Ask(1)),
-            // A cluster that is there is joined, by whoever comes to it.
-            (&[Itself, Alone, Member], false, Choice::Ask(2)),
-            (&[Nobody, Member, Itself], false, Choice::Ask(1)),
+            (
+                &[Itself, Standalone, Standalone][..],
+                false,
+                Choice::Bootstrap,
+            ),
+            (&[Standalone, Itself, Standalone], false, Choice::Ask(0)),
+            (&[Standalone, Standalone, Itself], false, Choice::Ask(0)),
+            // Some seeds have not started yet.
+            (
+                &[Itself, Unreachable, Unreachable],
+                false,
+                Choice::Bootstrap,
+            ),
+            (&[Unreachable, Itself, Standalone], false, Choice::Wait),
+            (&[Unreachable, Standalone, Itself], false, Choice::Wait),
+            (&[Unreachable, Itself, Standalone], true, Choice::Bootstrap),
+            (&[Unreachable, Standalone, Itself], true, Choice::Ask(1)),
+            // Every node joins an existing cluster.
+            (&[Itself, Standalone, Member], false, Choice::Ask(2)),
+            (&[Unreachable, Member, Itself], false, Choice::Ask(1)),
             // A seed that is up may be a member of the cluster that this node belonged to.
-            (&[Itself, Unknown, Nobody], false, Choice::Wait),
-            (&[Alone, Itself, Unknown], false, Choice::Wait),
+            (&[Itself, Unknown, Unreachable], false, Choice::Wait),
+            (&[Standalone, Itself, Unknown], false, Choice::Wait),
             (&[Itself, Unknown, Member], false, Choice::Ask(2)),
-            // Not in the list: whoever answers.
-            (&[Nobody, Alone], false, Choice::Ask(1)),
-            (&[Nobody, Nobody], true, Choice::Wait),
-            (&[Itself], false, Choice::Found),
+            // A node that is not in the list joins the first seed that replies.
+            (&[Unreachable, Standalone], false, Choice::Ask(1)),
+            (&[Unreachable, Unreachable], true, Choice::Wait),
+            (&[Itself], false, Choice::Bootstrap),
         ] {
             assert_eq!(choose(seeds, is_late), choice, "{seeds:?} {is_late}");
         }

@@ -7,7 +7,7 @@ use rkv_messages::request::{Remedy, Reply};
 
 use crate::request::{refusal, refused};
 use crate::service_registry::conflict;
-use crate::services::{own_services, registered_name};
+use crate::services::{builtin_services, registered_name};
 
 /// Returns the number of the service `name`, or the reply that rejects the call.
 pub(crate) fn check(
@@ -41,7 +41,7 @@ pub(crate) fn check(
 }
 
 fn unknown_name(engine: &Engine, name: &str) -> String {
-    let (view, builtin) = (engine.view(), own_services());
+    let (view, builtin) = (engine.view(), builtin_services());
     let offered = view.offered(view.me()).into_iter().flatten();
     let user_defined = offered.filter(|(id, _)| builtin.iter().all(|it| it.id() != **id));
     let mut names: Vec<&str> = user_defined.map(|(_, it)| registered_name(it)).collect();

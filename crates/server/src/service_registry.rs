@@ -16,9 +16,9 @@ use rkv_vnode::actor::phase_key;
 use rkv_vnode::{Host, View};
 
 use crate::files;
-use crate::opening::synced;
 use crate::service_numbers::{Numbers, candidates, exhausted};
 use crate::services::Services;
+use crate::startup::synced;
 
 /// The registry's file in `node.data_dir`.
 const FILE: &str = "services";

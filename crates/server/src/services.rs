@@ -1,4 +1,4 @@
-//! The services on a node's ring: rkv's own, and those that a program brings.
+//! The services on a node's ring: the built-in ones and the user-defined ones.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,20 +16,20 @@ use rkv_vnode::{Offered, Service, View};
 
 use crate::settings::Settings;
 
-/// Numbers below this are rkv's.
+/// The lowest service number available to user-defined services.
 const FIRST_FREE: u8 = 7;
 
-/// What stands before the name of a machine that has a leader, where members tell each other what their programs have.
-const LED: &str = "machine ";
+/// The prefix of a Raft-backed machine's name in the service lists that members exchange.
+const RAFT_MACHINE_PREFIX: &str = "machine ";
 
-/// How members call a machine that has a leader.
+/// Returns the service name under which members announce the Raft-backed machine `name`.
 pub fn led(name: &str) -> String {
-    format!("{LED}{name}")
+    format!("{RAFT_MACHINE_PREFIX}{name}")
 }
 
 /// Returns the name under which the program has registered a service or machine.
 pub(crate) fn registered_name(name: &str) -> &str {
-    name.strip_prefix(LED).unwrap_or(name)
+    name.strip_prefix(RAFT_MACHINE_PREFIX).unwrap_or(name)
 }
 
 /// A service whose number the node assigns when it starts.
@@ -43,14 +43,15 @@ pub struct Unnumbered {
     pub build: Arc<dyn Fn(ServiceId) -> Arc<dyn Service> + Send + Sync>,
 }
 
-/// What a program brings.
+/// A program's user-defined services and state machines.
 #[derive(Clone, Default)]
 pub struct Services {
     /// Services on the ring that have a number.
     pub on_ring: Vec<Arc<dyn Service>>,
-    /// Merging machines, and a service without entries for each of `machines`, called [`led`]: so members know who has it.
+    /// Merging machines, and a service without entries for each of `machines`. The latter is named
+    /// by [`led`] and lets the members know which nodes run the machine.
     pub unnumbered: Vec<Unnumbered>,
-    /// Machines with leaders.
+    /// The Raft-backed machines.
     pub machines: Machines,
 }
 
@@ -62,19 +63,19 @@ impl fmt::Debug for Services {
     }
 }
 
-/// Those of every version.
-pub(crate) fn own_services() -> Vec<Arc<dyn Service>> {
+/// Returns the built-in services.
+pub(crate) fn builtin_services() -> Vec<Arc<dyn Service>> {
     vec![Arc::new(Ping), Arc::new(KvService)]
 }
 
-/// All that run on a node.
+/// Returns all services that run on a node.
 pub(crate) fn services(settings: &Settings) -> Vec<Arc<dyn Service>> {
-    let mut all = own_services();
+    let mut all = builtin_services();
     all.extend(settings.services.on_ring.iter().cloned());
     all
 }
 
-/// As other nodes are told of them.
+/// Returns the numbers and names of `services`, as announced to other nodes.
 pub(crate) fn offered(services: &[Arc<dyn Service>]) -> Offered {
     let all = services.iter();
     all.map(|service| (service.id(), service.name().to_owned()))
@@ -83,13 +84,15 @@ pub(crate) fn offered(services: &[Arc<dyn Service>]) -> Offered {
 
 /// Rejects machine names that are reserved, invalid or used twice.
 pub(crate) fn check_names(services: &Services) -> anyhow::Result<()> {
-    let numbered = own_services().into_iter().chain(services.on_ring.clone());
+    let numbered = builtin_services()
+        .into_iter()
+        .chain(services.on_ring.clone());
     let mut taken: Vec<&str> = numbered.map(|it| registered_name(it.name())).collect();
     for service in &services.unnumbered {
         let name = registered_name(service.name);
-        let is_led = name != service.name;
+        let is_raft_machine = name != service.name;
         anyhow::ensure!(
-            !is_led || (is_name(name) && name != DEFAULT_NAME),
+            !is_raft_machine || (is_name(name) && name != DEFAULT_NAME),
             "machine '{name}' needs another name: one that a keyspace can have, and not '{DEFAULT_NAME}'"
         );
         anyhow::ensure!(
@@ -102,7 +105,7 @@ pub(crate) fn check_names(services: &Services) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses services that would take each other's data or calls.
+/// Rejects services with duplicate or reserved names or numbers, which would share data or calls.
 pub(crate) fn check(services: &[Arc<dyn Service>]) -> anyhow::Result<()> {
     let plain = |service: &Arc<dyn Service>| registered_name(service.name());
     for (at, service) in services.iter().enumerate() {
@@ -119,10 +122,11 @@ pub(crate) fn check(services: &[Arc<dyn Service>]) -> anyhow::Result<()> {
             );
             anyhow::ensure!(other_name != name, "two services are called '{name}'");
         }
-        let is_ours = at < own_services().len();
+        let is_ours = at < builtin_services().len();
         anyhow::ensure!(
             is_ours || (number >= FIRST_FREE && name != STRONG_SERVICE),
-            "service '{name}' has the number {number}: those below {FIRST_FREE} and the name '{STRONG_SERVICE}' are rkv's"
+            "service '{name}' has the number {number}; numbers below {FIRST_FREE} and the name \
+             '{STRONG_SERVICE}' are reserved"
         );
     }
     Ok(())
@@ -137,7 +141,7 @@ pub fn custom_names(view: &View) -> (Vec<String>, Vec<String>) {
     let names: BTreeSet<&String> = custom.map(|(_, name)| name).collect();
     let (mut machines, mut services) = (Vec::new(), Vec::new());
     for name in names {
-        match name.strip_prefix(LED) {
+        match name.strip_prefix(RAFT_MACHINE_PREFIX) {
             Some(machine) => machines.push(machine.to_owned()),
             None => services.push(name.clone()),
         }
@@ -145,7 +149,7 @@ pub fn custom_names(view: &View) -> (Vec<String>, Vec<String>) {
     (machines, services)
 }
 
-/// Refuses machines whose keyspaces could not begin.
+/// Rejects machines whose keyspace could not be created.
 pub(crate) fn check_machines(machines: &Machines) -> anyhow::Result<()> {
     for name in machines.names() {
         let settings = machines.get(name).map(|machine| machine.policy());
@@ -186,11 +190,10 @@ mod tests {
         }
     }
 
-    /// Lost without it: one service reads and drops the entries of another.
     #[test]
-    fn services_that_would_meet_are_refused() {
+    fn duplicate_and_reserved_names_and_numbers_are_rejected() {
         let refusal = |own: [Named; 2]| {
-            let mut all = own_services();
+            let mut all = builtin_services();
             all.extend(own.map(|service| Arc::new(service) as Arc<dyn Service>));
             check(&all).err().map(|error| error.to_string())
         };

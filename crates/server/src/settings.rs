@@ -1,6 +1,7 @@
 //! The settings of a node.
 //!
-//! Plain values, checked by whoever read them; the configuration's keys of the same names say what each means.
+//! These are plain values that the caller has already validated. Each is documented under the
+//! configuration key named here.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::gossip::SMALL;
 use crate::services::Services;
 use crate::users::Users;
 
-/// All that one node is told.
+/// All settings of one node.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// `node.name`
@@ -28,7 +29,7 @@ pub struct Settings {
     pub zone: Option<String>,
     /// `node.weight`
     pub weight: f64,
-    /// What others are told of its listeners.
+    /// The advertised addresses of the node's listeners.
     pub addresses: Addresses,
     /// `cluster.name`
     pub cluster: String,
@@ -38,17 +39,17 @@ pub struct Settings {
     pub client_secret: Option<String>,
     /// The ACL users that Rust clients may log in as.
     pub users: Users,
-    /// How connections between nodes use TLS; none: not at all.
+    /// The TLS configuration for connections between nodes. `None` disables TLS.
     pub tls: Option<Tls>,
     /// `cluster.seeds`
     pub seeds: Vec<String>,
     /// `cluster.gossip_interval_ms`
     pub gossip_interval: Duration,
-    /// Members of the largest cluster whose nodes gossip as those of a small one do: [`SMALL`] but in tests.
+    /// Maximum number of members for which gossip uses chitchat. Always [`SMALL`], except in tests.
     pub small_cluster: usize,
-    /// `ring.partitions`: of a cluster that this node founds.
+    /// `ring.partitions`. Used only if this node bootstraps a cluster.
     pub partitions: PartitionCount,
-    /// `ring.replicas`: likewise.
+    /// `ring.replicas`. Used only if this node bootstraps a cluster.
     pub replicas: u8,
     /// `storage.backend`
     pub backend: BackendKind,
@@ -56,15 +57,15 @@ pub struct Settings {
     pub durability: Durability,
     /// `storage.sync_interval_ms`
     pub sync_interval: Duration,
-    /// The keyspace `default`: `default.*` and `request.timeout_ms`.
+    /// The defaults of the keyspace `default`: `default.*` and `request.timeout_ms`.
     pub defaults: Defaults,
     /// `limits.key_bytes` and `limits.value_bytes`
     pub bounds: Bounds,
-    /// `limits.memory_bytes`; none: no limit.
+    /// `limits.memory_bytes`. `None` means no limit.
     pub memory_bytes: Option<u64>,
     /// `transfers.limit`
     pub transfers: usize,
-    /// `transfers.bytes_per_s`; 0: as fast as it goes.
+    /// `transfers.bytes_per_s`. 0 means no limit.
     pub bytes_per_s: u64,
     /// `transfers.grace_s`
     pub grace: Duration,
@@ -72,12 +73,13 @@ pub struct Settings {
     pub delete_grace: Duration,
     /// `clock.max_drift_ms`
     pub max_drift_ms: u64,
-    /// Services of the program's own, beside rkv's.
+    /// The user-defined services and state machines.
     pub services: Services,
 }
 
 impl Settings {
-    /// A node in memory without secrets, of rings with 16 partitions, and quick to give up what it no longer needs: for tests.
+    /// Returns settings for tests: an in-memory store, no secrets, 16 partitions and a short grace
+    /// period for transfers.
     pub fn in_memory(name: NodeName, data_dir: PathBuf, peer: String) -> Settings {
         Settings {
             name,
@@ -115,11 +117,11 @@ impl Settings {
     }
 }
 
-/// What can be broken on purpose: links and the disk.
+/// The switches for fault injection.
 #[derive(Clone, Default)]
 pub struct Switches {
-    /// Links cut or slowed; gossip's too.
+    /// Cuts or delays links, including those of gossip.
     pub links: Arc<FaultSwitch>,
-    /// Storage that fails.
+    /// Makes the store fail.
     pub disk: rkv_storage::Faults,
 }

@@ -1,4 +1,4 @@
-//! Carries out what a Rust client asks of a keyspace of rule `siblings`.
+//! Executes a Rust client's requests on a keyspace with the rule `siblings`.
 
 use std::sync::Arc;
 
@@ -12,17 +12,17 @@ use rkv_quorum::policy::{GetOptions, PutOptions};
 
 use crate::request::{Done, refusal, refused};
 
-/// Begins it; `done` is called once. `asked` is the key, the command and the value.
+/// Starts a request. `done` is called exactly once.
 pub(crate) fn begin(
     engine: &Arc<Engine>,
     (key, command, value): (Bytes, Bytes, Bytes),
     within_ms: u32,
     done: Done,
 ) {
-    let yours = |reason: &str, text: String| refusal(Remedy::Yours, "usage", reason, text);
+    let usage = |reason: &str, text: String| refusal(Remedy::Yours, "usage", reason, text);
     let Ok(asked) = rmp_serde::from_slice::<Asked>(&command) else {
-        let text = "this node's program does not know what is asked for".to_owned();
-        return done(yours("bad_command", text), Bytes::new());
+        let text = "failed to decode the siblings request".to_owned();
+        return done(usage("bad_command", text), Bytes::new());
     };
     let keyspace = match engine.keyspace(asked.keyspace.as_deref()) {
         Ok(keyspace) => keyspace,
@@ -30,31 +30,31 @@ pub(crate) fn begin(
     };
     if keyspace.strings != Strings::Siblings {
         let text = format!(
-            "keyspace '{}' has one value for each key: `rule=siblings` keeps what is written side by side",
+            "keyspace '{}' keeps one value per key; concurrent values require `rule=siblings`",
             keyspace.name
         );
-        return done(yours("no_siblings", text), Bytes::new());
+        return done(usage("no_siblings", text), Bytes::new());
     }
     let Ok(seen) = asked.context.parse::<Seen>() else {
         let text = format!(
-            "{:?} is no context: give what a get returned",
+            "invalid context {:?}; pass the context that a get returned",
             asked.context
         );
-        return done(yours("bad_context", text), Bytes::new());
+        return done(usage("bad_context", text), Bytes::new());
     };
     let timeout_ms = Some(u64::from(within_ms));
     let (node, ring) = (engine.me().clone(), engine.view());
     let partition = ring.ring().partition_of(rkv_ring::Slot::of(&key));
     let answer =
-        move |told: Result<Told, KvError>| match told.map(|told| rmp_serde::to_vec_named(&told)) {
-            Ok(Ok(told)) => {
+        move |result: Result<Told, KvError>| match result.map(|it| rmp_serde::to_vec_named(&it)) {
+            Ok(Ok(body)) => {
                 let answer = Bytes::new();
                 let reply = Reply::Custom {
                     node,
                     partition,
                     answer,
                 };
-                done(reply, told.into());
+                done(reply, body.into());
             }
             Ok(Err(error)) => {
                 let failed = refusal(Remedy::Unknown, "internal", "bad_answer", error.to_string());
@@ -70,12 +70,12 @@ pub(crate) fn begin(
             notfound_ok: None,
             timeout_ms,
         };
-        let told = |read: Siblings| Told {
+        let to_reply = |read: Siblings| Told {
             context: read.seen.to_string(),
             values: read.values,
             replicas: read.replicas,
         };
-        let done = Box::new(move |read: Result<Siblings, KvError>| answer(read.map(told)));
+        let done = Box::new(move |read: Result<Siblings, KvError>| answer(read.map(to_reply)));
         return engine.get_siblings(&keyspace, &key, &options, done);
     }
     let at_ms = asked
@@ -92,7 +92,7 @@ pub(crate) fn begin(
         pw: asked.owners,
         timeout_ms,
     };
-    let told = move |put: PutOutcome| Told {
+    let to_reply = move |put: PutOutcome| Told {
         context: match asked.deed {
             Deed::Delete => String::new(),
             _ => put.stamp.to_string(),
@@ -100,6 +100,6 @@ pub(crate) fn begin(
         values: Vec::new(),
         replicas: put.replicas,
     };
-    let done = Box::new(move |put: Result<PutOutcome, KvError>| answer(put.map(told)));
+    let done = Box::new(move |put: Result<PutOutcome, KvError>| answer(put.map(to_reply)));
     engine.put_sibling(&keyspace, &key, sibling, &options, done);
 }

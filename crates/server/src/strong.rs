@@ -24,45 +24,45 @@ use rkv_storage::Store;
 use rkv_types::{EventClasses, KeyEvent};
 use rkv_vnode::World;
 
-use crate::asides;
+use crate::diverged_export;
 use crate::join_gate::JoinGate;
-use crate::routine::TICK;
 use crate::services::led;
 use crate::stopped_replicas;
+use crate::ticker::TICK;
 use crate::world::RealWorld;
 
-/// How often the groups are told the time of the wall clock.
-const CLOCK_MS: u64 = 1_000;
-/// A reading of the wall clock that took longer is discarded. The process was paused in between, and
-/// the reading would advance the groups' clocks by the length of the pause.
+/// Interval at which the wall clock is passed to the Raft groups.
+const CLOCK_INTERVAL_MS: u64 = 1_000;
+/// A reading of the wall clock that took longer is discarded. The process was paused in between,
+/// and the reading would advance the groups' clocks by the length of the pause.
 const MAX_READING_MS: u64 = 2;
 
-/// Told the events of a keyspace.
+/// A handler for the keyspace events of one keyspace.
 type Listener = Box<dyn Fn(&str, &[KeyEvent]) + Send + Sync>;
 
 /// The strong keyspaces of one node.
 pub struct Strong {
-    carrier: Carrier,
+    driver: Carrier,
     machines: Machines,
-    /// The view that the groups know.
+    /// The last view that was passed to the groups.
     seen: Mutex<Option<Arc<rkv_vnode::View>>>,
-    told_at: AtomicU64,
+    clock_sent_at: AtomicU64,
     listener: OnceLock<Listener>,
     pub(crate) join_gate: JoinGate,
 }
 
-/// What the groups' thread reaches of the node.
-struct Outside {
+/// The environment of the thread that drives the groups.
+struct GroupsEnvironment {
     world: Weak<RealWorld>,
     engine: Weak<Engine>,
-    /// The clock goes on when the node ends.
+    /// The last time returned, so that the clock stays monotonic during shutdown.
     last_ms: AtomicU64,
     machines: Machines,
     strong: Arc<OnceLock<Weak<Strong>>>,
 }
 
 impl Strong {
-    /// Opens what the store holds, and begins.
+    /// Opens the Raft groups in the store and starts their driver.
     pub(crate) fn start(
         identity: &Identity,
         machines: Machines,
@@ -78,11 +78,11 @@ impl Strong {
         let (options, of_groups) = (Options::default(), machines.clone());
         let mut groups =
             Groups::open_with(of_groups, identity, store.clone(), options, limits, now)?;
-        groups.keeps_asides(asides::keep_in(data_dir, Arc::downgrade(engine)));
-        let kept = asides::all(data_dir).into_iter();
+        groups.keeps_asides(diverged_export::exporter(data_dir, Arc::downgrade(engine)));
+        let kept = diverged_export::all(data_dir).into_iter();
         kept.for_each(|text| engine.host().note(text));
         let myself = Arc::new(OnceLock::new());
-        let outside = Outside {
+        let environment = GroupsEnvironment {
             world: Arc::downgrade(world),
             engine: Arc::downgrade(engine),
             last_ms: AtomicU64::new(now),
@@ -90,56 +90,58 @@ impl Strong {
             strong: myself.clone(),
         };
         let strong = Arc::new(Strong {
-            carrier: Carrier::start(groups, store, outside)?,
+            driver: Carrier::start(groups, store, environment)?,
             machines,
             seen: Mutex::new(None),
-            told_at: AtomicU64::new(0),
+            clock_sent_at: AtomicU64::new(0),
             listener: OnceLock::new(),
             join_gate: JoinGate::new(),
         });
         let _ = myself.set(Arc::downgrade(&strong));
-        let told = Arc::downgrade(&strong);
-        let reports = move || told.upgrade().map_or(Vec::new(), |strong| strong.reports());
+        let weak = Arc::downgrade(&strong);
+        let reports = move || weak.upgrade().map_or(Vec::new(), |strong| strong.reports());
         engine.host().knows_groups(Box::new(reports));
-        world.strong_is(&strong);
-        // Before the node can report ready.
-        stopped_replicas::report(engine.host(), &strong.carrier.told().stopped);
-        strong.look(engine);
+        world.attach_strong(&strong);
+        // This must happen before the node can report ready.
+        stopped_replicas::report(engine.host(), &strong.driver.told().stopped);
+        strong.refresh(engine);
         Ok(strong)
     }
 
-    /// Tells the groups what has changed. To be called some twenty times a second.
-    pub(crate) fn look(&self, engine: &Engine) {
+    /// Passes changes of the view and the clock to the groups. Call it about twenty times per
+    /// second.
+    pub(crate) fn refresh(&self, engine: &Engine) {
         let now = engine.now_ms();
-        let told_at = self.told_at.load(Ordering::Relaxed);
-        if now >= told_at + CLOCK_MS {
-            self.told_at.store(now, Ordering::Relaxed);
-            // What it shows at first is believed: there is nothing better to begin with.
-            let is_trusted = told_at == 0 || engine.drift().1;
+        let clock_sent_at = self.clock_sent_at.load(Ordering::Relaxed);
+        if now >= clock_sent_at + CLOCK_INTERVAL_MS {
+            self.clock_sent_at.store(now, Ordering::Relaxed);
+            // The first reading is always trusted, because there is nothing better to start with.
+            let is_trusted = clock_sent_at == 0 || engine.drift().1;
             let (before, unix_ms) = (engine.now_ms(), engine.wall_ms());
             if !is_trusted {
-                self.carrier.clock(None);
-            } else if engine.now_ms() - before <= MAX_READING_MS || told_at == 0 {
-                self.carrier.clock_at(before, unix_ms);
+                self.driver.clock(None);
+            } else if engine.now_ms() - before <= MAX_READING_MS || clock_sent_at == 0 {
+                self.driver.clock_at(before, unix_ms);
             }
-            say_who_is_leaderless(engine, &self.carrier.told().leaderless);
-            stopped_replicas::report(engine.host(), &self.carrier.told().stopped);
+            report_leaderless(engine, &self.driver.told().leaderless);
+            stopped_replicas::report(engine.host(), &self.driver.told().stopped);
         }
         // Read the view under the lock, so that two callers cannot deliver views out of order.
         let mut seen = self.seen.lock();
         let view = engine.view();
         if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &view)) {
-            self.carrier.sees(seen_by_groups(&view));
+            self.driver.sees(seen_by_groups(&view));
             *seen = Some(view);
         }
     }
 
-    /// Another node says something about groups.
+    /// Handles a Raft group message from another node.
     pub(crate) fn heard(&self, from: &NodeName, message: GroupMessage, body: Bytes) {
-        self.carrier.heard(from.clone(), message, body);
+        self.driver.heard(from.clone(), message, body);
     }
 
-    /// Asks something of a strong keyspace, until then by the engine's clock. `done` is told once, on any thread and perhaps before this returns.
+    /// Submits a request to a strong keyspace, with a deadline on the node core's clock. `done` is
+    /// called exactly once, on any thread and possibly before this function returns.
     pub fn ask(
         &self,
         keyspace: &str,
@@ -152,12 +154,13 @@ impl Strong {
         }
         let (request, done) = (request.into(), Box::new(done));
         if tokio::runtime::Handle::try_current().is_err() {
-            return self.carrier.ask(keyspace, request, until_ms, done);
+            return self.driver.ask(keyspace, request, until_ms, done);
         }
-        let (ask, hand) = self.carrier.ask_and_help(keyspace, request, until_ms, done);
+        let (ask, hand) = self.driver.ask_and_help(keyspace, request, until_ms, done);
         if let Some(hand) = hand {
             tokio::spawn(async {
-                // Others on this thread may be about to ask.
+                // Yield first, so that other tasks on this thread can add their requests to the
+                // batch.
                 tokio::task::yield_now().await;
                 hand.help();
             });
@@ -165,98 +168,101 @@ impl Strong {
         ask
     }
 
-    /// Who answers for a key of this slot; this node, if it does not know.
+    /// Returns the leader for `slot`, or this node if the leader is unknown.
     pub(crate) fn leader(&self, engine: &Engine, keyspace: &str, slot: Slot) -> NodeName {
-        let known = self.carrier.leader(keyspace, slot.0);
+        let known = self.driver.leader(keyspace, slot.0);
         known.unwrap_or_else(|| engine.me().clone())
     }
 
-    /// Whether this node's program runs this machine.
+    /// Returns whether this node runs the state machine `name`.
     pub(crate) fn has_machine(&self, name: &str) -> bool {
         self.machines.get(name).is_some()
     }
 
-    /// The client of a request that waits is gone.
+    /// Cancels a blocked request whose client has disconnected.
     pub fn forget(&self, ask: AskId) {
-        self.carrier.forget(ask);
+        self.driver.forget(ask);
     }
 
-    /// Ends the script that runs on this node; false: none does.
+    /// Aborts the script that is running on this node. Returns `false` if there is none.
     pub fn kill_script(&self) -> bool {
-        self.carrier.kill_script()
+        self.driver.kill_script()
     }
 
-    /// `listener` is told the keyspace events of the groups that this node leads. It must not block.
+    /// Registers the handler for keyspace events of the groups that this node leads. It must not
+    /// block.
     pub fn listen(&self, listener: impl Fn(&str, &[KeyEvent]) + Send + Sync + 'static) {
         let _ = self.listener.set(Box::new(listener));
     }
 
-    /// Which events these are from now on.
+    /// Sets the classes of keyspace events to report.
     pub fn notify_of(&self, classes: EventClasses) {
-        self.carrier.notify_of(classes);
+        self.driver.notify_of(classes);
     }
 
-    /// Refuses clients' writes from now on, or takes them again.
+    /// Starts or stops rejecting client writes.
     pub(crate) fn hold_writes(&self, hold: bool) {
-        self.carrier.hold_writes(hold);
+        self.driver.hold_writes(hold);
     }
 
-    /// Tells in which keyspaces this node has keys, by all that it was asked before.
+    /// Calls `done` with the keyspaces in which this node has keys, taking all earlier requests
+    /// into account.
     pub(crate) fn keyspaces_with_keys(&self, done: impl FnOnce(Vec<String>) + Send + 'static) {
-        self.carrier.keyspaces_with_keys(done);
+        self.driver.keyspaces_with_keys(done);
     }
 
-    /// Requests under way.
+    /// Returns the number of in-flight requests.
     pub fn in_flight(&self) -> usize {
-        self.carrier.in_flight()
+        self.driver.in_flight()
     }
 
-    /// Whether the ring lets this node go, and all groups have.
+    /// Returns whether both the ring and all Raft groups have released this node.
     pub(crate) fn may_go(&self) -> bool {
-        self.carrier.may_go()
+        self.driver.may_go()
     }
 
-    /// Has the groups let this node go, whose store ends with it, until nobody could take anything over any more.
+    /// Asks the groups to remove this node, whose store is volatile. Waits until nothing more can
+    /// be handed over to other nodes.
     pub(crate) async fn leave(&self) {
-        self.carrier.leave();
-        while !self.carrier.may_stop() {
+        self.driver.leave();
+        while !self.driver.may_stop() {
             tokio::time::sleep(TICK).await;
         }
     }
 
-    /// These groups have lost a majority for good, and may go on from the replica that has most: what they acknowledged last may
-    /// be lost.
+    /// Forces the recovery of groups that have permanently lost their majority. Each continues from
+    /// its most up-to-date replica, so its last acknowledged writes may be lost.
     pub fn accept_loss(&self, groups: BTreeSet<GroupId>) {
-        self.carrier.accept_loss(groups);
+        self.driver.accept_loss(groups);
     }
 
-    /// What people are told of the replicas on this node.
+    /// Returns the status of the replicas on this node.
     pub fn reports(&self) -> Vec<GroupReport> {
-        self.carrier.told().reports
+        self.driver.told().reports
     }
 
-    /// How many keys the replicas on this node hold.
+    /// Returns the number of keys in the replicas on this node.
     pub fn keys(&self) -> i64 {
-        self.carrier.keys()
+        self.driver.keys()
     }
 
-    /// What the replicas on this node are.
+    /// Returns the metrics of the replicas on this node.
     pub fn figures(&self) -> Figures {
-        self.carrier.told().figures
+        self.driver.told().figures
     }
 
-    /// Whether nothing is served any more.
+    /// Returns whether the groups' driver has exited.
     pub(crate) fn has_ended(&self) -> bool {
-        self.carrier.has_ended()
+        self.driver.has_ended()
     }
 
-    /// Ends; what was begun is on its way to the store.
+    /// Stops the driver. Writes that it has started are submitted to the store.
     pub(crate) fn close(&self) {
-        self.carrier.close();
+        self.driver.close();
     }
 }
 
-impl Surroundings for Outside {
+impl Surroundings for GroupsEnvironment {
     fn now_ms(&self) -> u64 {
         let now = self.world.upgrade().map(|world| world.now_ms());
         let last = &self.last_ms;
@@ -305,20 +311,20 @@ impl Surroundings for Outside {
         let done = move |result: Result<AdminReply, Refusal>| {
             let strong = strong.get().and_then(Weak::upgrade);
             if let (Some(strong), Err(refusal)) = (strong, result)
-                && is_lasting(&refusal)
+                && is_permanent(&refusal)
             {
                 let text = format!(
-                    "ERR keyspace '{keyspace}' cannot begin: {}",
+                    "ERR failed to create keyspace '{keyspace}': {}",
                     refusal.message()
                 );
-                strong.carrier.cannot_begin(keyspace, text);
+                strong.driver.cannot_begin(keyspace, text);
             }
         };
         let is_listed = engine.view().ring().keyspaces.named(&name).is_some();
         let Some(settings) = settings.filter(|_| !is_listed) else {
             return engine.admin(AdminRequest::Keyspace(change), Box::new(done));
         };
-        // Its keyspace first, with the policy that the program gives it.
+        // Create the machine's keyspace first, with the policy that the program specifies.
         let made = AdminRequest::Keyspace(KeyspaceChange::Machines { name, settings });
         let asked = engine.clone();
         let then = move |result: Result<AdminReply, Refusal>| match result {
@@ -334,20 +340,21 @@ impl Surroundings for Outside {
         if let Some(engine) = self.engine.upgrade() {
             let name = keyspace;
             let change = KeyspaceChange::Shards { name, change };
-            // What is refused is outdated, or is asked for again.
+            // A rejected change is either outdated or will be requested again.
             engine.admin(AdminRequest::Keyspace(change), Box::new(|_| ()));
         }
     }
 }
 
-/// Has `rkv status` and the metrics say which keyspaces serve nothing.
-fn say_who_is_leaderless(engine: &Engine, all: &[Leaderless]) {
+/// Raises or clears the alarm for keyspaces without a leader, shown in `rkv status` and the
+/// metrics.
+fn report_leaderless(engine: &Engine, all: &[Leaderless]) {
     let Some(first) = all.first() else {
         engine.host().recovered(Cause::NoLeader);
         return;
     };
     let nodes: Vec<&str> = first.missing.iter().map(NodeName::as_str).collect();
-    // Each shard has a leader of its own.
+    // A keyspace appears once per leaderless shard.
     let names: BTreeSet<&str> = all.iter().map(|it| it.keyspace.as_str()).collect();
     let which = match names.len() {
         1 => format!("keyspace {}", first.keyspace),
@@ -356,8 +363,8 @@ fn say_who_is_leaderless(engine: &Engine, all: &[Leaderless]) {
     let (missing, lost) = (nodes.join(", "), nodes.join(" "));
     let (what, remedy) = if first.is_lost {
         (
-            format!("{which} lost most copies: those on {missing}"),
-            "go on from what is left: rkv cluster recover".to_owned(),
+            format!("{which} lost most replicas: those on {missing}"),
+            "continue from the remaining replicas: rkv cluster recover".to_owned(),
         )
     } else if nodes.is_empty() {
         (
@@ -367,14 +374,15 @@ fn say_who_is_leaderless(engine: &Engine, all: &[Leaderless]) {
     } else {
         (
             format!("{which} has no leader without {missing}"),
-            format!("start them; gone for good: rkv cluster recover --without {lost}"),
+            format!("start them, or if they are lost: rkv cluster recover --without {lost}"),
         )
     };
     engine.host().troubled(Cause::NoLeader, what, &remedy);
 }
 
-/// Whether it would be refused again. Others are asked for at the same time by several nodes, or wait for a member.
-fn is_lasting(refusal: &Refusal) -> bool {
+/// Returns whether a retry would be rejected too. Other rejections stem from concurrent requests or
+/// from waiting for a member.
+fn is_permanent(refusal: &Refusal) -> bool {
     matches!(
         refusal,
         Refusal::TooOld { .. }
@@ -404,26 +412,25 @@ mod tests {
 
     use crate::{Node, Settings, Switches};
 
-    /// Lost without it: the first request to the strong keyspace waits for ever.
     #[tokio::test]
-    async fn a_node_alone_begins_the_strong_keyspace_when_it_is_asked() {
-        let folder = tempfile::tempdir().unwrap();
+    async fn first_request_creates_the_strong_keyspace_on_a_single_node() {
+        let dir = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
-        let settings = Settings::in_memory("node1".into(), folder.path().to_owned(), peer);
+        let settings = Settings::in_memory("node1".into(), dir.path().to_owned(), peer);
         let started = Node::start(&settings, listener, Switches::default());
         let node = started.await.unwrap();
         for expected in [":1\r\n", ":2\r\n"] {
-            let (tell, told) = tokio::sync::oneshot::channel();
+            let (tx, rx) = tokio::sync::oneshot::channel();
             let request = Request {
                 protocol: Protocol::Resp2,
                 commands: vec![vec!["INCR".into(), "visits".into()]],
                 waits_ms: None,
             };
             let until_ms = node.engine().now_ms() + 10_000;
-            let done = move |result| drop(tell.send(result));
+            let done = move |result| drop(tx.send(result));
             node.strong().ask(STRONG_NAME, request, until_ms, done);
-            let replies = told.await.unwrap().unwrap();
+            let replies = rx.await.unwrap().unwrap();
             assert_eq!(Replies::decode(replies).unwrap().0, [expected]);
         }
         assert_eq!(node.strong().keys(), 1);

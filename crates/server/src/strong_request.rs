@@ -1,4 +1,4 @@
-//! Carries out a Rust client's Redis command on a strong keyspace.
+//! Executes a Rust client's Redis command on a strong keyspace.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use rkv_ring::keyspace::{Rule, STRONG_NAME};
 use crate::request::{Done, refusal, refused};
 use crate::strong::Strong;
 
-/// Begins a command; `done` is called once. `asked` is the keyspace's name, the key and the command with its arguments.
+/// Starts a command, given the keyspace name, the routing key and the encoded arguments. `done` is
+/// called exactly once.
 pub(crate) fn begin(
     engine: &Arc<Engine>,
     strong: Option<Arc<Strong>>,
@@ -27,13 +28,13 @@ pub(crate) fn begin(
         Err(refusal) => return done(*refusal, Bytes::new()),
     };
     let Some(strong) = strong else {
-        let text = "this node is about to stop; ask another";
+        let text = "this node is shutting down; use another node";
         let stopping = refusal(Remedy::Elsewhere, "refused", "draining", text);
         return done(stopping, Bytes::new());
     };
     let request = match &args[..] {
         [command, key] if *command == STALE_GET => {
-            if let Some(refusal) = refuses_stale_reads(engine, &name) {
+            if let Some(refusal) = stale_read_error(engine, &name) {
                 return done(refusal, Bytes::new());
             }
             Request::of_stale_get(key.clone())
@@ -64,7 +65,7 @@ pub(crate) fn begin(
     });
 }
 
-/// The keyspace's name and the command, if both can be asked for.
+/// Validates the request. Returns the keyspace name and the decoded arguments.
 fn check(
     engine: &Engine,
     keyspace: &Bytes,
@@ -76,17 +77,19 @@ fn check(
     match view.ring().keyspaces.named(&name) {
         Some((_, listed)) if listed.rule == Rule::Strong => {}
         Some((_, listed)) if listed.rule == Rule::Machine => {
-            let text =
-                format!("keyspace '{name}' holds a machine: `client.machine(\"{name}\")` calls it");
+            let text = format!(
+                "keyspace '{name}' holds a state machine; call it with `client.machine(\"{name}\")`"
+            );
             return Err(refusal(Remedy::Yours, "usage", "not_strong", text).into());
         }
         Some(_) => {
             let text = format!(
-                "keyspace '{name}' is not strongly consistent: `client.keyspace(\"{name}\")` has its values"
+                "keyspace '{name}' is not strongly consistent; access it with \
+                 `client.keyspace(\"{name}\")`"
             );
             return Err(refusal(Remedy::Yours, "usage", "not_strong", text).into());
         }
-        // It is one from its first request on.
+        // The keyspace `strong` is created by its first request.
         None if name == STRONG_NAME => {}
         None => return Err(refused(&KvError::Keyspace(name)).into()),
     }
@@ -96,12 +99,12 @@ fn check(
         return Err(refused(&KvError::Key { length, most }).into());
     }
     let Ok(args) = rmp_serde::from_slice::<Vec<Bytes>>(command) else {
-        let text = "a command is an array of byte strings";
+        let text = "a command must be an array of byte strings";
         return Err(refusal(Remedy::Yours, "usage", "bad_command", text).into());
     };
-    // No command of a client has such a name: some that nodes send each other do.
+    // Names with `|` are reserved for internal commands between nodes.
     if args.first().is_none_or(|name| name.contains(&b'|')) {
-        let text = "there is no such command";
+        let text = "unknown command";
         return Err(refusal(Remedy::Yours, "usage", "bad_command", text).into());
     }
     let (length, most) = (args.iter().map(Bytes::len).max(), bounds.value_bytes);
@@ -111,8 +114,8 @@ fn check(
     }
 }
 
-/// Why nobody but the leader answers, where that is switched off.
-pub(crate) fn refuses_stale_reads(engine: &Engine, name: &str) -> Option<Reply> {
+/// Returns an error reply if the keyspace has stale reads disabled.
+pub(crate) fn stale_read_error(engine: &Engine, name: &str) -> Option<Reply> {
     let view = engine.view();
     let (_, listed) = view.ring().keyspaces.named(name)?;
     (!listed.policy.takes_stale_reads()).then(|| {
@@ -131,7 +134,7 @@ pub(crate) fn failed(failure: Failure) -> Reply {
             refusal(Remedy::Again, "refused", "no_leader", text)
         }
         Failure::Unknown => {
-            let text = "no answer came in time";
+            let text = "timed out waiting for the reply";
             refusal(Remedy::Unknown, "internal", "no_answer", text)
         }
         Failure::Refused(text) if text.starts_with("OOM ") => {

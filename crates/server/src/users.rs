@@ -55,14 +55,14 @@ impl Users {
         }
     }
 
-    /// Checks a request of `user`. `is_led` tells whether a name is that of a Raft-backed machine.
-    /// The error is the message for the client.
+    /// Checks a request of `user`. `is_raft_machine` returns whether a name is that of a
+    /// Raft-backed machine. The error is the message for the client.
     pub(crate) fn authorize(
         &self,
         user: &str,
         request: &Request,
         body: &Bytes,
-        is_led: impl FnOnce(&str) -> bool,
+        is_raft_machine: impl FnOnce(&str) -> bool,
     ) -> Result<(), String> {
         let account = self.accounts.get(user);
         let account = account.ok_or_else(|| format!("NOPERM there is no user '{user}'"))?;
@@ -99,7 +99,7 @@ impl Users {
             } => {
                 let call = opaque(if command.is_empty() { body } else { command });
                 // Any other service gives the bytes its own meaning, so they may be a write.
-                let command = match call.filter(|_| is_led(service)) {
+                let command = match call.filter(|_| is_raft_machine(service)) {
                     Some(Ask::Read(_) | Ask::Stale(_) | Ask::Leader(())) => {
                         Equivalent::FcallRo(key)
                     }
@@ -209,9 +209,15 @@ mod tests {
             accounts: [("ann".to_owned(), account)].into(),
             scope: LoginScope::Loopback,
         };
-        let is_led = |name: &str| name == "ledger";
-        assert!(users.authorize("bob", request, body, is_led).is_err());
-        users.authorize("ann", request, body, is_led).is_ok()
+        let is_raft_machine = |name: &str| name == "ledger";
+        assert!(
+            users
+                .authorize("bob", request, body, is_raft_machine)
+                .is_err()
+        );
+        users
+            .authorize("ann", request, body, is_raft_machine)
+            .is_ok()
     }
 
     /// Returns a request that is routed by the key `a`.

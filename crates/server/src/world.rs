@@ -1,7 +1,7 @@
-//! The sockets, clocks and threads that a real node gives its state machines.
+//! The production environment of a node's state machines.
 //!
-//! Sockets for messages, the system's clocks, a thread for the ring's keeper, gossip for what others are told. It carries
-//! and decides nothing.
+//! It provides sockets for messages, the system clocks, the channel to the ring driver, and gossip.
+//! It performs I/O and makes no decisions.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
@@ -22,44 +22,46 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use crate::address_book::AddressBook;
+use crate::clone_detection::CloneDetector;
 use crate::gossip::Chat;
+use crate::liveness::Liveness;
 use crate::node::Ending;
-use crate::presence::Presence;
 use crate::strong::Strong;
-use crate::twins::Twins;
 
-/// Time does not begin at 0: one before the start must be expressible.
+/// The initial value of the monotonic clock. It is not 0, so that times before startup can be
+/// represented.
 const BEFORE_START_US: u64 = 10_000_000;
 
-/// The world of one node.
+/// The environment of one node.
 pub(crate) struct RealWorld {
     me: NodeName,
     started: Instant,
     clock: Arc<Clock>,
     transport: Arc<TcpTransport>,
-    /// Where each node is reached: from the ring, gossip and connections.
+    /// The peer addresses, learned from the ring, gossip and connections.
     peers: ArcSwap<AddressBook>,
-    /// The cluster of each node that gossip has spoken of.
+    /// The cluster ID of each node known to gossip, and whether its ring lists other nodes.
     clusters: parking_lot::Mutex<BTreeMap<NodeName, (ClusterId, bool)>>,
-    /// The latest version of the ring that each node reads, as it says itself: it tells how old its program is.
+    /// The highest ring version that each node can read, which indicates its program version.
     reads: parking_lot::Mutex<BTreeMap<NodeName, u16>>,
     keeper: parking_lot::Mutex<Sender<Event>>,
-    /// Gossip ends with the node, however long this lives.
+    /// Weak, so that gossip stops with the node even if this struct outlives it.
     gossip: OnceLock<Weak<Chat>>,
-    /// The strong keyspaces, once they are there.
+    /// The strong keyspaces, once they have started.
     strong: OnceLock<Weak<Strong>>,
-    /// What is to be published, until gossip is there.
+    /// The state to publish once gossip has started.
     facts: parking_lot::Mutex<Option<Facts>>,
     ending: watch::Sender<Option<Ending>>,
-    /// Who is there.
-    pub(crate) presence: Presence,
+    /// The liveness of the other nodes.
+    pub(crate) liveness: Liveness,
     /// Other processes with this node's identity.
-    pub(crate) twins: Twins,
+    pub(crate) clones: CloneDetector,
     runtime: Handle,
 }
 
 impl RealWorld {
-    /// A world that can speak and not yet hear; `ending` is told when this node is to end by itself.
+    /// Creates an environment that can send but does not receive yet. `ending` is notified when the
+    /// node must stop on its own.
     pub(crate) fn new(
         me: NodeName,
         clock: Arc<Clock>,
@@ -80,41 +82,41 @@ impl RealWorld {
             strong: OnceLock::new(),
             facts: parking_lot::Mutex::new(None),
             ending,
-            presence: Presence::default(),
-            twins: Twins::default(),
+            liveness: Liveness::default(),
+            clones: CloneDetector::default(),
             runtime: Handle::current(),
         }
     }
 
-    /// This node is to end.
+    /// Signals that the node must stop.
     pub(crate) fn end(&self, why: Ending) {
         self.ending.send_replace(Some(why));
     }
 
-    /// This node's name.
+    /// Returns this node's name.
     pub(crate) fn me(&self) -> &NodeName {
         &self.me
     }
 
-    /// Runs a task beside the node.
+    /// Spawns a task on the node's runtime.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.runtime.spawn(task);
     }
 
-    /// From now on `gossip` tells others what this node publishes.
-    pub(crate) fn gossip_is(&self, gossip: &Arc<Chat>) {
+    /// Attaches gossip and publishes any pending state.
+    pub(crate) fn attach_gossip(&self, gossip: &Arc<Chat>) {
         self.gossip.get_or_init(|| Arc::downgrade(gossip));
         if let Some(facts) = self.facts.lock().take() {
             gossip.publish(facts);
         }
     }
 
-    /// From now on `strong` serves strong keyspaces.
-    pub(crate) fn strong_is(&self, strong: &Arc<Strong>) {
+    /// Attaches the strong keyspaces.
+    pub(crate) fn attach_strong(&self, strong: &Arc<Strong>) {
         self.strong.get_or_init(|| Arc::downgrade(strong));
     }
 
-    /// The strong keyspaces of this node.
+    /// Returns the strong keyspaces. `None` before they start and after they are dropped.
     pub(crate) fn strong(&self) -> Option<Arc<Strong>> {
         self.strong.get()?.upgrade()
     }
@@ -123,17 +125,17 @@ impl RealWorld {
         self.gossip.get()?.upgrade()
     }
 
-    /// `node` reads rings up to this version.
-    pub(crate) fn heard_reads(&self, node: &NodeName, version: u16) {
+    /// Records the highest ring version that `node` can read.
+    pub(crate) fn record_ring_version(&self, node: &NodeName, version: u16) {
         self.reads.lock().insert(node.clone(), version);
     }
 
-    /// Whether the program of `node` knows the messages that came with strong keyspaces.
+    /// Returns whether `node` supports the messages that were introduced with strong keyspaces.
     pub(crate) fn reads_new_messages(&self, node: &NodeName) -> bool {
         self.reads(node, 2)
     }
 
-    /// Whether its program is known to read this version.
+    /// Returns whether `node` is known to read rings of `version`.
     pub(crate) fn reads(&self, node: &NodeName, version: u16) -> bool {
         self.reads
             .lock()
@@ -141,14 +143,14 @@ impl RealWorld {
             .is_some_and(|reads| *reads >= version)
     }
 
-    /// `node` is reached at `address`.
-    pub(crate) fn heard_address(&self, node: &NodeName, address: &str) {
+    /// Records the address of `node`.
+    pub(crate) fn record_address(&self, node: &NodeName, address: &str) {
         if self.peers.load().is_new(node, address) {
             self.update_peers(|peers| peers.insert(node, address));
         }
     }
 
-    /// Takes over the addresses that `ring` has changed.
+    /// Applies the address changes in `ring`.
     pub(crate) fn listed_addresses(&self, ring: &Ring) {
         let members = ring.members.iter();
         let listed = members.map(|(name, member)| (name.clone(), member.addresses.peer.clone()));
@@ -166,32 +168,33 @@ impl RealWorld {
         });
     }
 
-    /// Where `node` is reached.
+    /// Returns the address of `node`.
     pub(crate) fn address_of(&self, node: &NodeName) -> Option<String> {
         let known = self.peers.load();
         known.get(node).map(|peer| peer.address.clone())
     }
 
-    /// `node` is in that cluster; `is_asked`: its ring lists other nodes.
-    pub(crate) fn heard_cluster(&self, node: &NodeName, cluster: ClusterId, is_asked: bool) {
-        let told = (cluster, is_asked);
-        self.clusters.lock().insert(node.clone(), told);
+    /// Records the cluster of `node`. `is_asked` is set if its ring lists other nodes.
+    pub(crate) fn record_cluster(&self, node: &NodeName, cluster: ClusterId, is_asked: bool) {
+        let entry = (cluster, is_asked);
+        self.clusters.lock().insert(node.clone(), entry);
     }
 
-    /// Whether `node` is in a cluster with another that was heard of, or will be, as it was asked; none: it was not heard of itself.
-    pub(crate) fn has_company(&self, node: &NodeName) -> Option<bool> {
+    /// Returns whether `node` shares its cluster with another known node or has pending joins.
+    /// `None` if gossip has not reported on it.
+    pub(crate) fn has_cluster_peers(&self, node: &NodeName) -> Option<bool> {
         let clusters = self.clusters.lock();
         let (cluster, is_asked) = clusters.get(node)?;
         let mut others = clusters.iter().filter(|(name, _)| *name != node);
         Some(*is_asked || others.any(|(_, (other, _))| other == cluster))
     }
 
-    /// By which peers are reached.
+    /// Returns the peer transport.
     pub(crate) fn transport(&self) -> Arc<TcpTransport> {
         self.transport.clone()
     }
 
-    /// Who is reached at `address`.
+    /// Returns a node that is known at `address`.
     pub(crate) fn node_at(&self, address: &str) -> Option<NodeName> {
         let known = self.peers.load();
         let found = known.at(address).next();
@@ -205,19 +208,20 @@ impl RealWorld {
         }
     }
 
-    /// Answers a client, on the connection that it came by.
+    /// Sends a reply on the client's own connection.
     pub(crate) fn reply(&self, client: &PeerInfo, message: Message) {
         self.transport.send(&client.peer(), self.envelope(message));
     }
 
-    /// Sends to whoever is at `address`: its name is found out first. What is for a namesake of somebody known does not go
-    /// the way to that one.
+    /// Sends a message to the node at `address`, connecting first to learn its name if necessary.
+    /// If it has the name of a known node at another address, the message does not use that node's
+    /// connection.
     fn send_to_address(&self, address: String, message: ClusterMessage) {
         let known = self.peers.load_full();
         let envelope = self.envelope(Message::Cluster(Box::new(message)));
         // Another node may have taken over the address of one that is down.
         let only = known.only_at(&address);
-        if let Some(peer) = only.filter(|peer| !self.presence.is_down(&peer.name)) {
+        if let Some(peer) = only.filter(|peer| !self.liveness.is_down(&peer.name)) {
             return self.transport.send(peer, envelope);
         }
         let is_known = known.at(&address).next().is_some();
@@ -236,7 +240,7 @@ impl RealWorld {
                 Err(error) => {
                     // The failure detector has already reported a known node.
                     if !is_known {
-                        tracing::warn!(address, %error, "cannot reach a peer address");
+                        tracing::warn!(address, %error, "failed to connect to a peer address");
                     }
                     let refusal = match error.is_wrong_secret() {
                         true => Some(Refusal::WrongSecret),
@@ -245,7 +249,7 @@ impl RealWorld {
                         }),
                     };
                     if let Some(refusal) = refusal {
-                        // A keeper that is gone is one that stops: nobody waits for it.
+                        // Sending fails only during shutdown, when the event no longer matters.
                         let _ = keeper.send(Event::TurnedAway { address, refusal });
                     }
                 }
@@ -277,11 +281,11 @@ impl World for RealWorld {
 
 impl Surroundings for RealWorld {
     fn tell_keeper(&self, event: Event) {
-        // A node may go when its groups have let it go too.
+        // A node may leave only after its Raft groups have removed it too.
         if matches!(event, Event::Drained) && self.strong().is_some_and(|it| !it.may_go()) {
             return;
         }
-        // A keeper that is gone is one that stops: nobody waits for it.
+        // Sending fails only during shutdown, when the event no longer matters.
         let _ = self.keeper.lock().send(event);
     }
 

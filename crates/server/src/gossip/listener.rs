@@ -1,4 +1,4 @@
-//! Tells what has changed in what is heard of the other nodes.
+//! Turns changes in the known state of other nodes into events.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -6,38 +6,38 @@ use std::sync::Arc;
 
 use rkv_ring::NodeName;
 
-use super::swim::Start;
+use super::swim::NodeBoot;
 use super::{GossipEvent, Published};
 
-/// What is heard of one start of a node.
+/// The known state of one boot of a node.
 #[derive(Debug, Clone)]
-pub(super) struct Heard {
+pub(super) struct NodeState {
     pub(super) published: Arc<Published>,
     pub(super) is_alive: bool,
 }
 
-/// What was reported last of each node.
+/// The last reported generation, state and liveness of each node.
 #[derive(Default)]
 pub(super) struct Listener {
     known: BTreeMap<NodeName, (u64, Arc<Published>, bool)>,
-    /// Where somebody is alive.
+    /// The gossip addresses of live nodes.
     pub(super) live: BTreeSet<SocketAddr>,
 }
 
 impl Listener {
-    /// Reports what changed since the last look.
+    /// Reports the changes since the last call.
     pub(super) fn look(
         &mut self,
-        heard: &BTreeMap<Start, Heard>,
-        me: &Start,
-        is_other_life: &impl Fn(&NodeName, &Published) -> bool,
+        heard: &BTreeMap<NodeBoot, NodeState>,
+        me: &NodeBoot,
+        is_other_incarnation: &impl Fn(&NodeName, &Published) -> bool,
         hear: &impl Fn(GossipEvent),
     ) {
         let mut seen: BTreeMap<NodeName, (u64, Arc<Published>, bool)> = BTreeMap::new();
         self.live.clear();
         for (
             start,
-            Heard {
+            NodeState {
                 published,
                 is_alive,
             },
@@ -53,8 +53,8 @@ impl Listener {
             if *is_alive {
                 self.live.insert(start.address);
             }
-            let up = is_there && !is_other_life(&start.name, published);
-            // Two folders of one name: who is up counts, else who came last.
+            let up = is_there && !is_other_incarnation(&start.name, published);
+            // If two processes share a name, prefer the live one, then the later generation.
             let newest = seen
                 .get(&start.name)
                 .is_none_or(|(known, _, is_up)| (*is_up, *known) <= (up, start.generation));

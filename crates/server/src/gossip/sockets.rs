@@ -1,7 +1,7 @@
-//! Lets a node gossip over IPv4 and IPv6.
+//! Lets a node gossip over both IPv4 and IPv6.
 //!
-//! A socket for IPv4 sends nothing to IPv6, nor the other way round. So there is a second one beside the listener's, from
-//! which such nodes are greeted; they answer to where the greeting came from.
+//! An IPv4 socket cannot send to an IPv6 address, nor the reverse. A second socket therefore
+//! contacts nodes of the other family, and they reply to its source address.
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -9,14 +9,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::net::UdpSocket;
 
 pub(super) struct Sockets {
-    /// Where this node listens.
+    /// The socket at the node's listen address.
     own: UdpSocket,
-    /// For the other family; none where this machine has no such addresses, or the first serves both.
+    /// The socket for the other family. `None` if the host lacks that family or `own` is
+    /// dual-stack.
     other: Option<UdpSocket>,
 }
 
 impl Sockets {
-    /// The second socket is on loopback if `own` is: who is not reached from outside does not reach out.
+    /// Adds the second socket. It binds to loopback if `own` does, so that a loopback-only node
+    /// stays local.
     pub(super) async fn beside(own: UdpSocket) -> Sockets {
         let ip = own.local_addr().map(|address| address.ip());
         let beside = match ip {
@@ -70,12 +72,11 @@ mod tests {
         UdpSocket::bind(address).await.ok()
     }
 
-    /// Lost without it: nodes of which some listen on IPv4 and some on IPv6 never hear of each other, and are all taken for dead.
     #[tokio::test]
-    async fn both_families_are_spoken_to_and_answer() {
+    async fn datagrams_round_trip_across_address_families() {
         for (mine, theirs) in [("127.0.0.1:0", "[::1]:0"), ("[::1]:0", "127.0.0.1:0")] {
             let (Some(mine), Some(theirs)) = (bound(mine).await, bound(theirs).await) else {
-                eprintln!("this machine has one family only");
+                eprintln!("skipped: this host has only one address family");
                 return;
             };
             let mine = Sockets::beside(mine).await;

@@ -1,10 +1,22 @@
-//! Gossip whose cost does not grow with the cluster: SWIM, with a comparison that finds what its news have missed.
+//! SWIM with anti-entropy: gossip whose cost per node does not grow with the cluster.
 //!
-//! Each round a node pings one other, drawn at random. Who does not answer is suspected, and dead unless it contradicts. Pings and
-//! their answers carry news, each a few times. They also carry a sum of all that the sender knows; where two sums differ, the nodes
-//! find the few entries that make the difference. `README.md` in this folder has the argument and the figures.
+//! In each round a node pings one random peer. A peer that does not reply is suspected, and is
+//! declared dead unless it refutes the suspicion in time.
 //!
-//! A pure machine: time, randomness and packets come in as arguments.
+//! ```text
+//!         pings unanswered             not refuted in time
+//! Alive -------------------> Suspect ----------------------> Down
+//!   ^                           |                              |
+//!   +---------------------------+------------------------------+
+//!             the node itself publishes a higher version
+//! ```
+//!
+//! Updates are piggybacked on pings and acks, a few times each. Every packet also carries a
+//! checksum of the sender's table. When two checksums differ, the nodes compare ever smaller key
+//! ranges to find the entries that differ. `README.md` in this directory has the reasoning and the
+//! measurements.
+//!
+//! This is a pure state machine: time, randomness and packets are passed in as arguments.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,91 +28,92 @@ mod packet;
 mod simulated;
 mod table;
 
-use packet::{Body, News, Range};
-pub(super) use packet::{Key, Packet, Start, State};
-pub(super) use table::MOST;
+use packet::{Body, Range, Update};
+pub(super) use packet::{Key, NodeBoot, Packet, State};
+pub(super) use table::MAX_ENTRIES;
 use table::{Entry, Origin, Table, scramble};
 
-/// How many bytes a packet holds, unless a single entry is larger: with its seal and the headers it fits into any network's frame.
-const ROOM: usize = 1_200;
-/// How many packets answer one packet at most.
-const ANSWERS: usize = 8;
-/// A range with at most so many entries is listed.
-const LISTED: usize = 48;
-/// How often something new is passed on by each who hears of it. Each time it reaches one node, so of a hundred one or two do not
-/// hear of it; the comparison tells them.
-const TIMES: u32 = 4;
-/// How often a node is pinged before it is suspected: a lost datagram is no death.
-const TRIES: u32 = 3;
-/// Rounds that an answer may take, and at least so many milliseconds.
-const ANSWER_ROUNDS: u64 = 3;
-const ANSWER_MS: u64 = 250;
-/// Rounds that a suspect may take to contradict; one more each time that the cluster doubles.
-const CONTRADICT_ROUNDS: u64 = 10;
-/// Rounds between two comparisons that a node begins.
+/// Maximum size of the updates in a packet, unless a single entry is larger. With encryption and
+/// headers, the packet fits the MTU of any network.
+const MAX_UPDATE_BYTES: usize = 1_200;
+/// Maximum number of ranges followed up, or of update packets sent, in one reply step.
+const MAX_REPLY_PACKETS: usize = 8;
+/// Maximum number of entries in a range that is listed rather than subdivided.
+const MAX_LISTED_ENTRIES: usize = 48;
+/// How many times each node forwards an update. Each transmission reaches one node, so 1 to 2% of
+/// the nodes miss the update and get it by anti-entropy.
+const TRANSMISSIONS: u32 = 4;
+/// Number of unanswered pings before a node is suspected, to tolerate packet loss.
+const MAX_PING_ATTEMPTS: u32 = 3;
+/// The ack timeout in rounds, and its minimum in milliseconds.
+const ACK_TIMEOUT_ROUNDS: u64 = 3;
+const MIN_ACK_TIMEOUT_MS: u64 = 250;
+/// Number of rounds that a suspect has to refute, plus one for each doubling of the cluster.
+const REFUTE_ROUNDS: u64 = 10;
+/// Minimum number of rounds between anti-entropy exchanges started by one node.
 const COMPARE_ROUNDS: u64 = 5;
-/// More pings a round at most, while there are news.
-const MORE_PINGS: usize = 3;
-/// How long the dead are remembered.
-const REMEMBERED_MS: u64 = 15 * 60 * 1_000;
+/// Maximum number of additional pings per round while updates are pending.
+const MAX_EXTRA_PINGS: usize = 3;
+/// How long dead nodes are remembered.
+const DEAD_RETENTION_MS: u64 = 15 * 60 * 1_000;
 
-/// All that can happen.
+/// An input to the state machine.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// The pause between two rounds is over.
+    /// The round timer has fired.
     Round,
-    /// From now on this node publishes this.
+    /// This node publishes a new value.
     Publish(Bytes),
-    /// Somebody may be there.
+    /// An address at which there may be a peer should be contacted.
     Greet(SocketAddr),
-    /// This came from there.
+    /// A packet has arrived from the address.
     Packet(SocketAddr, Packet),
 }
 
-/// A packet on its way.
+/// A packet to send.
 #[derive(Debug)]
 pub(super) struct Outgoing {
     pub(super) to: SocketAddr,
     pub(super) packet: Packet,
 }
 
-/// One node's part.
+/// The SWIM state of one node.
 #[derive(Debug)]
 pub(super) struct Swim {
     table: Table,
     round_ms: u64,
-    /// Whether this node speaks SWIM by its own will, not because others do.
-    pub(super) is_willing: bool,
-    /// When somebody was heard who does so.
-    pub(super) heard_willing: Option<u64>,
-    /// Who has not answered yet, since when, and how often it was pinged.
-    asked: BTreeMap<Key, (u64, u32)>,
+    /// Whether this node prefers SWIM itself, rather than running it only for its peers.
+    pub(super) prefers_swim: bool,
+    /// When a peer that prefers SWIM was last heard from.
+    pub(super) swim_wanted_at: Option<u64>,
+    /// For each peer with an unanswered ping, when it was sent and the number of attempts.
+    awaiting_ack: BTreeMap<Key, (u64, u32)>,
     peers: Peers,
     last_round: u64,
-    /// Nobody is given up before.
+    /// No peer is declared dead before this time.
     trusts_until: u64,
     next_comparison: u64,
     random: u64,
 }
 
-/// What the table said at a revision.
+/// Peer lists cached from one revision of the table.
 #[derive(Debug, Default)]
 struct Peers {
     revision: u64,
-    /// Whom to ping: all but the dead.
-    there: Vec<Key>,
+    /// The ping targets: all peers that are not down.
+    reachable: Vec<Key>,
     suspects: Vec<Key>,
 }
 
 impl Swim {
-    /// A node that begins to speak, and rounds of so many milliseconds. `seed` is for whom it pings.
-    pub(super) fn new(now: u64, start: Start, value: Bytes, round_ms: u64, seed: u64) -> Swim {
+    /// Creates the state machine. `seed` drives the choice of ping targets.
+    pub(super) fn new(now: u64, start: NodeBoot, value: Bytes, round_ms: u64, seed: u64) -> Swim {
         Swim {
             table: Table::new(start, now, value),
             round_ms,
-            is_willing: false,
-            heard_willing: None,
-            asked: BTreeMap::new(),
+            prefers_swim: false,
+            swim_wanted_at: None,
+            awaiting_ack: BTreeMap::new(),
             peers: Peers::default(),
             last_round: now,
             trusts_until: now,
@@ -109,23 +122,23 @@ impl Swim {
         }
     }
 
-    /// The others: who, how they seem to be, and what they publish in which version.
-    pub(super) fn others(&self) -> impl Iterator<Item = (Key, &Start, State, u64, &Bytes)> {
+    /// Iterates over the peers' keys, identities, states, versions and published values.
+    pub(super) fn others(&self) -> impl Iterator<Item = (Key, &NodeBoot, State, u64, &Bytes)> {
         let others = self.table.others();
         others.map(|(key, it)| (key, &it.start, it.state, it.version, &it.value))
     }
 
-    /// Changes whenever the others do.
+    /// Returns a counter that changes whenever a peer's entry does.
     pub(super) fn revision(&self) -> u64 {
         self.table.revision
     }
 
-    /// Whether there are more nodes than this one keeps.
+    /// Returns whether a node has been ignored because the table was full.
     pub(super) fn is_full(&self) -> bool {
         self.table.is_full
     }
 
-    /// Takes `event` in.
+    /// Handles `event` and appends the packets to send to `sends`.
     pub(super) fn step(&mut self, now: u64, event: Event, sends: &mut Vec<Outgoing>) {
         match event {
             Event::Round => self.round(now, sends),
@@ -135,48 +148,48 @@ impl Swim {
             }
             Event::Greet(address) => {
                 let me = self.table.get(self.table.me).map(Entry::whole);
-                self.send(address, Body::Ping(self.is_willing), me, sends);
+                self.send(address, Body::Ping(self.prefers_swim), me, sends);
             }
             Event::Packet(from, packet) => self.hear(now, from, packet, sends),
         }
     }
 
     fn round(&mut self, now: u64, sends: &mut Vec<Outgoing>) {
-        if now.saturating_sub(self.last_round) > self.patience() {
-            // This node stood still. What the others have sent meanwhile is not read yet.
-            self.asked.clear();
-            self.trusts_until = now + self.time_to_contradict();
+        if now.saturating_sub(self.last_round) > self.ack_timeout() {
+            // This node was paused, and has not read the packets that arrived meanwhile.
+            self.awaiting_ack.clear();
+            self.trusts_until = now + self.refute_timeout();
         }
         self.last_round = now;
-        self.table.forget(now.saturating_sub(REMEMBERED_MS));
-        self.look();
+        self.table.forget(now.saturating_sub(DEAD_RETENTION_MS));
+        self.refresh_peers();
         self.judge(now, sends);
-        if let Some(key) = self.draw() {
-            self.asked.entry(key).or_insert((now, 1));
+        if let Some(key) = self.random_peer() {
+            self.awaiting_ack.entry(key).or_insert((now, 1));
             self.ping(key, sends);
         }
         self.spread(sends);
     }
 
-    /// Pings some more if there are news.
+    /// Sends additional pings while updates are pending.
     fn spread(&mut self, sends: &mut Vec<Outgoing>) {
-        for _ in 0..self.table.news_left().min(MORE_PINGS) {
-            if let Some(key) = self.draw() {
+        for _ in 0..self.table.pending_updates().min(MAX_EXTRA_PINGS) {
+            if let Some(key) = self.random_peer() {
                 self.ping(key, sends);
             }
         }
     }
 
-    fn look(&mut self) {
+    fn refresh_peers(&mut self) {
         if self.peers.revision == self.table.revision {
             return;
         }
         self.peers.revision = self.table.revision;
-        self.peers.there.clear();
+        self.peers.reachable.clear();
         self.peers.suspects.clear();
         for (key, entry) in self.table.others() {
             if entry.state != State::Down {
-                self.peers.there.push(key);
+                self.peers.reachable.push(key);
             }
             if entry.state == State::Suspect {
                 self.peers.suspects.push(key);
@@ -184,27 +197,30 @@ impl Swim {
         }
     }
 
-    /// Suspects who does not answer, and gives up whom nobody has heard since.
+    /// Retries or suspects unresponsive peers, and declares suspects dead when their time is up.
     fn judge(&mut self, now: u64, sends: &mut Vec<Outgoing>) {
-        let patience = self.patience();
-        let is_late = |since: u64| now.saturating_sub(since) >= patience;
-        let late = self.asked.iter().filter(|(_, (since, _))| is_late(*since));
+        let ack_timeout = self.ack_timeout();
+        let is_late = |since: u64| now.saturating_sub(since) >= ack_timeout;
+        let late = self
+            .awaiting_ack
+            .iter()
+            .filter(|(_, (since, _))| is_late(*since));
         for (key, tries) in late
             .map(|(key, (_, tries))| (*key, *tries))
             .collect::<Vec<_>>()
         {
-            if tries < TRIES {
-                self.asked.insert(key, (now, tries + 1));
+            if tries < MAX_PING_ATTEMPTS {
+                self.awaiting_ack.insert(key, (now, tries + 1));
                 self.ping(key, sends);
             } else {
-                self.asked.remove(&key);
+                self.awaiting_ack.remove(&key);
                 self.table.judge(now, key, State::Suspect);
             }
         }
         if now < self.trusts_until {
             return;
         }
-        let time = self.time_to_contradict();
+        let time = self.refute_timeout();
         for key in &self.peers.suspects {
             let suspect = self.table.get(*key);
             if suspect.is_some_and(|it| it.state == State::Suspect && it.since + time <= now) {
@@ -213,21 +229,22 @@ impl Swim {
         }
     }
 
-    /// How long an answer may take.
-    fn patience(&self) -> u64 {
-        ANSWER_MS.max(ANSWER_ROUNDS * self.round_ms)
+    /// Returns the ack timeout in milliseconds.
+    fn ack_timeout(&self) -> u64 {
+        MIN_ACK_TIMEOUT_MS.max(ACK_TIMEOUT_ROUNDS * self.round_ms)
     }
 
-    /// How long a suspect may take to contradict: longer than the doubt takes to reach it, and its answer to reach everybody.
-    fn time_to_contradict(&self) -> u64 {
-        let others = self.peers.there.len().max(1);
-        let rounds = CONTRADICT_ROUNDS + u64::from(others.ilog2());
-        (rounds * self.round_ms).max(ANSWER_MS)
+    /// Returns how long a suspect has to refute. This must be long enough for the suspicion to
+    /// reach it and for its refutation to reach all nodes.
+    fn refute_timeout(&self) -> u64 {
+        let others = self.peers.reachable.len().max(1);
+        let rounds = REFUTE_ROUNDS + u64::from(others.ilog2());
+        (rounds * self.round_ms).max(MIN_ACK_TIMEOUT_MS)
     }
 
-    fn draw(&mut self) -> Option<Key> {
-        self.look();
-        let there = &self.peers.there;
+    fn random_peer(&mut self) -> Option<Key> {
+        self.refresh_peers();
+        let there = &self.peers.reachable;
         self.random = scramble(self.random);
         let at = self.random.checked_rem(there.len() as u64)?;
         Some(there[at as usize])
@@ -239,8 +256,8 @@ impl Swim {
             return;
         }
         for news in packet.news {
-            // What this node has asked for is new to itself alone.
-            let is_known = packet.body == Body::News && news.key() != sender;
+            // Entries from anti-entropy are new only to this node, so they are not forwarded.
+            let is_known = packet.body == Body::Update && news.key() != sender;
             let origin = if is_known {
                 Origin::Known
             } else {
@@ -248,35 +265,35 @@ impl Swim {
             };
             self.table.hear(now, news, origin);
         }
-        self.asked.remove(&sender);
-        // It has to hear that others take it for dead, or it cannot contradict.
-        let doubt = self.doubt(sender);
+        self.awaiting_ack.remove(&sender);
+        // The sender must learn that it is suspected or declared dead, or it cannot refute that.
+        let suspicion = self.suspicion(sender);
         match packet.body {
-            Body::Ping(is_willing) => {
-                if is_willing {
-                    self.heard_willing = Some(now);
+            Body::Ping(prefers_swim) => {
+                if prefers_swim {
+                    self.swim_wanted_at = Some(now);
                 }
-                return self.send(from, Body::Ack, doubt, sends);
+                return self.send(from, Body::Ack, suspicion, sends);
             }
             Body::Ack if packet.sum != self.table.sum() && now >= self.next_comparison => {
                 self.next_comparison = now + COMPARE_ROUNDS * self.round_ms;
                 self.compare(from, Range::ALL, sends);
             }
-            Body::Ack | Body::News => {}
+            Body::Ack | Body::Update => {}
             Body::Sums(range, sums) => self.find(from, range, &sums, sends),
             Body::List(range, list) => self.complete(from, range, &list, sends),
-            Body::Want(keys) => self.tell(from, &keys, sends),
+            Body::Want(keys) => self.send_entries(from, &keys, sends),
         }
-        if doubt.is_some() {
-            self.send(from, Body::Ping(self.is_willing), doubt, sends);
+        if suspicion.is_some() {
+            self.send(from, Body::Ping(self.prefers_swim), suspicion, sends);
         }
     }
 
-    /// What is said against `key`, if anything is.
-    fn doubt(&self, key: Key) -> Option<News> {
+    /// Returns the state of `key` as an update if the node is suspected or declared dead.
+    fn suspicion(&self, key: Key) -> Option<Update> {
         let known = self.table.get(key)?;
-        let is_doubted = known.state != State::Alive;
-        is_doubted.then(|| News::State(key, known.version, known.state))
+        let is_suspected = known.state != State::Alive;
+        is_suspected.then(|| Update::State(key, known.version, known.state))
     }
 
     fn compare(&mut self, with: SocketAddr, range: Range, sends: &mut Vec<Outgoing>) {
@@ -285,7 +302,7 @@ impl Swim {
         self.send(with, Body::Sums(range, sums), None, sends);
     }
 
-    /// Looks closer at the parts of a range where the sums differ.
+    /// Descends into the subranges whose checksums differ.
     fn find(&mut self, from: SocketAddr, range: Range, sums: &[u64], sends: &mut Vec<Outgoing>) {
         let parts = range.parts().zip(sums);
         let differs = parts.filter(|(part, theirs)| self.table.sum_of(*part) != **theirs);
@@ -297,11 +314,12 @@ impl Swim {
         self.random = scramble(self.random);
         let first = self.random % differing.len() as u64;
         differing.rotate_left(first as usize);
-        for (part, theirs) in differing.into_iter().take(ANSWERS) {
-            let list: Vec<(Key, u64)> = self.table.list(part).take(LISTED + 1).collect();
+        for (part, theirs) in differing.into_iter().take(MAX_REPLY_PACKETS) {
+            let list: Vec<(Key, u64)> =
+                self.table.list(part).take(MAX_LISTED_ENTRIES + 1).collect();
             if theirs == 0 {
                 self.complete(from, part, &[], sends);
-            } else if list.len() <= LISTED {
+            } else if list.len() <= MAX_LISTED_ENTRIES {
                 self.send(from, Body::List(part, list), None, sends);
             } else {
                 self.compare(from, part, sends);
@@ -309,7 +327,8 @@ impl Swim {
         }
     }
 
-    /// Tells what somebody lacks who knows only these in a range, and asks for what this node lacks.
+    /// Given a peer's `list` of a range, sends the entries that it lacks and requests those that
+    /// this node lacks.
     fn complete(
         &mut self,
         from: SocketAddr,
@@ -327,32 +346,35 @@ impl Swim {
         let wanted = theirs
             .iter()
             .filter(|(key, version)| is_old(key, **version));
-        let wanted: Vec<Key> = wanted.map(|(key, _)| *key).take(LISTED).collect();
+        let wanted: Vec<Key> = wanted
+            .map(|(key, _)| *key)
+            .take(MAX_LISTED_ENTRIES)
+            .collect();
         let lacking = self.table.list(range);
         let lacking =
             lacking.filter(|(key, version)| theirs.get(key).is_none_or(|it| it < version));
         let dead = theirs.iter().filter(|(key, version)| {
             mine(key).is_some_and(|known| known >= (**version, State::Down))
         });
-        let told = lacking.map(|(key, _)| key).chain(dead.map(|(key, _)| *key));
-        let told: Vec<Key> = told.collect();
-        self.tell(from, &told, sends);
+        let outgoing = lacking.map(|(key, _)| key).chain(dead.map(|(key, _)| *key));
+        let outgoing: Vec<Key> = outgoing.collect();
+        self.send_entries(from, &outgoing, sends);
         if !wanted.is_empty() {
             self.send(from, Body::Want(wanted), None, sends);
         }
     }
 
-    /// All that is known of these, as far as it fits.
-    fn tell(&mut self, to: SocketAddr, keys: &[Key], sends: &mut Vec<Outgoing>) {
-        let (mut news, mut room, mut packets) = (Vec::new(), ROOM, 0);
+    /// Sends the full entries of `keys`, up to the packet limit.
+    fn send_entries(&mut self, to: SocketAddr, keys: &[Key], sends: &mut Vec<Outgoing>) {
+        let (mut news, mut room, mut packets) = (Vec::new(), MAX_UPDATE_BYTES, 0);
         for entry in keys.iter().filter_map(|key| self.table.get(*key)) {
             let whole = entry.whole();
             if whole.size() > room && !news.is_empty() {
-                let packet = self.packet(Body::News, std::mem::take(&mut news));
+                let packet = self.packet(Body::Update, std::mem::take(&mut news));
                 sends.push(Outgoing { to, packet });
                 packets += 1;
-                room = ROOM;
-                if packets == ANSWERS {
+                room = MAX_UPDATE_BYTES;
+                if packets == MAX_REPLY_PACKETS {
                     return;
                 }
             }
@@ -360,7 +382,7 @@ impl Swim {
             news.push(whole);
         }
         if !news.is_empty() {
-            let packet = self.packet(Body::News, news);
+            let packet = self.packet(Body::Update, news);
             sends.push(Outgoing { to, packet });
         }
     }
@@ -368,23 +390,29 @@ impl Swim {
     fn ping(&mut self, key: Key, sends: &mut Vec<Outgoing>) {
         let address = self.table.get(key).map(|entry| entry.start.address);
         if let Some(address) = address {
-            let doubt = self.doubt(key);
-            self.send(address, Body::Ping(self.is_willing), doubt, sends);
+            let suspicion = self.suspicion(key);
+            self.send(address, Body::Ping(self.prefers_swim), suspicion, sends);
         }
     }
 
-    /// Pings and their answers carry what is new.
-    fn send(&mut self, to: SocketAddr, body: Body, first: Option<News>, sends: &mut Vec<Outgoing>) {
+    /// Queues a packet. Pending updates are piggybacked on pings and acks.
+    fn send(
+        &mut self,
+        to: SocketAddr,
+        body: Body,
+        first: Option<Update>,
+        sends: &mut Vec<Outgoing>,
+    ) {
         let mut news = Vec::from_iter(first);
         if matches!(body, Body::Ping(_) | Body::Ack) {
-            let room = ROOM.saturating_sub(news.iter().map(News::size).sum());
-            news.extend(self.table.pass_on(room, TIMES));
+            let room = MAX_UPDATE_BYTES.saturating_sub(news.iter().map(Update::size).sum());
+            news.extend(self.table.take_updates(room, TRANSMISSIONS));
         }
         let packet = self.packet(body, news);
         sends.push(Outgoing { to, packet });
     }
 
-    fn packet(&self, body: Body, news: Vec<News>) -> Packet {
+    fn packet(&self, body: Body, news: Vec<Update>) -> Packet {
         Packet {
             from: self.table.me,
             sum: self.table.sum(),

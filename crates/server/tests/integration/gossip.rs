@@ -1,4 +1,4 @@
-//! Gossip over real sockets: which nodes hear of each other, and when one is taken for dead.
+//! Tests discovery and failure detection over real sockets.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use rkv_ring::cluster::Facts;
 use rkv_ring::{Addresses, ClusterId, Epoch, Incarnation, RingDigest};
 use rkv_server::gossip::{Blocked, Chat, ChatConfig, GossipError, GossipEvent, SMALL};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 struct Node {
     chat: Option<Chat>,
@@ -17,13 +17,13 @@ struct Node {
 }
 
 impl Node {
-    /// The next event that `is` what is waited for; all before it are let pass.
+    /// Returns the next event that satisfies `is`, skipping all earlier ones.
     fn hears(&self, what: &str, is: impl Fn(&GossipEvent) -> bool) -> GossipEvent {
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         loop {
             let left = until.saturating_duration_since(Instant::now());
             let event = self.heard.recv_timeout(left);
-            let event = event.unwrap_or_else(|_| panic!("waited in vain: {what}"));
+            let event = event.unwrap_or_else(|_| panic!("timed out waiting for: {what}"));
             if is(&event) {
                 return event;
             }
@@ -48,14 +48,17 @@ impl Node {
     }
 
     fn foreign_datagrams(&self) -> u64 {
-        self.chat.as_ref().expect("it runs").foreign_datagrams()
+        self.chat
+            .as_ref()
+            .expect("gossip is not running")
+            .foreign_datagrams()
     }
 }
 
-/// An address that nobody has.
+/// Returns an unused address.
 fn free() -> SocketAddr {
-    let socket = UdpSocket::bind("127.0.0.1:0").expect("loopback is there");
-    socket.local_addr().expect("it is bound")
+    let socket = UdpSocket::bind("failed to bind to loopback").expect("loopback is there");
+    socket.local_addr().expect("the socket is not bound")
 }
 
 fn facts(epoch: u64) -> Facts {
@@ -96,14 +99,13 @@ fn start(config: ChatConfig) -> Node {
     let (tell, heard) = mpsc::channel();
     let chat = Chat::start(config, |_, _| false, move |event| drop(tell.send(event)));
     Node {
-        chat: Some(chat.expect("it starts")),
+        chat: Some(chat.expect("failed to start gossip")),
         heard,
     }
 }
 
-/// Lost without it: a ring that nobody hears of, a dead node that nobody misses, a stop that is taken for a crash.
 #[test]
-fn facts_life_and_death_are_heard() {
+fn updates_crashes_and_shutdowns_are_reported() {
     let (at_a, at_b) = (free(), free());
     let a = start(config("a", at_a, &[], "s"));
     let mut b = start(config("b", at_b, &[at_a], "s"));
@@ -111,10 +113,13 @@ fn facts_life_and_death_are_heard() {
     a.hears_up("b");
     b.hears_up("a");
 
-    a.chat.as_ref().expect("it runs").publish(facts(2));
+    a.chat
+        .as_ref()
+        .expect("gossip is not running")
+        .publish(facts(2));
     b.hears_epoch("a", 2);
 
-    // As if killed: nobody says goodbye.
+    // Simulate a crash: stop without an announcement.
     b.chat = None;
     a.hears_down("b");
 
@@ -126,39 +131,46 @@ fn facts_life_and_death_are_heard() {
     a.hears_up("b");
 
     let goodbye = Instant::now();
-    b.chat.as_ref().expect("it runs").say_goodbye();
+    b.chat
+        .as_ref()
+        .expect("gossip is not running")
+        .say_goodbye();
     a.hears_down("b");
     let took = goodbye.elapsed();
-    assert!(took < Duration::from_secs(5), "a goodbye needs no detector");
+    assert!(
+        took < Duration::from_secs(5),
+        "the shutdown was reported late"
+    );
 }
 
-/// Lost without it: a cluster that listens to strangers, or that a datagram of rubbish deafens.
 #[test]
-fn strangers_and_rubbish_are_not_heard() {
+fn foreign_and_malformed_datagrams_are_ignored() {
     let (at_a, at_b) = (free(), free());
     let a = start(config("a", at_a, &[], "s"));
     let stranger = start(config("x", free(), &[at_a], "another"));
-    let socket = UdpSocket::bind("127.0.0.1:0").expect("loopback is there");
+    let socket = UdpSocket::bind("failed to bind to loopback").expect("loopback is there");
     for length in [0, 1, 12, 13, 14, 500, 60_000] {
         let sent = socket.send_to(&vec![1u8; length], at_a);
-        sent.expect("it is sent");
+        sent.expect("failed to send");
     }
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while a.foreign_datagrams() < 8 {
         let counted = a.foreign_datagrams();
         assert!(Instant::now() < until, "{counted} foreign datagrams");
         std::thread::yield_now();
     }
     let b = start(config("b", at_b, &[at_a], "s"));
-    let first = a.hears("anything at all", |_| true);
+    let first = a.hears("any event", |_| true);
     assert!(matches!(first, GossipEvent::Facts { node, .. } if node.as_str() == "b"));
     b.hears_up("a");
-    assert!(stranger.heard.try_recv().is_err(), "it heard nobody");
+    assert!(
+        stranger.heard.try_recv().is_err(),
+        "the foreign node saw a peer"
+    );
 }
 
-/// Lost without it: a link cut on purpose that gossip crosses all the same.
 #[test]
-fn a_cut_link_is_cut_for_gossip_too() {
+fn injected_link_fault_blocks_gossip() {
     let (at_a, at_b) = (free(), free());
     let blocked: Blocked = Arc::new(move |address, _| *address == at_a);
     let a = start(config("a", at_a, &[], "s"));
@@ -170,11 +182,10 @@ fn a_cut_link_is_cut_for_gossip_too() {
     assert!(b.heard.try_recv().is_err());
 }
 
-/// Lost without it: nodes of which one listens on IPv4 and one on IPv6 form a cluster in which each takes the other for dead.
 #[test]
-fn nodes_of_both_families_hear_each_other() {
+fn ipv4_and_ipv6_nodes_discover_each_other() {
     let Ok(six) = UdpSocket::bind("[::1]:0").and_then(|socket| socket.local_addr()) else {
-        eprintln!("this machine has no IPv6");
+        eprintln!("skipped: this host has no IPv6");
         return;
     };
     let four = free();
@@ -186,9 +197,8 @@ fn nodes_of_both_families_hear_each_other() {
     }
 }
 
-/// Lost without it: a node whose name stands for an IPv6 address first, and which listens on IPv4, is never heard.
 #[test]
-fn a_name_with_two_addresses_leads_to_the_one_that_is_listened_at() {
+fn dual_stack_name_resolves_to_the_listeners_family() {
     let (at_a, at_b) = (free(), free());
     let named = |node: &str, at: SocketAddr, seeds: &[String]| ChatConfig {
         addresses: Addresses {
@@ -204,14 +214,13 @@ fn a_name_with_two_addresses_leads_to_the_one_that_is_listened_at() {
     b.hears_up("a");
 }
 
-/// Lost without it: a port in use would show as a node that nobody hears.
 #[test]
-fn a_port_in_use_is_an_error_that_names_the_key() {
-    let taken = UdpSocket::bind("127.0.0.1:0").expect("loopback is there");
-    let listen = taken.local_addr().expect("it is bound");
+fn port_in_use_error_names_the_config_key() {
+    let taken = UdpSocket::bind("failed to bind to loopback").expect("loopback is there");
+    let listen = taken.local_addr().expect("the socket is not bound");
     let started = Chat::start(config("a", listen, &[], "s"), |_, _| false, |_| ());
     let Err(error @ GossipError::Bind { .. }) = started else {
-        panic!("it must not start");
+        panic!("expected a bind error");
     };
     assert!(error.to_string().starts_with("listen.peer"), "{error}");
 }

@@ -1,5 +1,5 @@
-//! Gossip among many nodes over real sockets: what it costs at rest, how soon all hear of something, and the step from the form of
-//! small clusters to that of large ones and back.
+//! Tests gossip among many nodes over real sockets: idle traffic, propagation time, and switching
+//! between chitchat and SWIM.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use rkv_ring::cluster::Facts;
 use rkv_ring::{Addresses, ClusterId, Epoch, Incarnation, RingDigest};
 use rkv_server::gossip::{Chat, ChatConfig, GossipEvent, SMALL};
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// As large as those of a real node.
+/// Returns facts as large as those of a real node.
 fn facts(epoch: u64) -> Facts {
     Facts {
         incarnation: Incarnation(u128::MAX / 7),
@@ -26,7 +26,7 @@ fn facts(epoch: u64) -> Facts {
     }
 }
 
-/// What all have heard together.
+/// Event counts, summed over all nodes.
 #[derive(Default)]
 struct Heard {
     up: AtomicUsize,
@@ -43,12 +43,14 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// So many nodes that have a ring of all, and know the first three.
+    /// Starts `count` nodes that share one ring, with the first three as seeds.
     fn start(count: usize, small: usize, interval: Duration) -> Nodes {
         let sockets = (0..count).map(|_| UdpSocket::bind("127.0.0.1:0"));
-        let sockets: Vec<UdpSocket> = sockets.map(|it| it.expect("a port is free")).collect();
+        let sockets: Vec<UdpSocket> = sockets
+            .map(|it| it.expect("failed to bind to loopback"))
+            .collect();
         let at = sockets.iter().map(|it| it.local_addr());
-        let at: Vec<SocketAddr> = at.map(|at| at.expect("it is bound")).collect();
+        let at: Vec<SocketAddr> = at.map(|at| at.expect("the socket is not bound")).collect();
         drop(sockets);
         let mut nodes = Nodes {
             chats: Vec::new(),
@@ -63,7 +65,7 @@ impl Nodes {
         nodes
     }
 
-    /// One more, whose ring has so many members.
+    /// Adds a node whose ring has `members` members.
     fn add(&mut self, listen: SocketAddr, members: usize) {
         let address = listen.to_string();
         let config = ChatConfig {
@@ -95,14 +97,14 @@ impl Nodes {
             _ => {}
         };
         let chat = Chat::start(config, |_, _| false, hear);
-        self.chats.push(chat.expect("it starts"));
+        self.chats.push(chat.expect("failed to start gossip"));
     }
 
-    /// How long it took in rounds.
+    /// Waits until `is` holds. Returns the elapsed time in rounds.
     fn until(&self, what: &str, is: impl Fn(&Heard) -> bool) -> f64 {
         let begun = Instant::now();
         while !is(&self.heard) {
-            assert!(begun.elapsed() < PATIENCE, "waited in vain: {what}");
+            assert!(begun.elapsed() < TIMEOUT, "timed out waiting for: {what}");
             std::thread::sleep(Duration::from_millis(5));
         }
         begun.elapsed().as_secs_f64() / self.interval.as_secs_f64()
@@ -110,12 +112,12 @@ impl Nodes {
 
     fn until_all_are_up(&self) -> f64 {
         let count = self.chats.len();
-        self.until("all know all", |heard| {
+        self.until("convergence", |heard| {
             heard.up.load(Relaxed) == heard.down.load(Relaxed) + count * (count - 1)
         })
     }
 
-    /// Bytes that a node sends in a round, on average over so many.
+    /// Returns the bytes sent per node and round, averaged over `rounds` rounds.
     fn bytes_a_round(&self, rounds: u32) -> f64 {
         let sent = || self.chats.iter().map(Chat::sent_bytes).sum::<u64>();
         let (begun, before) = (Instant::now(), sent());
@@ -124,54 +126,54 @@ impl Nodes {
         (sent() - before) as f64 / passed / self.chats.len() as f64
     }
 
-    /// Until everybody has heard something that the first one tells.
+    /// Publishes an update on the first node. Returns the rounds until all others have it.
     fn tell(&self) -> f64 {
         let others = self.chats.len() - 1;
         self.chats[0].publish(facts(2));
-        self.until("a fact", |heard| heard.second_epoch.load(Relaxed) >= others)
+        self.until("an update", |heard| {
+            heard.second_epoch.load(Relaxed) >= others
+        })
     }
 
-    /// Until everybody misses the last one, which is killed.
+    /// Kills the last node. Returns the rounds until all others report it as down.
     fn kill(&mut self) -> f64 {
         let before = self.heard.down.load(Relaxed);
         drop(self.chats.pop());
         let others = self.chats.len();
-        self.until("a death", |heard| {
+        self.until("failure detection", |heard| {
             heard.down.load(Relaxed) >= before + others
         })
     }
 }
 
-/// Lost without it: a hundred nodes fill their network with lists of each other, and a thousand stop hearing each other.
 #[test]
-fn a_node_of_a_large_cluster_is_quiet_at_rest() {
+fn idle_traffic_per_node_is_low_in_a_large_cluster() {
     let mut nodes = Nodes::start(80, SMALL, Duration::from_millis(200));
     nodes.until_all_are_up();
-    // News of the start are still passed on for a while.
-    let at_most = Instant::now() + PATIENCE;
+    // Updates from startup are still forwarded for a while.
+    let at_most = Instant::now() + TIMEOUT;
     while nodes.bytes_a_round(5) > 1_000.0 {
         assert!(
             Instant::now() < at_most,
-            "at ten rounds a second that is more than 10 kB"
+            "traffic exceeds 10 kB/s at ten rounds per second"
         );
     }
     nodes.tell();
     nodes.kill();
 
-    // One that is about to join knows no ring but its own.
-    let socket = UdpSocket::bind("127.0.0.1:0").expect("a port is free");
-    let listen = socket.local_addr().expect("it is bound");
+    // A node that is about to join knows only its own ring.
+    let socket = UdpSocket::bind("failed to bind to loopback").expect("a port is free");
+    let listen = socket.local_addr().expect("the socket is not bound");
     drop(socket);
     let (others, before) = (nodes.chats.len(), nodes.heard.up.load(Relaxed));
     nodes.add(listen, 1);
-    nodes.until("it hears the others and they hear it", |heard| {
+    nodes.until("mutual discovery of the new node", |heard| {
         heard.up.load(Relaxed) == before + 2 * others
     });
 }
 
-/// Lost without it: members that change their form earlier or later than others are taken for dead, or one that dies meanwhile is not.
 #[test]
-fn nobody_is_lost_when_the_form_changes() {
+fn protocol_switch_keeps_failure_detection_accurate() {
     let mut nodes = Nodes::start(8, 8, Duration::from_millis(100));
     nodes.until_all_are_up();
     let in_chitchat = nodes.bytes_a_round(5);
@@ -179,11 +181,15 @@ fn nobody_is_lost_when_the_form_changes() {
     early.iter().for_each(|chat| chat.ring_has(9, Vec::new()));
     std::thread::sleep(Duration::from_secs(1));
     late.iter().for_each(|chat| chat.ring_has(9, Vec::new()));
-    let at_most = Instant::now() + PATIENCE;
+    let at_most = Instant::now() + TIMEOUT;
     while nodes.bytes_a_round(5) > in_chitchat / 4.0 {
-        assert!(Instant::now() < at_most, "chitchat does not end");
+        assert!(Instant::now() < at_most, "chitchat did not stop");
     }
-    assert_eq!(nodes.heard.down.load(Relaxed), 0, "somebody was lost");
+    assert_eq!(
+        nodes.heard.down.load(Relaxed),
+        0,
+        "a live node was reported as down"
+    );
     nodes.tell();
     nodes.kill();
     let lost = nodes.heard.down.load(Relaxed);
@@ -196,19 +202,24 @@ fn nobody_is_lost_when_the_form_changes() {
         .iter()
         .for_each(|chat| chat.ring_has(8, Vec::new()));
     while nodes.bytes_a_round(5) < in_chitchat / 2.0 {
-        assert!(Instant::now() < at_most, "chitchat does not begin");
+        assert!(Instant::now() < at_most, "chitchat did not restart");
     }
-    assert_eq!(nodes.heard.down.load(Relaxed), lost, "somebody was lost");
+    assert_eq!(
+        nodes.heard.down.load(Relaxed),
+        lost,
+        "a live node was reported as down"
+    );
 }
 
-/// Prints what a node sends at rest, and when everybody has heard of a fact and of a death, in both forms.
+/// Prints the idle traffic, propagation time and failure detection time of both protocols.
 ///
 /// `cargo test -p rkv-server --test integration gossip_of_many:: -- --ignored --nocapture`
 #[test]
 #[ignore = "a table of measurements, not a check"]
-fn the_table_of_both_forms() {
+fn measure_both_protocols() {
     println!("| nodes | form | bytes/s at rest | all know all | a fact | a death |");
-    // Many nodes on one machine need longer rounds than 100 ms. The figures are those at 100 ms.
+    // Many nodes on one host need rounds longer than 100 ms. The results are scaled to 100 ms
+    // rounds.
     let swim = [(10, 100), (30, 100), (100, 200), (300, 500), (1_000, 1_000)];
     let chitchat = [(10, 100), (30, 200), (100, 1_500), (300, 10_000)];
     let swim = swim.map(|(count, ms)| ("SWIM", 0, count, ms));

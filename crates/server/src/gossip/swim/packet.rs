@@ -1,4 +1,4 @@
-//! What nodes say to each other in SWIM. Fields may be added: older versions skip them.
+//! The SWIM wire format. Fields may be added; older versions skip them.
 
 use std::net::SocketAddr;
 
@@ -6,25 +6,25 @@ use bytes::Bytes;
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 
-/// One start of one node.
+/// The identity of one boot of a node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Start {
+pub(crate) struct NodeBoot {
     #[serde(rename = "n")]
     pub(crate) name: NodeName,
-    /// Higher for each start.
+    /// Increases with every boot.
     #[serde(rename = "g")]
     pub(crate) generation: u64,
-    /// Where it gossips.
+    /// The node's gossip address.
     #[serde(rename = "a")]
     pub(crate) address: SocketAddr,
 }
 
-/// Stands for a [`Start`]: the first bytes of its hash.
+/// A short ID for a [`NodeBoot`]: the first eight bytes of its hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct Key(pub(crate) u64);
 
-impl Start {
+impl NodeBoot {
     pub(crate) fn key(&self) -> Key {
         let text = format!("{}\n{}\n{}", self.name, self.generation, self.address);
         let hash = blake3::hash(text.as_bytes());
@@ -33,64 +33,64 @@ impl Start {
     }
 }
 
-/// How a node seems to be. Of two that speak of one version the later variant is believed.
+/// The liveness of a node. For equal versions, the later variant takes precedence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum State {
     #[serde(rename = "a")]
     Alive,
-    /// It does not answer. Unless it contradicts in time it is taken for dead.
+    /// The node does not reply. It is declared dead unless it refutes in time.
     #[serde(rename = "s")]
     Suspect,
     #[serde(rename = "d")]
     Down,
 }
 
-/// Something about one node.
+/// An update about one node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) enum News {
-    /// Everything: who, version, state, and what it publishes.
+pub(crate) enum Update {
+    /// The full entry: identity, version, state and published value.
     #[serde(rename = "w")]
-    Whole(Start, u64, State, Bytes),
-    /// The state, for those who know this version.
+    Full(NodeBoot, u64, State, Bytes),
+    /// A state change, for peers that already have this version.
     #[serde(rename = "s")]
     State(Key, u64, State),
-    /// This version, for those who know the one before: how many bytes at the front and at the end of what it publishes are
-    /// still the same, and what is between them.
+    /// A new version as a delta from the previous one: the lengths of the unchanged prefix and
+    /// suffix of the value, and the bytes between them.
     #[serde(rename = "c")]
     Change(Key, u64, u16, u16, Bytes),
 }
 
-impl News {
-    /// Whom it is about.
+impl Update {
+    /// Returns the key of the node that the update is about.
     pub(crate) fn key(&self) -> Key {
         match self {
-            News::Whole(start, ..) => start.key(),
-            News::State(key, ..) | News::Change(key, ..) => *key,
+            Update::Full(start, ..) => start.key(),
+            Update::State(key, ..) | Update::Change(key, ..) => *key,
         }
     }
 
-    /// About as many bytes as it takes in a packet.
+    /// Returns the approximate encoded size in bytes.
     pub(crate) fn size(&self) -> usize {
         match self {
-            News::Whole(start, .., value) => 50 + start.name.as_str().len() + value.len(),
-            News::State(..) => 28,
-            News::Change(.., middle) => 34 + middle.len(),
+            Update::Full(start, .., value) => 50 + start.name.as_str().len() + value.len(),
+            Update::State(..) => 28,
+            Update::Change(.., middle) => 34 + middle.len(),
         }
     }
 }
 
-/// The keys that begin with these bits.
+/// The range of keys with a common bit prefix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Range {
-    /// The lowest of them.
+    /// The lowest key in the range.
     #[serde(rename = "l")]
     pub(crate) lowest: u64,
-    /// How many bits they share.
+    /// The prefix length in bits.
     #[serde(rename = "b")]
     pub(crate) bits: u32,
 }
 
-/// Into how many parts a range is divided.
+/// Number of subranges into which a range is divided.
 pub(crate) const PARTS: u64 = 16;
 
 impl Range {
@@ -101,7 +101,7 @@ impl Range {
         Key(self.lowest & !others)..=Key(self.lowest | others)
     }
 
-    /// Its sixteen parts; none if it cannot be divided.
+    /// Returns the sixteen subranges, or none if the range cannot be divided.
     pub(crate) fn parts(self) -> impl Iterator<Item = Range> {
         let bits = self.bits.saturating_add(PARTS.ilog2());
         let parts = if bits <= u64::BITS { PARTS } else { 0 };
@@ -112,26 +112,27 @@ impl Range {
     }
 }
 
-/// What a packet is for.
+/// The type and payload of a packet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Body {
-    /// To be answered. `true`: the sender speaks SWIM by its own will, not because others do.
+    /// Requests an ack. The flag is set if the sender prefers SWIM itself, rather than running it
+    /// only for its peers.
     #[serde(rename = "p")]
     Ping(bool),
     #[serde(rename = "a")]
     Ack,
-    /// What a range's parts add up to.
+    /// The checksums of a range's subranges.
     #[serde(rename = "s")]
     Sums(Range, Vec<u64>),
-    /// All whom the sender knows there, with their versions, but the dead.
+    /// The keys and versions of the sender's entries in a range, excluding dead nodes.
     #[serde(rename = "l")]
     List(Range, Vec<(Key, u64)>),
-    /// The sender lacks the latest of these.
+    /// Requests the latest entries for these keys.
     #[serde(rename = "w")]
     Want(Vec<Key>),
-    /// Only the news count.
+    /// Carries only updates.
     #[serde(rename = "n")]
-    News,
+    Update,
 }
 
 /// One datagram.
@@ -139,23 +140,23 @@ pub(crate) enum Body {
 pub(crate) struct Packet {
     #[serde(rename = "f")]
     pub(crate) from: Key,
-    /// What all that the sender knows adds up to.
+    /// The checksum of the sender's table.
     #[serde(rename = "s")]
     pub(crate) sum: u64,
     #[serde(rename = "b")]
     pub(crate) body: Body,
     #[serde(rename = "n", default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) news: Vec<News>,
+    pub(crate) news: Vec<Update>,
 }
 
 impl Packet {
-    /// Whether its sender wants others to speak SWIM.
+    /// Returns whether the sender wants its peers to run SWIM.
     pub(crate) fn is_invitation(&self) -> bool {
         self.body == Body::Ping(true)
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        rmp_serde::to_vec_named(self).expect("a packet has no value that cannot be encoded")
+        rmp_serde::to_vec_named(self).expect("failed to encode a SWIM packet")
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Packet> {
@@ -167,9 +168,8 @@ impl Packet {
 mod tests {
     use super::*;
 
-    /// Lost without it: two nodes compare ranges that miss a key, and never find out in what they differ.
     #[test]
-    fn parts_cover_their_range_once() {
+    fn subranges_partition_their_range() {
         let mut range = Range::ALL;
         for depth in 0..16 {
             let parts: Vec<Range> = range.parts().collect();
@@ -185,10 +185,9 @@ mod tests {
         assert_eq!(range.keys().start(), range.keys().end());
     }
 
-    /// Lost without it: a ping costs so much that a node at rest is not at rest.
     #[test]
-    fn packets_are_small_and_come_back() {
-        let start = Start {
+    fn packets_are_small_and_round_trip() {
+        let start = NodeBoot {
             name: "node1".into(),
             generation: 1 << 40,
             address: "10.1.2.3:7379".parse().unwrap(),
@@ -201,9 +200,9 @@ mod tests {
         };
         assert!(ping.encode().len() < 40, "{}", ping.encode().len());
         for news in [
-            News::Whole(start.clone(), 1, State::Alive, vec![7; 300].into()),
-            News::State(start.key(), u64::MAX, State::Suspect),
-            News::Change(start.key(), u64::MAX, 300, 300, vec![7; 40].into()),
+            Update::Full(start.clone(), 1, State::Alive, vec![7; 300].into()),
+            Update::State(start.key(), u64::MAX, State::Suspect),
+            Update::Change(start.key(), u64::MAX, 300, 300, vec![7; 40].into()),
         ] {
             let with = Packet {
                 news: vec![news.clone()],

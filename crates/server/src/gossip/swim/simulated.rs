@@ -1,11 +1,11 @@
-//! Whole clusters of [`Swim`] in simulated time.
+//! Simulates whole clusters of [`Swim`] nodes in virtual time.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 
 use super::*;
 
-/// The version byte, nonce and tag of a sealed datagram.
+/// Encryption overhead per datagram: protocol byte, nonce and tag.
 const SEAL: u64 = 29;
 const ROUND_MS: u64 = 100;
 const SECOND: u64 = 1_000;
@@ -18,16 +18,16 @@ enum Due {
 struct Cluster {
     now: u64,
     nodes: Vec<Option<Swim>>,
-    /// The latest start of each.
+    /// The key of each node's latest boot.
     keys: Vec<Key>,
     due: BTreeMap<(u64, u64), Due>,
     number: u64,
     random: u64,
-    /// Of a thousand datagrams so many are lost.
+    /// Packet loss, in datagrams per thousand.
     lost: u64,
-    /// Nothing passes between those before this node and the others.
+    /// Partitions the nodes below this index from the rest.
     cut: usize,
-    /// A node that stands still, and until when.
+    /// A paused node and the end of its pause.
     paused: (usize, u64),
     bytes: u64,
     largest: usize,
@@ -41,11 +41,11 @@ fn address(node: usize) -> SocketAddr {
 fn node_at(address: SocketAddr) -> usize {
     match address {
         SocketAddr::V4(address) => (u32::from(*address.ip()) & 0xff_ffff) as usize,
-        SocketAddr::V6(_) => unreachable!("all are on IPv4"),
+        SocketAddr::V6(_) => unreachable!("the simulation uses only IPv4"),
     }
 }
 
-/// As long as what a node publishes; `epoch` changes where an epoch of the ring does.
+/// Returns a value of realistic size, in which `epoch` affects the same bytes as a ring epoch does.
 fn value(node: usize, epoch: u64) -> Bytes {
     let mut value = vec![node as u8; 320];
     value[120..128].copy_from_slice(&epoch.to_le_bytes());
@@ -54,7 +54,7 @@ fn value(node: usize, epoch: u64) -> Bytes {
 }
 
 impl Cluster {
-    /// All start within a second, and know the first three.
+    /// Starts all nodes within one second, with the first three as seeds.
     fn start(nodes: usize) -> Cluster {
         let mut cluster = Cluster {
             now: 0,
@@ -78,7 +78,7 @@ impl Cluster {
     }
 
     fn begin(&mut self, node: usize, generation: u64) {
-        let start = Start {
+        let start = NodeBoot {
             name: format!("node{node:05}").into(),
             generation,
             address: address(node),
@@ -118,7 +118,8 @@ impl Cluster {
         }
     }
 
-    /// Until `is`, at most so long; how many milliseconds it took.
+    /// Runs until `is` holds and returns the elapsed milliseconds. `None` after `at_most`
+    /// milliseconds.
     fn until(&mut self, at_most: u64, is: impl Fn(&Cluster) -> bool) -> Option<u64> {
         let begun = self.now;
         let mut looked = 0;
@@ -129,7 +130,7 @@ impl Cluster {
                     return Some(self.now - begun);
                 }
             }
-            let ((now, _), due) = self.due.pop_first().expect("rounds go on");
+            let ((now, _), due) = self.due.pop_first().expect("the event queue is empty");
             self.now = now;
             let (Due::Round(of) | Due::Arrives(of, ..)) = due;
             if of == self.paused.0 && now < self.paused.1 {
@@ -141,8 +142,8 @@ impl Cluster {
                     let Some(swim) = &self.nodes[node] else {
                         continue;
                     };
-                    // The carrier greets members that are missed.
-                    let count = match swim.peers.there.is_empty() {
+                    // Like the real driver, contact members that are not known to be alive.
+                    let count = match swim.peers.reachable.is_empty() {
                         true => 3,
                         false => self.nodes.len(),
                     };
@@ -154,7 +155,7 @@ impl Cluster {
                     self.after(ROUND_MS, Due::Round(node));
                 }
                 Due::Arrives(node, from, bytes) => {
-                    let packet = Packet::decode(&bytes).expect("it was encoded");
+                    let packet = Packet::decode(&bytes).expect("failed to decode a packet");
                     self.step(node, Event::Packet(from, packet));
                 }
             }
@@ -171,8 +172,8 @@ impl Cluster {
         all.filter_map(|(node, swim)| Some((node, swim.as_ref()?)))
     }
 
-    /// Whether everybody knows exactly the others that are there.
-    fn is_one(&self) -> bool {
+    /// Returns whether every node knows exactly the other running nodes.
+    fn has_converged(&self) -> bool {
         let (there, sum) = (self.there().count(), self.sum());
         self.there()
             .all(|(_, swim)| swim.table.sum() == sum && alive(swim) + 1 == there)
@@ -183,7 +184,7 @@ impl Cluster {
         first.map_or(0, |(_, swim)| swim.table.sum())
     }
 
-    /// Bytes a node has sent a second since `begun`, when there were `before`.
+    /// Returns the bytes sent per node and second since `begun`, when the total was `before`.
     fn rate(&self, begun: u64, before: u64) -> u64 {
         (self.bytes - before) * SECOND / (self.now - begun) / self.there().count() as u64
     }
@@ -199,15 +200,15 @@ fn takes_for_alive(swim: &Swim, node: Key) -> bool {
     known.is_some_and(|known| known.state != State::Down)
 }
 
-/// Whether everybody takes this node for dead.
-fn is_missed(cluster: &Cluster, node: usize) -> bool {
+/// Returns whether all nodes consider `node` dead.
+fn is_detected_down(cluster: &Cluster, node: usize) -> bool {
     let key = cluster.keys[node];
     let mut there = cluster.there();
     there.all(|(_, swim)| !takes_for_alive(swim, key))
 }
 
-/// Whether everybody knows what this node published with that epoch.
-fn is_told(cluster: &Cluster, node: usize, epoch: u64) -> bool {
+/// Returns whether all nodes have the value that `node` published for `epoch`.
+fn has_spread(cluster: &Cluster, node: usize, epoch: u64) -> bool {
     let (key, value) = (cluster.keys[node], value(node, epoch));
     let knows = |swim: &Swim| {
         let known = swim.table.get(key);
@@ -216,14 +217,13 @@ fn is_told(cluster: &Cluster, node: usize, epoch: u64) -> bool {
     cluster.there().all(|(_, swim)| knows(swim))
 }
 
-/// Lost without it: the larger the cluster, the more each of its nodes sends and the larger its datagrams, until they stop arriving.
 #[test]
-fn a_large_cluster_costs_a_node_no_more_than_a_small_one() {
+fn traffic_per_node_and_datagram_size_do_not_grow_with_the_cluster() {
     let mut rates = Vec::new();
     for nodes in [10, 120] {
         let mut cluster = Cluster::start(nodes);
-        let joined = cluster.until(30 * SECOND, Cluster::is_one);
-        joined.expect("all know all");
+        let joined = cluster.until(30 * SECOND, Cluster::has_converged);
+        joined.expect("the cluster did not converge");
         cluster.pass(3 * SECOND);
         let (begun, before) = (cluster.now, cluster.bytes);
         cluster.pass(3 * SECOND);
@@ -231,14 +231,14 @@ fn a_large_cluster_costs_a_node_no_more_than_a_small_one() {
         assert!(cluster.largest < 1_400, "{} bytes", cluster.largest);
 
         cluster.step(5, Event::Publish(value(5, 2)));
-        let told = cluster.until(2 * SECOND, |cluster| is_told(cluster, 5, 2));
-        told.expect("all hear of a fact");
+        let spread = cluster.until(2 * SECOND, |cluster| has_spread(cluster, 5, 2));
+        spread.expect("the update did not reach all nodes");
         cluster.nodes[7] = None;
-        let missed = cluster.until(6 * SECOND, |cluster| is_missed(cluster, 7));
-        missed.expect("all hear of a death");
+        let missed = cluster.until(6 * SECOND, |cluster| is_detected_down(cluster, 7));
+        missed.expect("the failure was not detected by all nodes");
         cluster.begin(7, 2);
-        let back = cluster.until(5 * SECOND, Cluster::is_one);
-        back.expect("it is back");
+        let back = cluster.until(5 * SECOND, Cluster::has_converged);
+        back.expect("the restarted node did not rejoin");
     }
     let [small, large] = rates[..] else {
         unreachable!("there are two clusters");
@@ -246,12 +246,11 @@ fn a_large_cluster_costs_a_node_no_more_than_a_small_one() {
     assert!(large < 2_000 && large < small * 11 / 10, "{rates:?} B/s");
 }
 
-/// Lost without it: a network that drops some datagrams, or a machine that stands still for a moment, looks like dead nodes.
 #[test]
-fn nobody_is_given_up_for_lost_datagrams_or_a_pause() {
+fn packet_loss_and_short_pause_cause_no_false_deaths() {
     let mut cluster = Cluster::start(40);
-    let joined = cluster.until(30 * SECOND, Cluster::is_one);
-    joined.expect("all know all");
+    let joined = cluster.until(30 * SECOND, Cluster::has_converged);
+    joined.expect("the cluster did not converge");
     cluster.lost = 50;
     cluster.paused = (3, cluster.now + 2 * SECOND);
     let lost = cluster.until(60 * SECOND, |cluster| {
@@ -265,30 +264,29 @@ fn misses(swim: &Swim, node: Key) -> bool {
     node != swim.table.me && !takes_for_alive(swim, node)
 }
 
-/// Lost without it: after a cut the halves of a cluster go on without each other, or with what the other published before.
 #[test]
-fn two_halves_find_together_again() {
+fn cluster_converges_after_a_partition_heals() {
     let mut cluster = Cluster::start(40);
-    let joined = cluster.until(30 * SECOND, Cluster::is_one);
-    joined.expect("all know all");
+    let joined = cluster.until(30 * SECOND, Cluster::has_converged);
+    joined.expect("the cluster did not converge");
     cluster.cut = 20;
     let apart = |cluster: &Cluster| cluster.there().all(|(_, swim)| alive(swim) == 19);
     let apart = cluster.until(30 * SECOND, apart);
-    apart.expect("each half is alone");
+    apart.expect("the partition was not detected");
     for node in [1, 30] {
         cluster.step(node, Event::Publish(value(node, 2)));
         cluster.step(node, Event::Publish(value(node, 3)));
     }
     cluster.pass(5 * SECOND);
     cluster.cut = 0;
-    let joined = cluster.until(20 * SECOND, Cluster::is_one);
-    joined.expect("they are one again");
+    let joined = cluster.until(20 * SECOND, Cluster::has_converged);
+    joined.expect("the halves did not converge");
     for node in [1, 30] {
-        assert!(is_told(&cluster, node, 3), "node {node}");
+        assert!(has_spread(&cluster, node, 3), "node {node}");
     }
 }
 
-/// Prints what gossip costs and how quick it is.
+/// Prints the traffic and convergence times of simulated clusters.
 ///
 /// `cargo test -p rkv-server --lib gossip::swim -- --ignored --nocapture`
 #[test]
@@ -299,7 +297,7 @@ fn the_table_of_simulated_clusters() {
     );
     for nodes in [10, 30, 100, 300, 1_000] {
         let mut cluster = Cluster::start(nodes);
-        let joined = cluster.until(300 * SECOND, Cluster::is_one).unwrap();
+        let joined = cluster.until(300 * SECOND, Cluster::has_converged).unwrap();
         cluster.pass(5 * SECOND);
         let (begun, before) = (cluster.now, cluster.bytes);
         cluster.pass(5 * SECOND);
@@ -308,7 +306,7 @@ fn the_table_of_simulated_clusters() {
         eprintln!("figure: rest_bytes_per_s {rest}");
 
         cluster.step(5, Event::Publish(value(5, 2)));
-        let fact = cluster.until(60 * SECOND, |cluster| is_told(cluster, 5, 2));
+        let fact = cluster.until(60 * SECOND, |cluster| has_spread(cluster, 5, 2));
         let fact = fact.unwrap();
         cluster.pass(2 * SECOND);
 
@@ -316,12 +314,12 @@ fn the_table_of_simulated_clusters() {
         for node in 0..nodes {
             cluster.step(node, Event::Publish(value(node, 3)));
         }
-        let change = cluster.until(300 * SECOND, Cluster::is_one).unwrap();
+        let change = cluster.until(300 * SECOND, Cluster::has_converged).unwrap();
         let changing = cluster.rate(begun, before);
         cluster.pass(2 * SECOND);
 
         cluster.nodes[7] = None;
-        let death = cluster.until(300 * SECOND, |cluster| is_missed(cluster, 7));
+        let death = cluster.until(300 * SECOND, |cluster| is_detected_down(cluster, 7));
         let death = death.unwrap();
         println!(
             "| {nodes} | {rest} | {joined} ms | {fact} ms | {change} ms | {changing} | {death} ms | {} |",

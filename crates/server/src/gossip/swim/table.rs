@@ -1,68 +1,69 @@
-//! What is known of each node, and what of it is still to be passed on.
+//! The SWIM membership table and its queue of updates to forward.
 //!
-//! Only a node itself raises its version: when it publishes something else, and when it contradicts those who doubt that it is
-//! there. So of two that differ the later is right, whatever way it came.
+//! Only a node itself increments its version: when it publishes a new value, and when it refutes a
+//! suspicion. Of two entries for a node, the higher version therefore wins, whatever path it took.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::packet::{Key, News, Range, Start, State};
+use super::packet::{Key, NodeBoot, Range, State, Update};
 
-/// The most nodes that are kept, counting each start of a node until it is forgotten.
-pub(crate) const MOST: usize = 20_000;
+/// Maximum number of entries. Each boot of a node has one until it is forgotten.
+pub(crate) const MAX_ENTRIES: usize = 20_000;
 
-/// What is known of one start of a node.
+/// The known state of one boot of a node.
 #[derive(Debug)]
 pub(crate) struct Entry {
-    pub(crate) start: Start,
+    pub(crate) start: NodeBoot,
     pub(crate) version: u64,
     pub(crate) state: State,
-    /// When it got into this state.
+    /// When the entry entered this state.
     pub(crate) since: u64,
-    /// What it publishes.
+    /// The published value.
     pub(crate) value: Bytes,
-    /// How much of the version before it has kept, at the front and at the end, if that one was known here.
+    /// The lengths of the prefix and suffix shared with the previous version, if this node had that
+    /// version.
     kept: Option<(u16, u16)>,
-    /// Its place among the news.
+    /// The entry's position in the update queue.
     place: Option<Place>,
 }
 
-/// How often something was passed on, and then the latest first.
+/// The order of the update queue: fewest transmissions first, then newest first.
 type Place = (u32, std::cmp::Reverse<u64>);
 
-/// Where news come from.
+/// The source of an update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// It is new to the cluster: it is passed on.
+    /// New to the cluster, so it is forwarded.
     Fresh,
-    /// It was new to this node alone.
+    /// New only to this node, so it is not forwarded.
     Known,
 }
 
-/// Everything that one node knows.
+/// One node's view of the cluster.
 #[derive(Debug)]
 pub(crate) struct Table {
     pub(crate) me: Key,
     entries: BTreeMap<Key, Entry>,
     sum: u64,
     news: BTreeMap<Place, Key>,
-    told: u64,
-    /// Raised by each change that others than this node's own publishing make.
+    sequence: u64,
+    /// Incremented by every change to a peer's entry.
     pub(crate) revision: u64,
-    /// Whether somebody had no place.
+    /// Set once an entry has been dropped because the table was full.
     pub(crate) is_full: bool,
 }
 
 impl Table {
-    pub(crate) fn new(start: Start, now: u64, value: Bytes) -> Table {
+    pub(crate) fn new(start: NodeBoot, now: u64, value: Bytes) -> Table {
         let me = start.key();
         let mut table = Table {
             me,
             entries: BTreeMap::new(),
             sum: 0,
             news: BTreeMap::new(),
-            told: 0,
+            sequence: 0,
             revision: 0,
             is_full: false,
         };
@@ -83,13 +84,13 @@ impl Table {
         self.entries.get(&key)
     }
 
-    /// The others.
+    /// Iterates over all entries except this node's.
     pub(crate) fn others(&self) -> impl Iterator<Item = (Key, &Entry)> {
         let all = self.entries.iter().map(|(key, entry)| (*key, entry));
         all.filter(|(key, _)| *key != self.me)
     }
 
-    /// From now on this node publishes `value`.
+    /// Publishes `value` under a new version.
     pub(crate) fn publish(&mut self, now: u64, value: Bytes) {
         let mine = &self.entries[&self.me];
         let next = mine.version + 1;
@@ -110,12 +111,14 @@ impl Table {
         self.put(self.me, entry, Origin::Fresh);
     }
 
-    /// Hears something; whether it was new.
-    pub(crate) fn hear(&mut self, now: u64, news: News, origin: Origin) -> bool {
+    /// Applies an update. Returns whether it changed a peer's entry.
+    pub(crate) fn hear(&mut self, now: u64, news: Update, origin: Origin) -> bool {
         let key = news.key();
         let (version, state) = match news {
-            News::Whole(_, version, state, _) | News::State(_, version, state) => (version, state),
-            News::Change(_, version, ..) => (version, State::Alive),
+            Update::Full(_, version, state, _) | Update::State(_, version, state) => {
+                (version, state)
+            }
+            Update::Change(_, version, ..) => (version, State::Alive),
         };
         if key == self.me {
             let mine = &self.entries[&key];
@@ -130,13 +133,13 @@ impl Table {
             return false;
         }
         let entry = match (news, known) {
-            (News::Whole(start, _, _, value), known) => {
+            (Update::Full(start, _, _, value), known) => {
                 if known.is_none() {
-                    // The dead are not made known anew, or nobody would ever forget them.
+                    // Do not re-add dead nodes, or they would never be forgotten.
                     if state == State::Down {
                         return false;
                     }
-                    if self.entries.len() >= MOST {
+                    if self.entries.len() >= MAX_ENTRIES {
                         self.is_full = true;
                         return false;
                     }
@@ -152,7 +155,7 @@ impl Table {
                     place: None,
                 }
             }
-            (News::State(..), Some(known)) if known.version == version => Entry {
+            (Update::State(..), Some(known)) if known.version == version => Entry {
                 start: known.start.clone(),
                 state,
                 since: now,
@@ -160,7 +163,7 @@ impl Table {
                 place: None,
                 ..*known
             },
-            (News::Change(_, _, front, back, middle), Some(known))
+            (Update::Change(_, _, front, back, middle), Some(known))
                 if known.version.checked_add(1) == Some(version) =>
             {
                 let (length, old) = (known.value.len(), &known.value);
@@ -179,7 +182,7 @@ impl Table {
                     place: None,
                 }
             }
-            // It is asked for when this node compares what it knows with somebody's.
+            // The update does not apply to the known version. Anti-entropy will fetch the entry.
             _ => return false,
         };
         self.put(key, entry, origin);
@@ -187,15 +190,15 @@ impl Table {
         true
     }
 
-    /// This node finds `key` to be so.
+    /// Records this node's own verdict on `key`.
     pub(crate) fn judge(&mut self, now: u64, key: Key, state: State) {
         if let Some(known) = self.entries.get(&key) {
-            let news = News::State(key, known.version, state);
+            let news = Update::State(key, known.version, state);
             self.hear(now, news, Origin::Fresh);
         }
     }
 
-    /// Forgets whoever is dead since `before`.
+    /// Removes the nodes that were declared dead before the time `before`.
     pub(crate) fn forget(&mut self, before: u64) {
         let is_old = |entry: &Entry| entry.state == State::Down && entry.since < before;
         let old = self.entries.iter().filter(|(_, entry)| is_old(entry));
@@ -208,8 +211,8 @@ impl Table {
     fn put(&mut self, key: Key, mut entry: Entry, origin: Origin) {
         self.remove(key);
         if origin == Origin::Fresh {
-            self.told += 1;
-            let place = (0, std::cmp::Reverse(self.told));
+            self.sequence += 1;
+            let place = (0, std::cmp::Reverse(self.sequence));
             self.news.insert(place, key);
             entry.place = Some(place);
         }
@@ -226,21 +229,22 @@ impl Table {
         }
     }
 
-    /// How many news are still to be passed on.
-    pub(crate) fn news_left(&self) -> usize {
+    /// Returns the number of updates that remain to be forwarded.
+    pub(crate) fn pending_updates(&self) -> usize {
         self.news.len()
     }
 
-    /// News of at most `room` bytes, those first that were passed on least. Each is passed on `times` in all.
-    pub(crate) fn pass_on(&mut self, mut room: usize, times: u32) -> Vec<News> {
+    /// Returns up to `room` bytes of updates, least transmitted first. Each update is returned
+    /// `times` times in total.
+    pub(crate) fn take_updates(&mut self, mut room: usize, times: u32) -> Vec<Update> {
         let mut chosen = Vec::new();
         let mut places = Vec::new();
         for (place, key) in &self.news {
-            let news = self.entries[key].as_news();
+            let news = self.entries[key].as_update();
             let is_first = chosen.is_empty();
             match room.checked_sub(news.size()) {
                 Some(left) => room = left,
-                // One that fills a packet goes alone.
+                // An oversized update is sent on its own.
                 None if is_first => room = 0,
                 None => break,
             }
@@ -253,7 +257,7 @@ impl Table {
             let entry = self
                 .entries
                 .get_mut(&key)
-                .expect("news are of nodes that are known");
+                .expect("a queued update must have an entry");
             entry.place = (next.0 < times).then_some(next);
             if entry.place.is_some() {
                 self.news.insert(next, key);
@@ -262,19 +266,19 @@ impl Table {
         chosen
     }
 
-    /// What all that is known adds up to; the dead do not count.
+    /// Returns the checksum of all entries, excluding dead nodes.
     pub(crate) fn sum(&self) -> u64 {
         self.sum
     }
 
-    /// The same of a range.
+    /// Returns the checksum of the entries in `range`.
     pub(crate) fn sum_of(&self, range: Range) -> u64 {
         let weights = self.entries.range(range.keys());
         let weights = weights.map(|(key, entry)| weight(*key, entry));
         weights.fold(0, u64::wrapping_add)
     }
 
-    /// All there but the dead, with their versions.
+    /// Iterates over the keys and versions in `range`, excluding dead nodes.
     pub(crate) fn list(&self, range: Range) -> impl Iterator<Item = (Key, u64)> {
         let there = self.entries.range(range.keys());
         let there = there.filter(|(_, entry)| entry.state != State::Down);
@@ -283,28 +287,28 @@ impl Table {
 }
 
 impl Entry {
-    /// As little as tells those who knew what was before.
-    fn as_news(&self) -> News {
+    /// Returns the smallest update that suffices for peers with the previous state.
+    fn as_update(&self) -> Update {
         let key = self.start.key();
         match (self.state, self.kept) {
             (State::Alive, Some((front, back))) => {
                 let end = self.value.len() - usize::from(back);
                 let middle = self.value.slice(usize::from(front)..end);
-                News::Change(key, self.version, front, back, middle)
+                Update::Change(key, self.version, front, back, middle)
             }
             (State::Alive, None) => self.whole(),
-            _ => News::State(key, self.version, self.state),
+            _ => Update::State(key, self.version, self.state),
         }
     }
 
-    /// Everything.
-    pub(crate) fn whole(&self) -> News {
+    /// Returns the full entry as an update.
+    pub(crate) fn whole(&self) -> Update {
         let start = self.start.clone();
-        News::Whole(start, self.version, self.state, self.value.clone())
+        Update::Full(start, self.version, self.state, self.value.clone())
     }
 }
 
-/// How many bytes at the front and at the end of `new` are those of `old`.
+/// Returns the lengths of the common prefix and suffix of `old` and `new`.
 fn kept(old: &[u8], new: &[u8]) -> (u16, u16) {
     let most = old.len().min(new.len()).min(u16::MAX.into());
     let same =
@@ -314,7 +318,7 @@ fn kept(old: &[u8], new: &[u8]) -> (u16, u16) {
     (front as u16, back as u16)
 }
 
-/// What an entry adds to the sums: unlike for each node and version.
+/// Returns an entry's contribution to the checksums, a hash of its key and version.
 fn weight(key: Key, entry: &Entry) -> u64 {
     match entry.state {
         State::Down => 0,
@@ -322,7 +326,7 @@ fn weight(key: Key, entry: &Entry) -> u64 {
     }
 }
 
-/// A step of SplitMix64: each bit of the result depends on each of `x`.
+/// One step of SplitMix64. Every bit of the result depends on every bit of `x`.
 pub(crate) fn scramble(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ x >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

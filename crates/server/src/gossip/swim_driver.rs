@@ -1,4 +1,4 @@
-//! Carries SWIM, the form in which the nodes of a large cluster gossip.
+//! The driver for SWIM, the gossip protocol of large clusters.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,31 +6,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Published;
-use super::listener::Heard;
-use super::sealed::{Form, Link};
-use super::swim::{Event, Key, MOST, Packet, Start, State, Swim};
+use super::encryption::{Link, Protocol};
+use super::listener::NodeState;
+use super::swim::{Event, Key, MAX_ENTRIES, NodeBoot, Packet, State, Swim};
 use crate::identity;
 
-/// SWIM, until it is dropped.
-pub(super) struct BySwim {
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::gossip::by_swim";
+
+/// A running SWIM instance. It stops when dropped.
+pub(super) struct SwimDriver {
     swim: Swim,
     link: Arc<Link>,
-    /// What each node publishes, as of a version.
+    /// The decoded state of each node, with the version that it was decoded from.
     published: BTreeMap<Key, (u64, Arc<Published>)>,
     has_warned: bool,
 }
 
-impl BySwim {
+impl SwimDriver {
     pub(super) fn start(
         now: u64,
-        me: &Start,
+        me: &NodeBoot,
         interval: Duration,
         published: &Published,
         link: &Arc<Link>,
-    ) -> anyhow::Result<BySwim> {
+    ) -> anyhow::Result<SwimDriver> {
         let seed = identity::random()? as u64;
         let (value, round_ms) = (published.encode()?, interval.as_millis() as u64);
-        Ok(BySwim {
+        Ok(SwimDriver {
             swim: Swim::new(now, me.clone(), value.into(), round_ms, seed),
             link: link.clone(),
             published: BTreeMap::new(),
@@ -38,17 +41,17 @@ impl BySwim {
         })
     }
 
-    /// Whether this node wants it, or speaks it for others.
-    pub(super) fn is_willing(&mut self, is_willing: bool) {
-        self.swim.is_willing = is_willing;
+    /// Sets whether this node prefers SWIM itself, or runs it only for its peers.
+    pub(super) fn prefers_swim(&mut self, prefers_swim: bool) {
+        self.swim.prefers_swim = prefers_swim;
     }
 
-    /// When somebody was heard last who wants it.
-    pub(super) fn heard_willing(&self) -> Option<u64> {
-        self.swim.heard_willing
+    /// Returns when a peer that prefers SWIM was last heard from.
+    pub(super) fn swim_wanted_at(&self) -> Option<u64> {
+        self.swim.swim_wanted_at
     }
 
-    /// Changes whenever what is heard does.
+    /// Returns a counter that changes whenever the state of a peer does.
     pub(super) fn revision(&self) -> u64 {
         self.swim.revision()
     }
@@ -56,7 +59,9 @@ impl BySwim {
     pub(super) async fn round(&mut self, now: u64) {
         if self.swim.is_full() && !std::mem::replace(&mut self.has_warned, true) {
             tracing::error!(
-                "gossip keeps at most {MOST} nodes: more have started within a quarter of an hour, and some are not heard"
+                target: LOG_TARGET,
+                "the gossip table is full: more than {MAX_ENTRIES} nodes have started within 15 minutes; \
+                 ignoring further nodes"
             );
         }
         self.step(now, Event::Round).await;
@@ -81,12 +86,12 @@ impl BySwim {
         self.swim.step(now, event, &mut sends);
         for send in sends {
             let plain = send.packet.encode();
-            self.link.send(send.to, Form::Swim, &plain).await;
+            self.link.send(send.to, Protocol::Swim, &plain).await;
         }
     }
 
-    /// All that is known of the others.
-    pub(super) fn heard(&mut self) -> BTreeMap<Start, Heard> {
+    /// Returns the known state of all other nodes.
+    pub(super) fn heard(&mut self) -> BTreeMap<NodeBoot, NodeState> {
         let mut heard = BTreeMap::new();
         let mut all = BTreeMap::new();
         for (key, start, state, version, value) in self.swim.others() {
@@ -101,7 +106,7 @@ impl BySwim {
             let is_alive = state != State::Down;
             heard.insert(
                 start.clone(),
-                Heard {
+                NodeState {
                     published,
                     is_alive,
                 },

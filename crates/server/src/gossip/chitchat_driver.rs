@@ -1,7 +1,8 @@
-//! Carries chitchat, the form in which the nodes of a small cluster gossip.
+//! The driver for chitchat, the gossip protocol of small clusters.
 //!
-//! Each message lists every node, so bytes grow with the square of the cluster. A node publishes one small value: chitchat silently
-//! stops at one that is too large for a datagram, so such a value is refused here.
+//! Every message lists every node, so total traffic grows with the square of the cluster size. A
+//! node publishes one small value. Chitchat silently stalls on a value that does not fit in a
+//! datagram, so oversized values are rejected here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,43 +19,47 @@ use chitchat::{
 use tokio::sync::mpsc;
 
 use super::Published;
-use super::listener::Heard;
-use super::sealed::{Form, Link};
-use super::swim::Start;
+use super::encryption::{Link, Protocol};
+use super::listener::NodeState;
+use super::swim::NodeBoot;
 
-/// The one key of a node's state.
+/// The only key in a node's chitchat state.
 const KEY: &str = "rkv";
-/// The largest value: a larger one could fill a datagram and silently stop all that comes after it.
-const MAX_VALUE: usize = 8 << 10;
-/// How many times the usual pause between two signs of life a node may be silent. These come at least once a round of 100 ms, and
-/// with few nodes twice: it is suspected after 0.8 to 1.8 s, and not when others on its machine hold it up for a moment.
+/// Maximum size of the encoded value. A larger one could fill a datagram and silently block all
+/// later updates.
+const MAX_VALUE_BYTES: usize = 8 << 10;
+/// The phi accrual threshold: the silence, in multiples of the mean heartbeat interval, after which
+/// a node is suspected. Heartbeats arrive at least once per 100 ms round, and twice in a very small
+/// cluster. Detection therefore takes 0.8 to 1.8 s, which tolerates short stalls on a busy host.
 const PHI: f64 = 16.0;
-/// How long the dead are remembered.
-const GRACE: Duration = Duration::from_secs(15 * 60);
-/// Datagrams that wait for chitchat; more are lost, as on a network.
-const WAITING: usize = 1_024;
+/// How long dead nodes are remembered.
+const DEAD_RETENTION: Duration = Duration::from_secs(15 * 60);
+/// Maximum number of datagrams queued for chitchat. Further ones are dropped, as a network might.
+const MAX_QUEUED_DATAGRAMS: usize = 1_024;
 
-/// Chitchat, until it is dropped.
-pub(super) struct ByChitchat {
+/// A running chitchat instance. It stops when dropped.
+pub(super) struct ChitchatDriver {
     handle: ChitchatHandle,
     inbox: mpsc::Sender<(SocketAddr, ChitchatMessage)>,
-    /// While it is not spoken. It is not ended, since a second one of the same start would not be believed.
+    /// Set while chitchat is inactive. It is muted rather than stopped, because peers would ignore
+    /// a second instance with the same generation.
     is_silent: Arc<AtomicBool>,
-    /// The encoded and the decoded value of each node. Values are read every round and rarely change.
+    /// The encoded and the decoded value of each node. Values are read every round and rarely
+    /// change.
     decoded: parking_lot::Mutex<BTreeMap<ChitchatId, (String, Arc<Published>)>>,
 }
 
-impl ByChitchat {
+impl ChitchatDriver {
     pub(super) async fn start(
-        me: &Start,
+        me: &NodeBoot,
         cluster: &str,
         interval: Duration,
         published: &Published,
         link: &Arc<Link>,
-    ) -> anyhow::Result<ByChitchat> {
-        let (inbox, arrived) = mpsc::channel(WAITING);
+    ) -> anyhow::Result<ChitchatDriver> {
+        let (inbox, arrived) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
         let is_silent = Arc::new(AtomicBool::new(false));
-        let socket = Voice {
+        let socket = ChitchatSocket {
             link: link.clone(),
             arrived,
             is_silent: is_silent.clone(),
@@ -64,22 +69,22 @@ impl ByChitchat {
             cluster_id: cluster.to_owned(),
             gossip_interval: interval,
             listen_addr: me.address,
-            // Seeds are greeted from outside, which waits for no name server.
+            // The runner contacts the seeds, so that chitchat never waits for DNS.
             seed_nodes: Vec::new(),
             failure_detector_config: FailureDetectorConfig {
                 phi_threshold: PHI,
                 sampling_window_size: 100,
                 max_interval: interval * 20,
                 initial_interval: interval,
-                dead_node_grace_period: GRACE,
+                dead_node_grace_period: DEAD_RETENTION,
             },
-            marked_for_deletion_grace_period: GRACE,
+            marked_for_deletion_grace_period: DEAD_RETENTION,
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
         let first = vec![(KEY.to_owned(), encode(published)?)];
-        let transport = Once(parking_lot::Mutex::new(Some(socket)));
-        Ok(ByChitchat {
+        let transport = SingleUseTransport(parking_lot::Mutex::new(Some(socket)));
+        Ok(ChitchatDriver {
             handle: spawn_chitchat(config, first, &transport).await?,
             inbox,
             is_silent,
@@ -87,20 +92,20 @@ impl ByChitchat {
         })
     }
 
-    /// Whether it is spoken.
-    pub(super) fn is_spoken(&self) -> bool {
+    /// Returns whether chitchat is active.
+    pub(super) fn is_active(&self) -> bool {
         !self.is_silent.load(Ordering::Relaxed)
     }
 
-    pub(super) fn speak(&self, speaks: bool) {
-        self.is_silent.store(!speaks, Ordering::Relaxed);
+    pub(super) fn set_active(&self, is_on: bool) {
+        self.is_silent.store(!is_on, Ordering::Relaxed);
     }
 
-    /// Until it has ended by itself. It runs in a task of its own, which may panic on what others send: then nobody would say any more
-    /// who is up.
+    /// Resolves when chitchat's task exits. The task may panic on a malformed message, which would
+    /// silently end failure detection.
     pub(super) async fn ended(&self) -> anyhow::Error {
         match self.handle.termination_watcher().await {
-            Ok(()) => anyhow::anyhow!("chitchat has stopped by itself"),
+            Ok(()) => anyhow::anyhow!("chitchat stopped unexpectedly"),
             Err(error) => error,
         }
     }
@@ -127,8 +132,8 @@ impl ByChitchat {
         Ok(())
     }
 
-    /// All that is known of this node and the others.
-    pub(super) async fn heard(&self) -> BTreeMap<Start, Heard> {
+    /// Returns the known state of all nodes, including this one.
+    pub(super) async fn heard(&self) -> BTreeMap<NodeBoot, NodeState> {
         let look = self.handle.with_chitchat(|chat| {
             let alive: BTreeSet<ChitchatId> = chat.live_nodes().cloned().collect();
             let nodes = chat.node_states();
@@ -146,12 +151,12 @@ impl ByChitchat {
                         published
                     }
                 };
-                let start = Start {
+                let start = NodeBoot {
                     name: (&*id.node_id).into(),
                     generation: id.generation_id,
                     address: id.gossip_advertise_addr,
                 };
-                let heard = Heard {
+                let heard = NodeState {
                     published,
                     is_alive: alive.contains(id),
                 };
@@ -163,30 +168,30 @@ impl ByChitchat {
     }
 }
 
-/// Lends chitchat its place at this node's socket, once.
-struct Once(parking_lot::Mutex<Option<Voice>>);
+/// A chitchat transport that hands out its share of this node's socket exactly once.
+struct SingleUseTransport(parking_lot::Mutex<Option<ChitchatSocket>>);
 
 #[async_trait]
-impl Transport for Once {
+impl Transport for SingleUseTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let voice = self.0.lock().take();
-        let voice = voice.ok_or_else(|| anyhow::anyhow!("gossip's socket is taken"))?;
+        let voice = voice.ok_or_else(|| anyhow::anyhow!("the gossip socket is already in use"))?;
         Ok(Box::new(voice))
     }
 }
 
-struct Voice {
+struct ChitchatSocket {
     link: Arc<Link>,
     arrived: mpsc::Receiver<(SocketAddr, ChitchatMessage)>,
     is_silent: Arc<AtomicBool>,
 }
 
 #[async_trait]
-impl Socket for Voice {
+impl Socket for ChitchatSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         if !self.is_silent.load(Ordering::Relaxed) {
             let plain = message.serialize_to_vec();
-            self.link.send(to, Form::Chitchat, &plain).await;
+            self.link.send(to, Protocol::Chitchat, &plain).await;
         }
         Ok(())
     }
@@ -194,7 +199,7 @@ impl Socket for Voice {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         match self.arrived.recv().await {
             Some(arrived) => Ok(arrived),
-            // Gossip ends, and chitchat with it.
+            // Gossip is shutting down, and chitchat will be dropped with it.
             None => std::future::pending().await,
         }
     }
@@ -204,8 +209,8 @@ fn encode(published: &Published) -> anyhow::Result<String> {
     let bytes = published.encode()?;
     let value: String = bytes.iter().map(|b| format!("{b:02x}")).collect();
     anyhow::ensure!(
-        value.len() <= MAX_VALUE,
-        "facts of {} bytes would stop gossip; at most {MAX_VALUE} may be told",
+        value.len() <= MAX_VALUE_BYTES,
+        "the published state has {} bytes, which exceeds the gossip limit of {MAX_VALUE_BYTES}",
         value.len()
     );
     Ok(value)

@@ -1,6 +1,7 @@
-//! Passes gossip's events to the engine.
+//! Passes gossip events to the node core.
 //!
-//! Gossip's thread holds neither the engine nor the world, or it would keep alive what keeps it alive.
+//! The gossip thread holds only weak references to the node core and the world, to avoid a
+//! reference cycle.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,22 +12,25 @@ use rkv_ring::{NodeName, boot};
 use rkv_wire::faults::FaultSwitch;
 
 use crate::gossip::{Chat, ChatConfig, GossipEvent, Published, Way};
-use crate::services::{offered, own_services};
+use crate::services::{builtin_services, offered};
 use crate::settings::Settings;
 use crate::world::RealWorld;
 
-/// Who speaks in gossip, and what it says first.
-pub(crate) struct Speaker {
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::hearing";
+
+/// The address, generation and initial state with which a node gossips.
+pub(crate) struct GossipOrigin {
     pub(crate) listen: SocketAddr,
-    /// Later for each start, whatever folder it starts on.
+    /// Must increase with every boot, whatever the data directory.
     pub(crate) generation: u64,
     pub(crate) facts: Facts,
 }
 
-/// Begins to gossip.
+/// Starts gossip and connects it to the node core.
 pub(crate) fn chat(
     settings: &Settings,
-    from: Speaker,
+    from: GossipOrigin,
     engine: &Arc<Engine>,
     world: &Arc<RealWorld>,
     links: Arc<FaultSwitch>,
@@ -59,29 +63,29 @@ pub(crate) fn chat(
         blocked: Arc::new(blocked),
     };
     let (lives, places) = (Arc::downgrade(engine), Arc::downgrade(world));
-    let is_other_life = move |node: &NodeName, published: &Published| {
+    let is_other_incarnation = move |node: &NodeName, published: &Published| {
         let (Some(engine), Some(world)) = (lives.upgrade(), places.upgrade()) else {
             return false;
         };
         let Facts {
             incarnation, boot, ..
         } = published.facts;
-        let presence = &world.presence;
-        presence.holds_back(node, (incarnation, boot), &published.peer)
+        let liveness = &world.liveness;
+        liveness.holds_back(node, (incarnation, boot), &published.peer)
             || !engine.is_itself(node, incarnation, boot)
     };
     let me = from.facts;
-    let chat = Chat::start(chat_config, is_other_life, move |event| {
+    let chat = Chat::start(chat_config, is_other_incarnation, move |event| {
         let (Some(engine), Some(world)) = (hearing.upgrade(), by_address.upgrade()) else {
             return;
         };
         match event {
             GossipEvent::Facts { node, published } => {
-                world.heard_address(&node, &published.peer);
+                world.record_address(&node, &published.peer);
                 let facts = &published.facts;
-                world.heard_cluster(&node, facts.cluster, facts.is_asked);
-                world.heard_reads(&node, published.facts.reads);
-                let mut services = offered(&own_services());
+                world.record_cluster(&node, facts.cluster, facts.is_asked);
+                world.record_ring_version(&node, published.facts.reads);
+                let mut services = offered(&builtin_services());
                 services.extend(published.services);
                 engine.host().heard_services(&node, services);
                 engine.facts(&node, published.facts);
@@ -98,23 +102,23 @@ pub(crate) fn chat(
                 let twin = published.facts;
                 if twin.incarnation == me.incarnation {
                     let is_copy = !boot::is_outdated(me.boot, twin.boot);
-                    let twins = &world.twins;
+                    let clones = &world.clones;
                     match is_copy {
-                        true => twins.outlives(&world, &published.peer),
-                        false => twins.is_heard(&world, &engine, &published.peer),
+                        true => clones.record_original(&world, &published.peer),
+                        false => clones.is_heard(&world, &engine, &published.peer),
                     }
                 }
             }
             GossipEvent::Up(node) => {
-                tracing::info!(%node, "seems to be up");
+                tracing::info!(target: LOG_TARGET, %node, "seems to be up");
                 world
-                    .presence
+                    .liveness
                     .heard(&node, true, |up| engine.suspect(&node, up));
             }
             GossipEvent::Down(node) => {
-                tracing::info!(%node, "seems to be down");
+                tracing::info!(target: LOG_TARGET, %node, "seems to be down");
                 world
-                    .presence
+                    .liveness
                     .heard(&node, false, |up| engine.suspect(&node, up));
             }
         }

@@ -1,5 +1,7 @@
-//! Settles, before a node opens its data, whether it may be the node that its folder names: not while an earlier process is that node, and with a
-//! new incarnation if another process was it meanwhile.
+//! Decides, before a node opens its data, whether it may assume the identity in its data directory.
+//!
+//! It may not while an earlier process with that identity is running. If another process has held
+//! the identity in the meantime, the node rejoins with a new incarnation.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -11,13 +13,16 @@ use rkv_ring::{Incarnation, Ring};
 use rkv_wire::tcp::TcpTransport;
 use tokio::net::TcpListener;
 
+use crate::clone_detection::{self, Start, Twin};
 use crate::identity::Identity;
 use crate::settings::Settings;
-use crate::twins::{self, Start, Twin};
 
-/// Waits until no earlier process with this folder's identity is left. A cluster of one has nobody who could take one for the
-/// other, so there a copy may run beside it.
-pub(crate) async fn await_earlier(
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::comeback";
+
+/// Waits until no earlier process with this identity is running. A single-node cluster skips the
+/// check: it has no peers that could confuse the two, so a clone may run alongside it.
+pub(crate) async fn await_earlier_process(
     settings: &Settings,
     identity: &Identity,
     ring: &Ring,
@@ -39,18 +44,20 @@ pub(crate) async fn await_earlier(
     ]);
     addresses.extend(listed.map(|member| member.addresses.peer.clone()));
     let name = settings.name.as_str();
-    twins::outlive(start, name, addresses, transport, listener).await
+    clone_detection::await_exit(start, name, addresses, transport, listener).await
 }
 
-/// For how long after a node was last a member its data may be merged with the others': they let go of the traces of deleted
-/// keys when the whole grace is over, by clocks that are not this one.
+/// Returns how long after its last confirmed membership a node's data may still be merged with the
+/// cluster's. This is half of `delete.grace_s`, because the peers reap tombstones after the full
+/// grace period as measured by their own clocks.
 pub(crate) fn merge_grace_ms(settings: &Settings) -> u64 {
     settings.delete_grace.as_millis() as u64 / 2
 }
 
-/// Whose place this node takes back, if another process had it. Data that is too old to be merged is set aside first: it might
-/// bring back what was deleted.
-pub(crate) fn come_back(
+/// Returns the incarnation to replace if another process has held this node's identity.
+///
+/// Data that is too old to merge is quarantined first, because it could resurrect deleted keys.
+pub(crate) fn prepare_rejoin(
     settings: &Settings,
     identity: &mut Identity,
     ring: &Ring,
@@ -66,7 +73,7 @@ pub(crate) fn come_back(
     if now_ms >= identity.merges_until_ms(merge_grace_ms(settings)) {
         if storage_dir.exists() {
             let aside = set_aside(storage_dir)?;
-            tracing::warn!(folder = %aside.display(), "the data is older than `delete.grace_s` allows to merge and was set aside; the copies are filled from the other nodes");
+            tracing::warn!(target: LOG_TARGET, folder = %aside.display(), "the data is too old to merge under `delete.grace_s` and was set aside; rebuilding the replicas from the other nodes");
         }
         identity.is_member_at(now_ms)?;
     }
@@ -76,7 +83,7 @@ pub(crate) fn come_back(
     }))
 }
 
-/// Renames the folder of a store that is not open; the first number that is free.
+/// Quarantines a closed store by renaming its directory with the first unused number.
 fn set_aside(storage_dir: &Path) -> anyhow::Result<PathBuf> {
     let name = |number: u32| {
         let mut name = storage_dir.as_os_str().to_owned();
@@ -84,7 +91,8 @@ fn set_aside(storage_dir: &Path) -> anyhow::Result<PathBuf> {
         PathBuf::from(name)
     };
     let aside = (1..).map(name).find(|path| !path.exists());
-    let aside = aside.context("no number is free for a folder beside node.data_dir/storage")?;
-    std::fs::rename(storage_dir, &aside).context("cannot set aside node.data_dir/storage")?;
+    let aside =
+        aside.context("failed to find an unused name to quarantine node.data_dir/storage")?;
+    std::fs::rename(storage_dir, &aside).context("failed to quarantine node.data_dir/storage")?;
     Ok(aside)
 }

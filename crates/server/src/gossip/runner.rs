@@ -1,6 +1,6 @@
-//! Runs gossip beside the node.
+//! The gossip thread and its handle.
 //!
-//! It has a runtime of its own with one thread, so that load cannot make a node look dead.
+//! Gossip has its own single-threaded runtime, so that request load cannot make a node look dead.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,88 +13,95 @@ use rkv_ring::{Addresses, NodeName, Ring};
 use rkv_vnode::Offered;
 use tokio::sync::mpsc;
 
-use super::forms::Forms;
-use super::names::{Seeds, resolve};
-use super::sealed::{Blocked, Link, MAX_DATAGRAM, Seal, Traffic};
+use super::dns::{Seeds, resolve};
+use super::encryption::{Blocked, Cipher, Link, MAX_DATAGRAM, Traffic};
+use super::protocol_choice::ProtocolChoice;
 use super::sockets::Sockets;
-use super::swim::Start;
-use super::talk::{Said, Talk};
+use super::swim::NodeBoot;
+use super::transport::{GossipTransport, TransportState};
 use super::{GossipEvent, Published};
 
-/// Rounds between two looks for seeds that are not heard from.
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::gossip::chat";
+
+/// Number of rounds between attempts to contact unresponsive seeds.
 const SEED_ROUNDS: u32 = 5;
 
-/// Members of a cluster that speaks chitchat. Each node sends 1.5 kB a second for each of them, at rest.
+/// Maximum number of members of a cluster that uses chitchat. When idle, each node sends 1.5 kB/s
+/// per member.
 pub const SMALL: usize = 32;
 
-/// What gossip is told.
+/// The gossip configuration.
 pub struct ChatConfig {
     /// This node's name.
     pub node: NodeName,
-    /// Later for each start, whatever folder it starts on: a peer's picture of an earlier one is replaced.
+    /// Must increase with every boot, whatever the data directory, so that peers replace their
+    /// state of earlier boots.
     pub generation: u64,
-    /// `cluster.name`: others are not heard.
+    /// `cluster.name`. Nodes of other clusters are ignored.
     pub cluster_name: String,
     /// `cluster.secret`.
     pub secret: Option<String>,
-    /// Where the UDP socket listens: `listen.peer`.
+    /// The address of the UDP socket: `listen.peer`.
     pub listen: SocketAddr,
-    /// What others are told: `advertise.*`.
+    /// The addresses to publish: `advertise.*`.
     pub addresses: Addresses,
     /// `cluster.gossip_interval_ms`.
     pub interval: Duration,
     /// `cluster.seeds`.
     pub seeds: Vec<String>,
-    /// How many members the ring has: see [`Chat::ring_has`].
+    /// The initial number of ring members; see [`Chat::ring_has`].
     pub members: usize,
-    /// Up to so many the cluster is small. [`SMALL`] but in tests.
+    /// Maximum number of members for chitchat. Always [`SMALL`], except in tests.
     pub small: usize,
-    /// What is published first.
+    /// The initial state to publish.
     pub facts: Facts,
-    /// The services that this node's program has beside rkv's.
+    /// This node's user-defined services.
     pub services: Offered,
-    /// Links cut on purpose.
+    /// The filter for injected link faults.
     pub blocked: Blocked,
 }
 
-/// Why gossip could not begin.
+/// A failure to start gossip.
 #[derive(Debug, thiserror::Error)]
 pub enum GossipError {
-    /// The port is in use, or not ours.
+    /// The UDP port is in use or cannot be bound.
     #[error("listen.peer: cannot bind {address}/UDP for gossip: {error}")]
     Bind {
-        /// Which.
+        /// The listen address.
         address: SocketAddr,
-        /// Why not.
+        /// The cause.
         error: std::io::Error,
     },
-    /// Something else failed.
-    #[error("gossip cannot start: {0}")]
+    /// Any other failure.
+    #[error("failed to start gossip: {0}")]
     Start(String),
 }
 
-enum Order {
+enum Control {
     Publish(Facts),
     Ring(usize, Vec<String>),
     Goodbye,
-    /// Ends chitchat's own task, as a panic does.
+    /// Aborts chitchat's task, as a panic would.
     #[cfg(test)]
     Break,
 }
 
-/// Gossip. Ends when dropped.
+/// A handle to the gossip thread, which stops when the handle is dropped.
 pub struct Chat {
-    orders: mpsc::UnboundedSender<Order>,
+    controls: mpsc::UnboundedSender<Control>,
     traffic: Arc<Traffic>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Chat {
-    /// Begins; `hear` is called on gossip's thread with what comes out. Of a name, who publishes something of which `is_other_life`
-    /// holds is not the one that is known by it: that one is not up by that.
+    /// Starts gossip. `hear` is called with each event, on the gossip thread.
+    ///
+    /// `is_other_incarnation` returns whether published state comes from a process other than the
+    /// known node of that name. Such a process does not make the node count as up.
     pub fn start(
         config: ChatConfig,
-        is_other_life: impl Fn(&NodeName, &Published) -> bool + Send + 'static,
+        is_other_incarnation: impl Fn(&NodeName, &Published) -> bool + Send + 'static,
         hear: impl Fn(GossipEvent) + Send + 'static,
     ) -> Result<Chat, GossipError> {
         let bind = |error| GossipError::Bind {
@@ -103,7 +110,7 @@ impl Chat {
         };
         let socket = std::net::UdpSocket::bind(config.listen).map_err(bind)?;
         socket.set_nonblocking(true).map_err(bind)?;
-        let (orders, inbox) = mpsc::unbounded_channel();
+        let (controls, inbox) = mpsc::unbounded_channel();
         let traffic = Arc::new(Traffic::default());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -113,64 +120,73 @@ impl Chat {
         let thread = std::thread::Builder::new()
             .name("gossip".to_owned())
             .spawn(move || {
-                let ended =
-                    runtime.block_on(run(config, socket, counter, inbox, is_other_life, hear));
-                // A name that is still being looked up is waited for by nobody.
+                let ended = runtime.block_on(run(
+                    config,
+                    socket,
+                    counter,
+                    inbox,
+                    is_other_incarnation,
+                    hear,
+                ));
+                // Do not wait for DNS lookups that are still running.
                 runtime.shutdown_background();
                 if let Err(error) = ended {
-                    tracing::error!(%error, "gossip ended");
+                    tracing::error!(target: LOG_TARGET, %error, "gossip failed");
                 }
             })
             .map_err(|e| GossipError::Start(e.to_string()))?;
         Ok(Chat {
-            orders,
+            controls,
             traffic,
             thread: Some(thread),
         })
     }
 
-    /// Whether nobody listens or speaks any more.
+    /// Returns whether the gossip thread has exited.
     pub fn has_ended(&self) -> bool {
         self.thread.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
-    /// Datagrams that did not open: forged, or of a cluster with another secret.
+    /// Returns the number of datagrams that could not be decrypted or decoded: forged ones, or
+    /// those of a cluster with another secret.
     pub fn foreign_datagrams(&self) -> u64 {
         self.traffic.foreign.load(Ordering::Relaxed)
     }
 
-    /// Bytes of gossip sent since the start, without the headers of UDP and IP.
+    /// Returns the number of bytes sent since startup, excluding UDP and IP headers.
     pub fn sent_bytes(&self) -> u64 {
         self.traffic.sent_bytes.load(Ordering::Relaxed)
     }
 
-    /// Tells the others this, in place of what was told before.
+    /// Publishes `facts`, replacing the previous state.
     pub fn publish(&self, facts: Facts) {
-        let _ = self.orders.send(Order::Publish(facts));
+        let _ = self.controls.send(Control::Publish(facts));
     }
 
-    /// Looks for the others of this ring too, now and whenever one is not heard from.
+    /// Adds the other members of `ring` as seeds. They are contacted now and whenever they are not
+    /// heard from.
     pub fn ring_is(&self, me: &NodeName, ring: &Ring) {
         let others = ring.members.iter().filter(|(name, _)| *name != me);
         let others = others.map(|(_, member)| member.addresses.peer.clone());
         self.ring_has(ring.members.len(), others.collect());
     }
 
-    /// The ring has so many members, and these are where the others are. A small cluster gossips in another form than a large one.
+    /// Sets the number of ring members, which selects the protocol, and adds the addresses in
+    /// `others` as seeds.
     pub fn ring_has(&self, members: usize, others: Vec<String>) {
-        let _ = self.orders.send(Order::Ring(members, others));
+        let _ = self.controls.send(Control::Ring(members, others));
     }
 
-    /// Tells the others that this node is about to stop.
+    /// Announces that this node is about to stop.
     pub fn say_goodbye(&self) {
-        let _ = self.orders.send(Order::Goodbye);
+        let _ = self.controls.send(Control::Goodbye);
     }
 }
 
 impl Drop for Chat {
     fn drop(&mut self) {
         let (closed, _) = mpsc::unbounded_channel();
-        drop(std::mem::replace(&mut self.orders, closed));
+        drop(std::mem::replace(&mut self.controls, closed));
         if let Some(thread) = self.thread.take() {
             let _ = thread.join();
         }
@@ -181,19 +197,20 @@ async fn run(
     config: ChatConfig,
     socket: std::net::UdpSocket,
     traffic: Arc<Traffic>,
-    mut orders: mpsc::UnboundedReceiver<Order>,
-    is_other_life: impl Fn(&NodeName, &Published) -> bool,
+    mut controls: mpsc::UnboundedReceiver<Control>,
+    is_other_incarnation: impl Fn(&NodeName, &Published) -> bool,
     hear: impl Fn(GossipEvent),
 ) -> anyhow::Result<()> {
     let socket = tokio::net::UdpSocket::from_std(socket)?;
-    // Where others can do nothing with it, they are greeted from here, and answer to where that came from.
+    // Even if peers cannot use this address, this node contacts them, and they reply to the source
+    // address.
     let advertise = resolve(&config.addresses.peer, config.listen).await;
     let advertise = advertise.first().copied().unwrap_or(config.listen);
-    let seal = Seal::new(config.secret.as_deref(), &config.cluster_name);
+    let seal = Cipher::new(config.secret.as_deref(), &config.cluster_name);
     let sockets = Sockets::beside(socket).await;
     let link = Arc::new(Link::new(seal, sockets, config.blocked, traffic));
-    let mut talk = Talk {
-        me: Start {
+    let mut gossip = GossipTransport {
+        me: NodeBoot {
             name: config.node,
             generation: config.generation,
             address: advertise,
@@ -210,10 +227,10 @@ async fn run(
             number: 1,
         },
         members: config.members,
-        forms: Forms::new(config.small, config.interval.as_millis() as u64),
-        said: Said::default(),
+        protocols: ProtocolChoice::new(config.small, config.interval.as_millis() as u64),
+        state: TransportState::default(),
     };
-    talk.round(&is_other_life, &hear).await?;
+    gossip.round(&is_other_incarnation, &hear).await?;
     let mut seeds = Seeds::new(config.listen, config.seeds);
     seeds.look_up(|_| false);
     let mut buffer = vec![0; MAX_DATAGRAM].into_boxed_slice();
@@ -222,36 +239,36 @@ async fn run(
     round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            error = talk.chitchat_ended() => return Err(error),
-            (from, arrived) = link.receive(&mut buffer) => talk.hear(from, arrived).await?,
+            error = gossip.chitchat_ended() => return Err(error),
+            (from, arrived) = link.receive(&mut buffer) => gossip.hear(from, arrived).await?,
             _ = round.tick() => {
-                talk.round(&is_other_life, &hear).await?;
+                gossip.round(&is_other_incarnation, &hear).await?;
                 rounds = rounds.wrapping_add(1);
                 if rounds.is_multiple_of(SEED_ROUNDS) {
-                    seeds.look_up(|address| talk.is_live(address));
+                    seeds.look_up(|address| gossip.is_live(address));
                 }
             }
-            addresses = seeds.found() => talk.greet(&addresses).await,
-            order = orders.recv() => match order {
+            addresses = seeds.found() => gossip.greet(&addresses).await,
+            control = controls.recv() => match control {
                 None => return Ok(()),
-                Some(Order::Publish(facts)) => {
-                    if talk.published.facts != facts {
-                        talk.published.facts = facts;
-                        talk.publish().await?;
+                Some(Control::Publish(facts)) => {
+                    if gossip.published.facts != facts {
+                        gossip.published.facts = facts;
+                        gossip.publish().await?;
                     }
                 }
-                Some(Order::Goodbye) => {
-                    talk.published.stopping = true;
-                    talk.publish().await?;
+                Some(Control::Goodbye) => {
+                    gossip.published.stopping = true;
+                    gossip.publish().await?;
                 }
-                Some(Order::Ring(members, others)) => {
-                    talk.members = members;
+                Some(Control::Ring(members, others)) => {
+                    gossip.members = members;
                     if seeds.add(others) {
-                        seeds.look_up(|address| talk.is_live(address));
+                        seeds.look_up(|address| gossip.is_live(address));
                     }
                 }
                 #[cfg(test)]
-                Some(Order::Break) => talk.break_chitchat(),
+                Some(Control::Break) => gossip.break_chitchat(),
             },
         }
     }
@@ -280,9 +297,9 @@ mod tests {
         Cluster::new(me, stored, Config::default(), 0).facts()
     }
 
-    /// Lost without it: a node whose gossip has panicked goes on with the list of who was up then.
+    /// Otherwise the node would keep running with a frozen list of live peers.
     #[test]
-    fn gossip_ends_with_its_own_task() {
+    fn gossip_thread_exits_when_chitchat_task_dies() {
         let config = ChatConfig {
             node: "a".into(),
             generation: 1,
@@ -300,11 +317,11 @@ mod tests {
         };
         let chat = Chat::start(config, |_, _| false, |_| ()).unwrap();
         std::thread::park_timeout(Duration::from_millis(100));
-        assert!(!chat.has_ended(), "nothing is wrong yet");
-        chat.orders.send(Order::Break).unwrap();
+        assert!(!chat.has_ended(), "gossip exited prematurely");
+        chat.controls.send(Control::Break).unwrap();
         let until = Instant::now() + Duration::from_secs(10);
         while !chat.has_ended() {
-            assert!(Instant::now() < until, "gossip goes on without its task");
+            assert!(Instant::now() < until, "gossip outlived the chitchat task");
             std::thread::park_timeout(Duration::from_millis(5));
         }
     }

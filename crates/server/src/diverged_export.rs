@@ -1,4 +1,5 @@
-//! Files of what an outdated generation of a strong keyspace had acknowledged by itself.
+//! Exports the diverged writes of a strong keyspace: those acknowledged by a replica whose
+//! generation was superseded by a forced recovery.
 
 use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
@@ -8,42 +9,45 @@ use std::sync::{Arc, Weak};
 use rkv_groups::{Aside, Keep};
 use rkv_kv::Engine;
 
-/// Where they lie in `node.data_dir`.
-const FOLDER: &str = "aside";
-/// What files of a machine end with.
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::asides";
+
+/// The export directory within `node.data_dir`.
+const DIRECTORY: &str = "aside";
+/// Extension of the exports of user-defined state machines.
 const STATES: &str = "states";
 /// Extension of a file that is still being written.
 const PARTIAL: &str = "partial";
 
-/// Writes each into a file of its own, and has `rkv status` name it.
-pub(crate) fn keep_in(data_dir: &Path, engine: Weak<Engine>) -> Keep {
-    let folder = data_dir.join(FOLDER);
+/// Returns a callback that writes each export to its own file and lists it in `rkv status`.
+pub(crate) fn exporter(data_dir: &Path, engine: Weak<Engine>) -> Keep {
+    let dir = data_dir.join(DIRECTORY);
     Arc::new(move |aside: Aside| {
-        let (folder, engine) = (folder.clone(), engine.clone());
-        // It may be large.
-        std::thread::spawn(move || match write(&folder, &aside) {
+        let (dir, engine) = (dir.clone(), engine.clone());
+        // The export may be large, so it gets its own thread.
+        std::thread::spawn(move || match write(&dir, &aside) {
             Ok(path) => {
                 aside.is_kept();
-                let text = named(&path);
-                tracing::warn!("{text}");
+                let text = status_note(&path);
+                tracing::warn!(target: LOG_TARGET, "{text}");
                 if let Some(engine) = engine.upgrade() {
                     engine.host().note(text);
                 }
             }
             Err(error) => {
-                tracing::error!(%error, "what an outdated replica holds cannot be set aside: it is tried again");
+                tracing::error!(target: LOG_TARGET, %error, "failed to export the diverged writes of an outdated replica; will retry");
             }
         });
     })
 }
 
-fn write(folder: &Path, aside: &Aside) -> io::Result<PathBuf> {
-    crate::permissions::create_dir(folder)?;
+fn write(dir: &Path, aside: &Aside) -> io::Result<PathBuf> {
+    crate::permissions::create_dir(dir)?;
     let (keyspace, group) = (&aside.keyspace, aside.group);
     let shard = group.number & u64::from(u32::MAX);
     let kind = if aside.is_machine() { STATES } else { "resp" };
     let name = format!("{keyspace}-{shard}-{}.{kind}", group.generation);
-    let path = folder.join(name);
+    let path = dir.join(name);
     write_atomically(&path, |out| aside.write(out).map(drop))?;
     Ok(path)
 }
@@ -70,29 +74,31 @@ fn write_atomically(
     Ok(())
 }
 
-/// What is said of those that are there.
+/// Returns a status note for each complete export in `data_dir`.
 pub(crate) fn all(data_dir: &Path) -> Vec<String> {
-    let found = fs::read_dir(data_dir.join(FOLDER));
+    let found = fs::read_dir(data_dir.join(DIRECTORY));
     let files = found.into_iter().flatten().flatten();
     let paths = files.map(|file| file.path());
     let complete = paths.filter(|path| path.extension().is_none_or(|it| it != PARTIAL));
-    complete.map(|path| named(&path)).collect()
+    complete.map(|path| status_note(&path)).collect()
 }
 
-fn named(path: &Path) -> String {
+fn status_note(path: &Path) -> String {
     let name = path.file_stem().unwrap_or_default().to_string_lossy();
-    // Behind the keyspace stand the numbers of shard and generation.
+    // The file stem is `<keyspace>-<shard>-<generation>`.
     let keyspace = name.rsplitn(3, '-').last().unwrap_or_default();
     let file = path.display();
     if path.extension().is_some_and(|it| it == STATES) {
         return format!(
-            "machine {keyspace} went on without this node, which had acknowledged commands by itself: its states are set aside in \
-             {file}, as the machine writes them; remove the file when you have looked"
+            "machine {keyspace} was recovered without this node, which had acknowledged commands \
+             of its own. Its states were exported to {file}, in the machine's encoding; review \
+             the file, then remove it"
         );
     }
     format!(
-        "strong keyspace {keyspace} went on without this node, which had acknowledged writes by itself: its keys are set aside in \
-         {file}. `(echo RKV.USE {keyspace}; cat {file}) | redis-cli --pipe` writes them to it again; then remove the file"
+        "strong keyspace {keyspace} was recovered without this node, which had acknowledged \
+         writes of its own. Its keys were exported to {file}. To restore them, run `(echo RKV.USE \
+         {keyspace}; cat {file}) | redis-cli --pipe`; then remove the file"
     )
 }
 
@@ -103,7 +109,7 @@ mod tests {
     #[test]
     fn file_is_listed_only_when_it_is_complete() {
         let data_dir = tempfile::tempdir().unwrap();
-        let directory = data_dir.path().join(FOLDER);
+        let directory = data_dir.path().join(DIRECTORY);
         fs::create_dir(&directory).unwrap();
         let path = directory.join("strong-0-1.resp");
         let failed = write_atomically(&path, |out| {
@@ -119,17 +125,16 @@ mod tests {
         assert_eq!(all(data_dir.path()).len(), 1);
     }
 
-    /// Lost without it: keys are written back to another keyspace than they came from.
     #[test]
-    fn each_file_goes_back_where_it_came_from() {
-        let told = |name: &str| named(&Path::new("/data/aside").join(name));
-        let orders = told("my-orders-1-3.resp");
+    fn note_names_the_keyspace_of_the_export() {
+        let note = |name: &str| status_note(&Path::new("/data/aside").join(name));
+        let orders = note("my-orders-1-3.resp");
         assert!(
             orders.contains("(echo RKV.USE my-orders; cat /data/aside/my-orders-1-3.resp)"),
             "{orders}"
         );
-        assert!(told("strong-0-2.resp").contains("RKV.USE strong;"));
-        let machine = told("limiter-0-2.states");
+        assert!(note("strong-0-2.resp").contains("RKV.USE strong;"));
+        let machine = note("limiter-0-2.states");
         assert!(
             machine.starts_with("machine limiter ") && !machine.contains("redis-cli"),
             "{machine}"

@@ -1,4 +1,4 @@
-//! Opens a data folder and builds a node's state machines on it.
+//! Opens a data directory and builds a node's state machines on it.
 
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -20,30 +20,33 @@ use rkv_wire::tcp::{TcpConfig, TcpTransport, Timings};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use crate::comeback::{await_earlier, come_back, merge_grace_ms};
 use crate::gossip::Chat;
-use crate::hearing::{Speaker, chat};
+use crate::gossip_events::{GossipOrigin, chat};
 use crate::identity::{self, Identity};
 use crate::node::Ending;
 use crate::permissions::restrict_data_dir;
+use crate::rejoin::{await_earlier_process, merge_grace_ms, prepare_rejoin};
 use crate::ring_disk::RingDisk;
 use crate::ring_file::RingFile;
-use crate::routine::{Pulse, TICK, keep};
 use crate::service_registry::ServiceRegistry;
 use crate::services::{check, check_machines, check_names, services};
 use crate::settings::{Settings, Switches};
 use crate::strong::Strong;
+use crate::ticker::{DriverWatchdog, TICK, spawn_ring_driver};
 use crate::world::RealWorld;
 
-/// How often quiet copies are compared with a peer's.
-const ANTI_ENTROPY_MS: u64 = 10_000;
-/// How long a request lasts at most, and twice as long as it usually may.
-const VOID_AFTER_MS: u64 = 10_000;
-/// How long a ring that is being written may take to land when a node ends.
-pub(crate) const KEEPER_ENDS: Duration = Duration::from_secs(2);
+/// Log filters refer to this target, so it does not follow the module name.
+const LOG_TARGET: &str = "rkv_server::opening";
 
-/// Everything that is open, so that it can be closed in order.
-pub(crate) struct Parts {
+/// Interval between anti-entropy exchanges of idle replicas.
+const ANTI_ENTROPY_MS: u64 = 10_000;
+/// Upper bound on the lifetime of a request: twice the usual timeout.
+const VOID_AFTER_MS: u64 = 10_000;
+/// How long shutdown waits for the ring driver to finish saving a ring.
+pub(crate) const RING_DRIVER_EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The open components of a node, kept so that they can be closed in order.
+pub(crate) struct Components {
     pub(crate) identity: Arc<Mutex<Identity>>,
     pub(crate) store: Arc<dyn Store>,
     pub(crate) engine: Arc<Engine>,
@@ -51,25 +54,25 @@ pub(crate) struct Parts {
     pub(crate) registry: ServiceRegistry,
     pub(crate) transport: Arc<TcpTransport>,
     pub(crate) gossip: Arc<Chat>,
-    pub(crate) keeper: JoinHandle<()>,
-    pub(crate) pulse: Pulse,
+    pub(crate) ring_driver: JoinHandle<()>,
+    pub(crate) watchdog: DriverWatchdog,
     pub(crate) world: Arc<RealWorld>,
-    /// Whether the store ends with the process.
+    /// Whether the store's contents are lost when the process exits.
     pub(crate) is_volatile: bool,
-    /// Whether this node waits to have its place back.
-    pub(crate) comes_back: bool,
+    /// Whether this node is waiting to reclaim its identity from a clone.
+    pub(crate) is_rejoining: bool,
 }
 
-impl Parts {
-    /// Lets everything go, the folder last. Waits for threads.
+impl Components {
+    /// Drops all components, the directory lock last. Blocks while their threads exit.
     pub(crate) fn end(self) {
         self.strong.close();
         drop((self.strong, self.registry, self.engine, self.world));
         drop(self.gossip);
-        let until = Instant::now() + KEEPER_ENDS;
-        while !self.keeper.is_finished() {
+        let until = Instant::now() + RING_DRIVER_EXIT_TIMEOUT;
+        while !self.ring_driver.is_finished() {
             if Instant::now() > until {
-                tracing::warn!("the ring's keeper is still busy");
+                tracing::warn!(target: LOG_TARGET, "timed out waiting for the ring driver to exit");
                 break;
             }
             std::thread::sleep(TICK);
@@ -79,13 +82,14 @@ impl Parts {
     }
 }
 
-/// Opens the folder and puts the machines together; gossip listens where `listener` does.
+/// Opens the data directory and assembles the components. Gossip binds to the address of
+/// `listener`.
 pub(crate) async fn open(
     settings: &Settings,
     listener: &TcpListener,
     switches: Switches,
     ending: watch::Sender<Option<Ending>>,
-) -> anyhow::Result<Parts> {
+) -> anyhow::Result<Components> {
     check(&services(settings))?;
     check_names(&settings.services)?;
     check_machines(&settings.services.machines)?;
@@ -109,7 +113,7 @@ pub(crate) async fn open(
         }
         None => {
             identity.check_foundable(&storage_dir)?;
-            found(settings, &who, &mut ring_file)?
+            bootstrap(settings, &who, &mut ring_file)?
         }
     };
     let transport = Arc::new(TcpTransport::new(TcpConfig {
@@ -131,17 +135,19 @@ pub(crate) async fn open(
         timings: Timings::default(),
         faults: switches.links.clone(),
     }));
-    await_earlier(settings, &identity, &stored.ring, &transport, listener).await?;
+    await_earlier_process(settings, &identity, &stored.ring, &transport, listener).await?;
     identity.moves_to(&settings.addresses.peer)?;
-    let comeback = come_back(settings, &mut identity, &stored.ring, &storage_dir)?;
+    let comeback = prepare_rejoin(settings, &mut identity, &stored.ring, &storage_dir)?;
     let mut opened = rkv_storage::open(settings.backend, &storage_dir)?;
     restrict_data_dir(dir).map_err(crate::files::FileError::io(dir))?;
     if let Some(aside) = &opened.set_aside {
-        tracing::warn!(folder = %aside.display(), "storage did not open and was set aside; the copies are filled again from the other nodes");
+        tracing::warn!(target: LOG_TARGET, folder = %aside.display(), "the store failed to open and was set aside; rebuilding the replicas from the other nodes");
     }
     if identity.may_lack_writes() {
         tracing::warn!(
-            "the machine went down, and the last writes may not have been on disk: the copies are filled again from the other nodes"
+            target: LOG_TARGET,
+            "the host went down and the last writes may not have been synced; rebuilding the \
+             replicas from the other nodes"
         );
     }
     if let Some(bytes) = settings.memory_bytes
@@ -153,12 +159,13 @@ pub(crate) async fn open(
     let is_lossy = volatile || opened.fresh || opened.lost.is_some() || identity.may_lack_writes();
     let beginning = match is_founded_now {
         true => Beginning::Founded,
-        // What another process acknowledged as this node is not here.
+        // This store lacks the writes that another process acknowledged under this identity.
         false if comeback.is_some() => Beginning::Lossy,
         false if is_lossy => Beginning::Lossy,
         false => Beginning::Intact,
     };
-    // Then it is another voter in its groups: nobody counts on what it may have forgotten.
+    // Such a store becomes a new voter in its Raft groups, so that no group relies on state that it
+    // may have lost.
     let may_lack = opened.lost.is_some() || comeback.is_some();
     let store = rkv_storage::start(
         opened.backend,
@@ -203,18 +210,19 @@ pub(crate) async fn open(
         vnodes,
         beginning,
     )?;
-    // The copies' phases say what may be missing: they go to the disk before the folder stops saying it.
+    // The replica phases record what may be missing. They must be durable before the identity file
+    // stops recording it.
     synced(&*store)?;
     identity.data_is_known(settings.durability == Durability::Always)?;
     for aside in rkv_storage::folders_set_aside(&storage_dir) {
         host.note(format!(
-            "storage did not open and is set aside in {}: look at it, then remove it",
+            "the store failed to open and was set aside in {}; inspect it, then remove it",
             aside.display()
         ));
     }
     if comeback.is_some() {
-        let what = "a copy of this data folder, or a later state of it, took this node's place; this node waits to have it back";
-        let remedy = "stop the process that runs on the copy; while a member runs an older version, `rkv cluster commit`";
+        let what = "a copy or later state of this data directory took this node's place; this node is waiting to rejoin";
+        let remedy = "stop the process that runs on the copy; if a member runs an older version, run `rkv cluster commit`";
         host.troubled(Cause::Cloned, what.to_owned(), remedy);
     }
     let engine = Engine::start(
@@ -242,7 +250,8 @@ pub(crate) async fn open(
         &engine,
         &world,
     )?;
-    // So does the name that the groups have for this store: under the old one it would vote again where it has forgotten its vote.
+    // The new Raft store ID must be durable too. Under the old ID, the node could vote again in a
+    // term whose vote it has forgotten.
     synced(&*store)?;
     rkv_storage::loss_is_known(&storage_dir)?;
     let machine_config = cluster::Config {
@@ -254,24 +263,24 @@ pub(crate) async fn open(
     };
     let machine = Cluster::new(who, stored, machine_config, world.now_ms());
     let facts = machine.facts();
-    // Before clients can write what would be lost with the join.
+    // This must precede client writes, which the join could lose.
     engine.resume_join(machine.asks(), !settings.seeds.is_empty());
     let ring_disk = RingDisk {
         file: ring_file,
         faults: switches.disk,
     };
-    let keeper = Keeper::new(machine, Box::new(ring_disk));
-    let pulse = Pulse::default();
+    let ring_driver = Keeper::new(machine, Box::new(ring_disk));
+    let watchdog = DriverWatchdog::default();
     let driven = (Arc::downgrade(&engine), Arc::downgrade(&strong));
-    let keeper = keep(keeper, inbox, driven, pulse.clone())?;
-    let from = Speaker {
+    let ring_driver = spawn_ring_driver(ring_driver, inbox, driven, watchdog.clone())?;
+    let from = GossipOrigin {
         listen: listener.local_addr()?,
         generation: world.wall_ms(),
         facts,
     };
     let gossip = chat(settings, from, &engine, &world, switches.links)?;
-    world.gossip_is(&gossip);
-    Ok(Parts {
+    world.attach_gossip(&gossip);
+    Ok(Components {
         identity: Arc::new(Mutex::new(identity)),
         store,
         engine,
@@ -279,23 +288,23 @@ pub(crate) async fn open(
         registry,
         transport,
         gossip,
-        keeper,
-        pulse,
+        ring_driver,
+        watchdog,
         world,
         is_volatile: volatile,
-        comes_back: comeback.is_some(),
+        is_rejoining: comeback.is_some(),
     })
 }
 
-/// All that was written so far is on the disk when this returns.
+/// Blocks until all earlier writes to `store` are durable.
 pub(crate) fn synced(store: &dyn Store) -> Result<(), rkv_storage::Error> {
-    let (tell, told) = mpsc::channel();
-    store.sync(Box::new(move |result| drop(tell.send(result))));
-    told.recv().unwrap_or(Err(rkv_storage::Error::Closed))
+    let (tx, rx) = mpsc::channel();
+    store.sync(Box::new(move |result| drop(tx.send(result))));
+    rx.recv().unwrap_or(Err(rkv_storage::Error::Closed))
 }
 
-/// The ring of a cluster of one, on disk before there is any data that would belong to it.
-fn found(
+/// Bootstraps a single-node cluster. Its ring is saved before any data can be written.
+fn bootstrap(
     settings: &Settings,
     who: &cluster::Identity,
     ring_file: &mut RingFile,
@@ -307,7 +316,7 @@ fn found(
     ring_file
         .save(&stored)
         .map_err(anyhow::Error::msg)
-        .context("cannot save the ring of a new cluster")?;
+        .context("failed to save the ring of the new cluster")?;
     Ok(stored)
 }
 
@@ -316,7 +325,9 @@ fn warn_of_other_shape(settings: &Settings, stored: &Stored) {
     let has_others = ring.partitions != asked.partitions && !ring.resized;
     if has_others || ring.replicas != asked.replicas {
         tracing::warn!(
-            "ring.partitions = {} and ring.replicas = {} are read only when a cluster is founded; this one has {} and {}",
+            target: LOG_TARGET,
+            "ring.partitions = {} and ring.replicas = {} apply only when a cluster is \
+             bootstrapped; this cluster has {} and {}",
             asked.partitions.get(),
             asked.replicas,
             ring.partitions.get(),

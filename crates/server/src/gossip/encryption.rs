@@ -1,0 +1,222 @@
+//! Encrypts and authenticates gossip datagrams.
+//!
+//! A datagram consists of a protocol byte, a nonce and the message, encrypted with
+//! ChaCha20-Poly1305 under a key derived from the cluster secret. Datagrams that fail
+//! authentication are dropped and counted.
+//!
+//! Without a secret the key is publicly known. The format stays the same, and the configuration
+//! restricts such listeners to loopback.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use chitchat::{ChitchatMessage, Deserializable};
+use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+
+use super::sockets::Sockets;
+use super::swim::Packet;
+
+/// Maximum size of a UDP payload.
+pub(super) const MAX_DATAGRAM: usize = 65_507;
+
+/// A filter for injected link faults. Returns `true` to drop datagrams to or from an address.
+pub type Blocked = Arc<dyn Fn(&SocketAddr, Way) -> bool + Send + Sync>;
+
+/// The direction of a datagram.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Way {
+    /// Outgoing, to the address.
+    To,
+    /// Incoming, from the address.
+    From,
+}
+
+/// Traffic counters since startup.
+#[derive(Debug, Default)]
+pub(super) struct Traffic {
+    /// Datagrams that could not be decrypted or decoded.
+    pub(super) foreign: AtomicU64,
+    /// Bytes sent, excluding UDP and IP headers.
+    pub(super) sent_bytes: AtomicU64,
+}
+
+/// The protocol of a datagram, encoded as its first byte.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Protocol {
+    Chitchat = 1,
+    Swim = 2,
+}
+
+/// A decoded datagram.
+#[derive(Debug)]
+pub(super) enum Datagram {
+    Chitchat(ChitchatMessage),
+    Swim(Packet),
+}
+
+/// A node's gossip sockets with their cipher.
+pub(super) struct Link {
+    seal: Cipher,
+    blocked: Blocked,
+    traffic: Arc<Traffic>,
+    sockets: Sockets,
+}
+
+impl Link {
+    pub(super) fn new(
+        seal: Cipher,
+        sockets: Sockets,
+        blocked: Blocked,
+        traffic: Arc<Traffic>,
+    ) -> Link {
+        Link {
+            seal,
+            blocked,
+            traffic,
+            sockets,
+        }
+    }
+
+    /// Encrypts and sends a datagram. Failures are ignored, because gossip tolerates loss.
+    pub(super) async fn send(&self, to: SocketAddr, protocol: Protocol, plain: &[u8]) {
+        if (self.blocked)(&to, Way::To) {
+            return;
+        }
+        if let Some(datagram) = self.seal.close(protocol, plain) {
+            let length = datagram.len() as u64;
+            self.traffic.sent_bytes.fetch_add(length, Ordering::Relaxed);
+            let _ = self.sockets.send_to(&datagram, to).await;
+        }
+    }
+
+    /// Returns the next valid message and its source address. `buffer` must be large enough for any
+    /// datagram.
+    pub(super) async fn receive(&self, buffer: &mut [u8]) -> (SocketAddr, Datagram) {
+        loop {
+            // An error here reports an earlier datagram sent to a closed port. This socket is fine.
+            let Ok((length, from)) = self.sockets.recv_from(buffer).await else {
+                tokio::task::yield_now().await;
+                continue;
+            };
+            if (self.blocked)(&from, Way::From) {
+                continue;
+            }
+            match self.seal.open(&buffer[..length]).and_then(read) {
+                Some(arrived) => return (from, arrived),
+                None => {
+                    self.traffic.foreign.fetch_add(1, Ordering::Relaxed);
+                }
+            }
+        }
+    }
+}
+
+fn read((protocol, plain): (Protocol, Vec<u8>)) -> Option<Datagram> {
+    match protocol {
+        Protocol::Chitchat => {
+            let message = ChitchatMessage::deserialize(&mut &plain[..]);
+            message.ok().map(Datagram::Chitchat)
+        }
+        Protocol::Swim => Packet::decode(&plain).map(Datagram::Swim),
+    }
+}
+
+/// The cipher with the cluster's key.
+pub(super) struct Cipher {
+    cipher: LessSafeKey,
+    /// `cluster.name`. Chitchat messages contain it; SWIM packets authenticate it as associated
+    /// data.
+    cluster: String,
+}
+
+impl Cipher {
+    pub(super) fn new(secret: Option<&str>, cluster: &str) -> Cipher {
+        let secret = secret.unwrap_or_default();
+        let key = blake3::derive_key("rkv 2026 gossip datagrams", secret.as_bytes());
+        let key = UnboundKey::new(&CHACHA20_POLY1305, &key).expect("a key of 32 bytes");
+        Cipher {
+            cipher: LessSafeKey::new(key),
+            cluster: cluster.to_owned(),
+        }
+    }
+
+    /// Returns the associated data, which is not sent but must match on both ends.
+    fn associated(&self, protocol: Protocol) -> Aad<&[u8]> {
+        Aad::from(match protocol {
+            Protocol::Chitchat => &[],
+            Protocol::Swim => self.cluster.as_bytes(),
+        })
+    }
+
+    fn close(&self, protocol: Protocol, plain: &[u8]) -> Option<Vec<u8>> {
+        let mut nonce = [0u8; NONCE_LEN];
+        getrandom::fill(&mut nonce).ok()?;
+        let mut datagram = [&[protocol as u8][..], &nonce, plain].concat();
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let (associated, body) = (self.associated(protocol), &mut datagram[1 + NONCE_LEN..]);
+        let tag = self
+            .cipher
+            .seal_in_place_separate_tag(nonce, associated, body);
+        datagram.extend_from_slice(tag.ok()?.as_ref());
+        (datagram.len() <= MAX_DATAGRAM).then_some(datagram)
+    }
+
+    fn open(&self, datagram: &[u8]) -> Option<(Protocol, Vec<u8>)> {
+        let (protocol, rest) = datagram.split_first()?;
+        let protocols = [Protocol::Chitchat, Protocol::Swim];
+        let protocol = protocols.into_iter().find(|it| *it as u8 == *protocol)?;
+        let (nonce, sealed) = rest.split_first_chunk::<NONCE_LEN>()?;
+        let (nonce, mut body) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+        let plain = self
+            .cipher
+            .open_in_place(nonce, self.associated(protocol), &mut body);
+        let length = plain.ok()?.len();
+        body.truncate(length);
+        Some((protocol, body))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn decryption_needs_the_same_secret_and_an_intact_datagram() {
+        for protocol in [Protocol::Chitchat, Protocol::Swim] {
+            let datagram = Cipher::new(Some("a"), "c")
+                .close(protocol, b"hello")
+                .unwrap();
+            let open = |datagram: &[u8]| Cipher::new(Some("a"), "c").open(datagram);
+            assert_eq!(open(&datagram), Some((protocol, b"hello".to_vec())));
+            assert_eq!(Cipher::new(Some("b"), "c").open(&datagram), None);
+            for at in 0..datagram.len() {
+                let mut bent = datagram.clone();
+                bent[at] ^= 1;
+                assert_eq!(open(&bent), None, "byte {at}");
+                assert_eq!(open(&datagram[..at]), None);
+            }
+        }
+    }
+
+    /// The test vectors were generated with OpenSSL.
+    #[test]
+    fn datagram_format_matches_released_versions() {
+        let chitchat = b"\x01twelve bytes\x76\xd1\x04\xe6\xba\
+            \x47\xfe\x7a\x7e\xb8\xf3\x90\x75\xe0\xfd\x97\xc9\x9d\xec\x34\xf7";
+        let swim = b"\x02twelve bytes\x76\xd1\x04\xe6\xba\
+            \x21\xe8\x41\xee\x3f\x36\xbd\xa7\x65\xb1\xcf\x5c\xb0\x92\x6e\xf7";
+        for (protocol, datagram) in [(Protocol::Chitchat, chitchat), (Protocol::Swim, swim)] {
+            let opened = Cipher::new(Some("a"), "c").open(datagram);
+            assert_eq!(opened, Some((protocol, b"hello".to_vec())));
+        }
+    }
+
+    #[test]
+    fn swim_packet_of_another_cluster_is_rejected_without_a_secret() {
+        let datagram = Cipher::new(None, "a")
+            .close(Protocol::Swim, b"hello")
+            .unwrap();
+        assert_eq!(Cipher::new(None, "b").open(&datagram), None);
+    }
+}

@@ -1,0 +1,112 @@
+//! A node's periodic work: the tasks that tick its state machines, and the ring driver's thread.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::mpsc::Receiver;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+use rkv_kv::Engine;
+use rkv_ring::cluster::Event;
+use rkv_ring::keeper::{Keeper, Outward as _};
+
+use crate::strong::Strong;
+
+/// Interval between ticks.
+pub(crate) const TICK: Duration = Duration::from_millis(25);
+/// Delay before transfers that yielded to requests are resumed.
+const RESUME_INTERVAL: Duration = Duration::from_millis(2);
+/// Maximum interval between clock readings sent to the peers.
+const CLOCK_BROADCAST_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How long the ring driver may spend on one event before the disk is reported as stalled.
+const STALL_THRESHOLD_MS: u64 = 5_000;
+
+/// When the ring driver started on its current event, by the node core's clock. 0 while it is idle.
+#[derive(Clone, Default)]
+pub(crate) struct DriverWatchdog(Arc<AtomicU64>);
+
+impl DriverWatchdog {
+    /// Raises an alarm if the ring driver is blocked on the disk, which it cannot report itself.
+    fn check(&self, engine: &Engine) {
+        let since_ms = self.0.load(Ordering::Relaxed);
+        if since_ms > 0 && engine.now_ms().saturating_sub(since_ms) >= STALL_THRESHOLD_MS {
+            engine.not_saved("the disk is not responding");
+        }
+    }
+}
+
+/// Spawns the ring driver's thread, the only one that blocks on the disk to save a ring.
+pub(crate) fn spawn_ring_driver(
+    mut ring_driver: Keeper,
+    inbox: Receiver<Event>,
+    (engine, strong): (Weak<Engine>, Weak<Strong>),
+    watchdog: DriverWatchdog,
+) -> anyhow::Result<std::thread::JoinHandle<()>> {
+    let run = move || {
+        let mut has_namesake = false;
+        while let Ok(event) = inbox.recv() {
+            let Some(engine) = engine.upgrade() else {
+                return;
+            };
+            let now_ms = engine.now_ms();
+            watchdog.0.store(now_ms, Ordering::Relaxed);
+            let cluster = ring_driver.machine().ring().cluster;
+            ring_driver.step(now_ms, event, &*engine);
+            watchdog.0.store(0, Ordering::Relaxed);
+            if !ring_driver.is_stuck() {
+                engine.saved_again();
+            }
+            // The Raft groups must know the new cluster before the completed join admits requests.
+            if ring_driver.machine().ring().cluster != cluster
+                && let Some(strong) = strong.upgrade()
+            {
+                strong.refresh(&engine);
+            }
+            engine.has_asked(ring_driver.machine().asks());
+            let has = ring_driver.machine().has_namesake();
+            if std::mem::replace(&mut has_namesake, has) != has {
+                engine.has_namesake(has);
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("keeper".to_owned());
+    thread.spawn(run).context("failed to start the ring driver")
+}
+
+pub(crate) async fn tick(engine: Weak<Engine>, strong: Weak<Strong>, watchdog: DriverWatchdog) {
+    let mut interval = tokio::time::interval(TICK);
+    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut last_broadcast = Instant::now();
+    loop {
+        interval.tick().await;
+        let Some(engine) = engine.upgrade() else {
+            return;
+        };
+        engine.tick();
+        if let Some(strong) = strong.upgrade() {
+            strong.refresh(&engine);
+        }
+        if last_broadcast.elapsed() >= CLOCK_BROADCAST_INTERVAL {
+            last_broadcast = Instant::now();
+            engine.tell_clock();
+        }
+        watchdog.check(&engine);
+    }
+}
+
+/// Resumes transfers that yielded to requests.
+pub(crate) async fn resume_transfers(engine: Weak<Engine>) {
+    loop {
+        let Some(engine) = engine.upgrade() else {
+            return;
+        };
+        let pause = if engine.go_on() {
+            RESUME_INTERVAL
+        } else {
+            TICK
+        };
+        drop(engine);
+        tokio::time::sleep(pause).await;
+    }
+}
