@@ -27,7 +27,7 @@ fn is_refused(copy: &mut Node, place: &str) -> Result<()> {
     let ended = ended.context("it ended")?;
     let said = std::fs::read_to_string(copy.log())?;
     ensure!(ended.code() == Some(1), "{ended}: {said}");
-    let named = format!("runs already, at {place}");
+    let named = format!("is already running at {place}");
     ensure!(said.contains(&named), "{place} is not named: {said}");
     Ok(())
 }
@@ -80,7 +80,7 @@ fn copies_are_refused(backend: &str, which: &[usize], after: Duration) -> Result
     for &at in which {
         let log = std::fs::read_to_string(cluster.nodes[at].log())?;
         let told = log
-            .matches("on a copy of this node's data folder, at")
+            .matches("on a copy of this node's data directory, at")
             .count();
         ensure!(told == 1, "told {told} times: {log}");
     }

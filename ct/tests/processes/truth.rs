@@ -211,9 +211,9 @@ fn cut_links_and_a_lost_majority_are_told() -> Result<()> {
         unreachable!("three were started");
     };
     three.set_faults(&json!({"drop": ["node1"]}))?;
-    tell(&[one], &["no connection to node3", "mend the network"])?;
-    tell(&[three], &["no connection to node1", "mend the network"])?;
-    tell(&[two], &["no connection to node", "mend the network"])?;
+    tell(&[one], &["no connection to node3", "fix the network"])?;
+    tell(&[three], &["no connection to node1", "fix the network"])?;
+    tell(&[two], &["no connection to node", "fix the network"])?;
     eventually("both ends note it", || {
         has_trouble(one, "cut_links") && has_trouble(three, "cut_links")
     })?;
