@@ -1,9 +1,10 @@
-//! A service of its own: distributed counters.
+//! A custom service: distributed counters.
 //!
 //!     cargo run -p rkv-vnode --example counter
 //!
-//! The framework copies, moves and compares the entries; the service says what they mean. An entry holds one count for each
-//! node. Two copies merge by taking the larger count of each node, and the counter is the sum.
+//! The framework replicates, hands off and repairs the entries; the service defines their meaning.
+//! Each entry is a grow-only counter (a CRDT) with one count per node. Two versions merge by taking
+//! the larger count for each node, and the counter's value is the sum.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ impl Service for Counter {
     }
 }
 
-/// How far each node has counted.
+/// The number of increments made by each node.
 type Counts = BTreeMap<NodeName, u64>;
 
 fn decode(entry: Option<&Bytes>) -> Counts {
@@ -40,12 +41,13 @@ fn decode(entry: Option<&Bytes>) -> Counts {
 }
 
 impl Vnode for Counter {
-    /// The body names a counter; `add` counts one further and answers when that is stored, `sum` answers how far all are.
+    /// The body is the counter's name. `add` increments the counter and replies once the write is
+    /// stored; `sum` returns its value.
     fn handle_command(&mut self, cx: &Context<'_>, command: Command, name: Bytes) -> Decision {
         let key = StoreKey::entry(Space::Data, COUNTER.0, Slot::of(&name).0, 0, &name);
         let add = command == Command::Custom(Bytes::from("add"));
         let mut counts = match (cx.held)(&key) {
-            // A copy that may have lost how far this node had counted learns that from its peers first.
+            // A replica that may have lost this node's count must first recover it from its peers.
             Ok(held) if !add || cx.floor.is_none() => decode(held.as_ref()),
             _ => return Decision::Answer(Answer::Busy, Bytes::new()),
         };
@@ -75,13 +77,13 @@ impl Vnode for Counter {
     }
 }
 
-/// Has `node` carry out a command on the counter `visits`, and reads how far it is.
+/// Executes `command` on the counter `visits` at `node`, and returns the counter's value.
 fn visits(trial: &mut Trial, node: &str, command: &'static str) -> u64 {
     let (name, command) = (Bytes::from("visits"), Command::Custom(command.into()));
     let (answer, _) = trial.ask(node, (COUNTER, Slot::of(&name)), command, name);
     match answer {
         Answer::Custom(sum) => String::from_utf8_lossy(&sum).parse().unwrap_or(0),
-        refused => panic!("{node} refuses: {refused:?}"),
+        refused => panic!("{node} rejected the command: {refused:?}"),
     }
 }
 
@@ -92,9 +94,9 @@ fn main() {
         for _ in 0..100 {
             visits(&mut trial, newest, "add");
         }
-        trial.pass(20_000); // quiet copies are compared, and merged where they differ
+        trial.pass(20_000); // lets anti-entropy merge the replicas
         let sum = visits(&mut trial, "node1", "sum");
-        println!("node1 says {sum} after {newest} has counted to 100");
+        println!("node1 reads {sum} after 100 increments on {newest}");
         assert_eq!(sum, 100 * members);
     }
 }

@@ -1,40 +1,59 @@
-//! One copy of a partition, and everything that can happen to it.
+//! The state machine of one replica.
 //!
-//! There is one actor for each service and partition. It handles one event at a time and decides; the host carries out its
-//! effects. It answers commands in order and runs what concerns its copy: a move out or in, draining its hints, comparisons
-//! with its peers. It never answers for a place that neither the ring nor a move gives it, never acknowledges during a move
-//! what the target lacks, and never drops what the owners do not have.
+//! There is one actor per service and partition. It handles one event at a time and returns
+//! effects, which the host executes. It answers commands in order and runs the replica's background
+//! work: handoff, hint delivery, anti-entropy and garbage collection. It upholds the invariants
+//! stated in the crate's documentation.
 //!
-//! In reading order: `event` events and effects · `commands` reads and writes · `at_once` the fast path of both · `writes`
-//! what follows when a write has landed · `spread` brings what a command has written to the other owners · `hints` writes that owners missed · `handoff_source` and `forwarding` the source of a
-//! move · `handoff_target` its target · `floors` flushes · `listing` its keys · `comparing` comparisons with peers ·
-//! `coming_back` a copy after a restart · `repair` regular comparisons · `expiry` expired values · `burying` parts of what is
-//! gone · `reaping` tombstones that may go · `leaving` a copy that left the row · `ring_change` a new ring · `import` data of another cluster ·
-//! `closing` its end, and its heirs, when the number of partitions changes · `ids` numbers of its requests · `step` the present step of a transfer.
+//! Submodules, in reading order:
+//!
+//! - `event`: events and effects.
+//! - `commands`: reads and writes.
+//! - `fast_path`: reads and writes that need no waiting.
+//! - `writes`: continuations of completed writes.
+//! - `replicate`: sends a command's write to the other owners.
+//! - `hints`: writes that owners missed.
+//! - `handoff_source`, `forwarding`: the source of a handoff.
+//! - `handoff_target`: the target of a handoff.
+//! - `watermarks`: flushes.
+//! - `listing`: lists keys and collection elements.
+//! - `exchange`: both sides of anti-entropy exchanges.
+//! - `catch_up`: recovery after a restart or data loss.
+//! - `repair`: schedules routine anti-entropy.
+//! - `expiry`: frees expired values.
+//! - `collection_gc`: purges the elements of deleted collections.
+//! - `reaping`: removes tombstones.
+//! - `drop_replica`: drops a replica that this node no longer owns.
+//! - `ring_change`: adapts to a new ring.
+//! - `import`: imports data from another cluster.
+//! - `resize`: closes a replica and creates its successors when the partition count changes.
+//! - `backoff`: retry delays.
+//! - `ids`: request IDs.
+//! - `step`: the current transfer steps, for the simulator.
 
-mod at_once;
 mod backoff;
-mod burying;
-mod closing;
-mod coming_back;
+mod catch_up;
+mod collection_gc;
 mod commands;
-mod comparing;
+mod drop_replica;
 mod event;
+mod exchange;
 mod expiry;
-mod floors;
+mod fast_path;
 mod forwarding;
 mod handoff_source;
 mod handoff_target;
 mod hints;
 mod ids;
 mod import;
-mod leaving;
 mod listing;
 mod reaping;
 mod repair;
+mod replicate;
+mod resize;
 mod ring_change;
-mod spread;
 mod step;
+mod watermarks;
 mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -52,80 +71,81 @@ use crate::places::Place;
 use crate::view::View;
 use crate::vnode::Vnode;
 
-pub(crate) use commands::Looking;
+pub(crate) use commands::CommandEnv;
 pub use event::{Asked, Cx, Effect, Event, QuietAt, ReplyTo};
 pub use ids::{Ids, asking_copy};
 pub use import::Lift;
 pub use step::Step;
 pub use writes::phase_key;
 
-pub(crate) use closing::Heir;
+pub(crate) use resize::Successor;
 
-use expiry::Shrinking;
-use floors::Sweep;
+use drop_replica::Leaving;
+use expiry::ExpiryScan;
 use forwarding::{Gate, Gated, Relay};
-use handoff_source::Giving;
-use hints::Hinting;
-use leaving::Leaving;
+use handoff_source::OutgoingHandoff;
+use hints::HintDelivery;
 use reaping::Reaping;
 use repair::Repair;
-pub(crate) use ring_change::Standing;
-use spread::Spreads;
-use writes::Then;
+use replicate::Replications;
+pub(crate) use ring_change::Assignment;
+use watermarks::Sweep;
+use writes::Continuation;
 
-/// One copy.
+/// The state machine of one replica.
 pub struct Actor {
     pub(crate) id: CopyId,
-    /// The cluster whose data this is.
+    /// The cluster to which the data belongs.
     cluster: ClusterId,
-    /// The ring that it was brought in line with last.
-    in_line_with: Option<RingId>,
-    /// Set while data of a cluster that this node has left waits to be turned to hints.
-    absorbing: bool,
-    /// Set when others are to take over what it holds: see [`Event::Close`].
+    /// The ring that was last applied to this replica.
+    applied_ring: Option<RingId>,
+    /// Set while data from this node's previous cluster waits to be converted to hints.
+    importing: bool,
+    /// Set once successors are to take over: see [`Event::Close`].
     is_closed: bool,
     pub(crate) phase: Phase,
-    pub(crate) standing: Standing,
+    pub(crate) assignment: Assignment,
     pub(crate) holding: Holding,
     vnode: Box<dyn Vnode>,
-    /// What follows when the write of a number has landed, in the order of these numbers.
-    then: VecDeque<(u64, Then)>,
-    /// Writes that failed so far.
+    /// The continuation of each in-flight write, in token order.
+    then: VecDeque<(u64, Continuation)>,
+    /// The number of failed writes.
     failures: u64,
-    /// Answers that wait for the target of a move.
+    /// Replies that wait for the handoff target.
     gated: Vec<Gated>,
-    /// The session in which the copy moved last, and the last forward that its target said to have.
+    /// The last completed handoff session, and the last forwarded write that its target confirmed.
     handed_over: Option<Gate>,
-    /// Reads that were sent on to it.
+    /// Reads relayed to the handoff target.
     relays: BTreeMap<RequestId, Relay>,
-    pub(crate) giving: Giving,
+    pub(crate) outgoing: OutgoingHandoff,
     incoming: Option<HandoffIn>,
-    /// Writes of commands on their way to the other owners.
-    spreads: Spreads,
-    pub(crate) hinting: Hinting,
+    /// Writes being replicated to the other owners.
+    replications: Replications,
+    pub(crate) hint_delivery: HintDelivery,
     pub(crate) leaving: Leaving,
     catch_up: Option<CatchUp>,
-    /// Held while what it lacks is asked for.
-    catch_up_place: Option<Place>,
+    /// Held while a catch-up exchange runs.
+    catch_up_permit: Option<Place>,
     pub(crate) repair: Repair,
-    shrinking: Shrinking,
-    /// How far the parts of the entry were looked at that is the next to bury some.
-    buried_to: Option<Bytes>,
+    expiry_scan: ExpiryScan,
+    /// The position in the collection that is being purged.
+    purge_cursor: Option<Bytes>,
     reaping: Reaping,
-    /// The highest hybrid time of a trace that it let go of.
+    /// The highest HLC timestamp of any reaped tombstone.
     pub(crate) reaped: u64,
     sweep: Sweep,
     ids: Ids,
-    /// Room for what a step wishes for, empty between steps.
+    /// A reusable buffer for effects. Empty between steps.
     pub(crate) effects: Vec<Effect>,
-    /// Entries of it that comparisons mended, for metrics and for the check that they stand still.
+    /// The number of entries repaired by anti-entropy, for metrics and for convergence checks.
     pub(crate) repairs: u64,
-    /// Commands that the service has decided on, to show which partitions are busy.
+    /// The number of commands handled by the service, to identify hot partitions.
     pub(crate) asked: u64,
 }
 
 impl Actor {
-    /// A copy in its persisted phase; `seed` differs in each boot, so that request ids do not repeat.
+    /// Creates a replica in its persisted phase. `seed` must differ between boots, so that request
+    /// IDs do not repeat.
     pub fn new(
         id: CopyId,
         cluster: ClusterId,
@@ -137,11 +157,11 @@ impl Actor {
         Actor {
             id,
             cluster,
-            in_line_with: None,
-            absorbing: false,
+            applied_ring: None,
+            importing: false,
             is_closed: false,
             phase,
-            standing: Standing::default(),
+            assignment: Assignment::default(),
             holding: Holding::new(id, partitions, vnode.cut()),
             vnode,
             then: VecDeque::new(),
@@ -149,16 +169,16 @@ impl Actor {
             gated: Vec::new(),
             handed_over: None,
             relays: BTreeMap::new(),
-            giving: Giving::new(seed),
+            outgoing: OutgoingHandoff::new(seed),
             incoming: None,
-            spreads: Spreads::default(),
-            hinting: Hinting::default(),
+            replications: Replications::default(),
+            hint_delivery: HintDelivery::default(),
             leaving: Leaving::default(),
             catch_up: None,
-            catch_up_place: None,
+            catch_up_permit: None,
             repair: Repair::default(),
-            shrinking: Shrinking::default(),
-            buried_to: None,
+            expiry_scan: ExpiryScan::default(),
+            purge_cursor: None,
             reaping: Reaping::default(),
             reaped: 0,
             sweep: Sweep::default(),
@@ -169,23 +189,24 @@ impl Actor {
         }
     }
 
-    /// Counts what the store has; once, before the first event.
+    /// Loads the totals from the store. Call once, before the first event.
     pub fn load(&mut self, store: &dyn Store) -> Result<(), Error> {
         self.holding.count(store, &*self.vnode)
     }
 
-    /// Goes by the floors that the ring had at the start; before [`Actor::load`].
+    /// Sets the initial flush watermarks. Call before [`Actor::load`].
     pub(crate) fn open_under(&mut self, floors: &Floors) {
         self.holding.rename_floors(floors);
     }
 
-    /// Whether it has everything that it ever acknowledged, and acknowledges by itself.
+    /// Returns whether the replica has every write that it ever acknowledged, and acknowledges
+    /// writes without a handoff target.
     pub(crate) fn is_whole(&self) -> bool {
         let lost_nothing = matches!(
             self.phase,
             Phase::Serving | Phase::CatchingUp { lost: false, .. }
         );
-        lost_nothing && !self.absorbing
+        lost_nothing && !self.importing
     }
 
     /// Returns whether this replica lacks writes of a partition that `view` assigns to it. That
@@ -196,88 +217,89 @@ impl Actor {
             || (is_empty && !self.is_closed && view.owns(self.id.partition))
     }
 
-    /// What it amounts to.
+    /// Returns the replica's totals.
     pub fn totals(&self) -> Totals {
         self.holding.totals()
     }
 
-    /// How many of its entries are parts of others, and more than traces.
+    /// Returns the number of collection elements that are not tombstones.
     pub fn part_count(&self) -> u64 {
         self.holding.parts()
     }
 
-    /// Whether it answers commands: not while data of a cluster that this node has left waits to be turned to hints.
+    /// Returns whether the replica answers commands. It does not during an import.
     pub(crate) fn answers(&self) -> bool {
-        !self.absorbing
+        !self.importing
     }
 
-    /// What others are told of its state.
+    /// Returns the state to report.
     pub fn state(&self) -> CopyState {
-        self.phase.state(self.giving.out.is_some())
+        self.phase.state(self.outgoing.out.is_some())
     }
 
-    /// The highest hybrid time of anything that it holds or may have lost.
+    /// Returns the highest HLC timestamp that the replica stores or may have lost.
     pub(crate) fn newest(&self) -> u64 {
         let lost = self.floor().map_or(0, |floor| floor.time);
         self.holding.newest().max(lost)
     }
 
-    /// Whether its answers wait for no other node: it moves nowhere.
+    /// Returns whether the replica is serving under the ring of `view` with no outgoing handoff, so
+    /// that its replies depend on no other node.
     pub fn serves_by_itself(&self, view: &View) -> bool {
         matches!(self.phase, Phase::Serving)
-            && !self.absorbing
-            && self.giving.out.is_none()
-            && self.in_line_with == Some(view.id())
+            && !self.importing
+            && self.outgoing.out.is_none()
+            && self.applied_ring == Some(view.id())
     }
 
-    /// Whether a session of a move is under way, in or out.
+    /// Returns whether a handoff session or an import is in progress.
     pub(crate) fn is_moving(&self) -> bool {
-        self.absorbing || self.giving.out.is_some() || self.incoming.is_some()
+        self.importing || self.outgoing.out.is_some() || self.incoming.is_some()
     }
 
-    /// Whether it has something to do beyond answering commands, so that it wants to see time pass.
+    /// Returns whether the replica has background work and therefore needs every tick.
     pub fn is_restless(&self) -> bool {
         !matches!(self.phase, Phase::Serving | Phase::Absent)
-            || self.absorbing
+            || self.importing
             || self.is_left_over()
             || self.holding.is_masked()
             || self.holding.hints() > 0
-            || self.giving.out.is_some()
-            || self.giving.is_due()
-            || self.hinting.drain.is_some()
-            || self.repair.is_under_way()
-            || self.shrinking.is_under_way()
+            || self.outgoing.out.is_some()
+            || self.outgoing.is_due()
+            || self.hint_delivery.drain.is_some()
+            || self.repair.is_in_progress()
+            || self.expiry_scan.is_in_progress()
             || self.holding.next_buried().is_some()
-            || self.reaping.is_under_way()
+            || self.reaping.is_in_progress()
             || !self.gated.is_empty()
-            || !self.spreads.is_empty()
+            || !self.replications.is_empty()
             || !self.relays.is_empty()
     }
 
-    /// Whether it has not been told of the present ring yet: an [`Event::View`] comes before whatever else there is, for all is
-    /// judged by that ring.
+    /// Returns whether the ring of `view` has not been applied yet. If so, [`Event::View`] must be
+    /// delivered first, because all other events are evaluated against that ring.
     pub fn is_behind(&self, view: &View) -> bool {
-        !self.is_closed && self.in_line_with != Some(view.id())
+        !self.is_closed && self.applied_ring != Some(view.id())
     }
 
-    /// Something happened.
+    /// Handles one event and appends the resulting effects.
     pub fn step(&mut self, cx: &Cx<'_>, event: Event, effects: &mut Vec<Effect>) {
         debug_assert!(
             !self.is_behind(cx.view) || matches!(event, Event::View | Event::Landed { .. }),
-            "the present ring comes first"
+            "the current ring must be applied first"
         );
         if self.is_closed {
             return self.closed_step(cx, event, effects);
         }
-        self.keep_to_floors(cx);
+        self.apply_watermarks(cx);
         match event {
             Event::Command(asked) => self.command(cx, asked, effects),
             Event::Message { from, message } => self.message(cx, from, *message, effects),
             Event::Landed { token, result } => self.landed(cx, token, result, effects),
             Event::View => self.view_changed(cx, effects),
             Event::Tick => self.tick(cx, effects),
-            Event::Repair | Event::MoveOn | Event::CompareOn if self.absorbing => {}
-            Event::Repair => self.ask_for_repair(cx, effects),
+            Event::Repair | Event::MoveOn | Event::CompareOn if self.importing => {}
+            Event::Repair => self.request_repair(cx, effects),
             Event::Damaged => self.damaged(cx, effects),
             Event::MoveOn => self.pump_out(cx, effects),
             Event::CompareOn => self.pump_comparisons(cx, effects),
@@ -292,22 +314,22 @@ impl Actor {
         message: Message,
         effects: &mut Vec<Effect>,
     ) {
-        if self.absorbing {
+        if self.importing {
             return;
         }
         match message {
             Message::HandoffOpen { .. }
             | Message::HandoffItems { .. }
             | Message::HandoffForward { .. }
-            | Message::HandoffMark { .. } => self.source_says(cx, from, message, effects),
+            | Message::HandoffMark { .. } => self.handle_source_message(cx, from, message, effects),
             Message::HandoffOpened { .. }
             | Message::HandoffTook { .. }
-            | Message::HandoffMarked { .. } => self.target_says(cx, message, effects),
+            | Message::HandoffMarked { .. } => self.handle_target_message(cx, message, effects),
             Message::HandoffBroken {
                 session, reason, ..
             } => {
-                if self.giving.session(session).is_some() {
-                    self.break_out(cx, reason, effects);
+                if self.outgoing.session(session).is_some() {
+                    self.abort_handoff(cx, reason, effects);
                 } else if self.incoming_session(&from, session).is_some() {
                     self.incoming = None;
                 }
@@ -317,9 +339,9 @@ impl Actor {
             | Message::Compare { .. }
             | Message::Compared { .. }
             | Message::Fill { .. }
-            | Message::Filled { .. } => self.peer_says(cx, from, message, effects),
+            | Message::Filled { .. } => self.handle_exchange_message(cx, from, message, effects),
             Message::Answer { id, answer, body }
-                if !self.spread_answered(cx, id, &answer, effects) =>
+                if !self.handle_replication_reply(cx, id, &answer, effects) =>
             {
                 self.relay_answered(id, answer, body, effects);
             }
@@ -328,7 +350,7 @@ impl Actor {
     }
 
     fn tick(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if self.absorbing {
+        if self.importing {
             return self.absorb(cx, effects);
         }
         self.run_reaping(cx, effects);
@@ -340,16 +362,16 @@ impl Actor {
         self.run_drain(cx, effects);
         self.run_catch_up(cx, effects);
         self.run_repair(cx, effects);
-        self.give_up_repair(cx);
+        self.abort_stale_repair(cx);
         self.pump_comparisons(cx, effects);
         self.end_repair(cx);
         self.pump_hints(cx, effects);
-        self.run_shrinking(cx, effects);
-        self.run_burying(cx, effects);
-        self.run_spreads(cx, effects);
+        self.run_expiry_scan(cx, effects);
+        self.run_collection_gc(cx, effects);
+        self.run_replications(cx, effects);
     }
 
-    /// What it holds, to compare and to send.
+    /// Returns read access to the entries.
     fn contents(&self) -> Contents<'_> {
         Contents {
             holding: &self.holding,

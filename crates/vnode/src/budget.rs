@@ -1,26 +1,28 @@
-//! Limits the bytes that this node sends in transfers.
+//! Limits the bandwidth that this node uses for transfers.
 //!
-//! A token bucket, filled by the world's clock. A page may overdraw it; then nothing follows until the debt is paid. The
-//! more urgent may owe more, so hints go before repair and repair before moves. Writes that are forwarded in a move are
-//! requests and not counted. Moves also give way to requests (`throttle`).
+//! The limit is a token bucket, refilled from the monotonic clock. One page may overdraw the
+//! bucket; nothing more is sent until the debt is repaid. More urgent transfers may run a larger
+//! debt, so hints take priority over repair, and repair over handoff. Writes forwarded during a
+//! handoff are client traffic and are not counted. Handoffs also yield to requests: see
+//! [`crate::throttle`].
 
 use parking_lot::Mutex;
 
 use crate::throttle::Throttle;
 
-/// What a transfer is for, as far as its turn depends on it.
+/// The priority class of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
-    /// An owner gets what it missed.
+    /// Hinted handoff: delivers writes that an owner missed.
     Hint,
-    /// A copy is compared with its peers and filled.
+    /// Anti-entropy, including the rebuild of a replica.
     Repair,
-    /// A place of a row changes hands.
+    /// Ownership handoff: transfers a replica to its new owner.
     Move,
 }
 
 impl Urgency {
-    /// How many fillings of the bucket may be owed by others before it has to wait.
+    /// Returns the debt, in full buckets, at which this class has to wait.
     fn debt(self) -> i64 {
         match self {
             Urgency::Hint => 2,
@@ -30,43 +32,44 @@ impl Urgency {
     }
 }
 
-/// The bucket holds what flows in this part of a second: a node that was idle does not make up for it.
-const BURST_PART: u64 = 4;
+/// The bucket holds `1 / BURST_DIVISOR` seconds of traffic, so an idle node cannot save up more.
+const BURST_DIVISOR: u64 = 4;
 
-/// The bytes that transfers may send.
+/// The bandwidth budget shared by all transfers of a node.
 #[derive(Debug)]
 pub struct Budget {
-    /// 0: no limit.
+    /// 0 means unlimited.
     bytes_per_s: u64,
     bucket: Mutex<Bucket>,
-    /// Who waits while requests come.
+    /// Slows handoffs down while the node serves requests.
     pub courtesy: Throttle,
 }
 
 #[derive(Debug, Default)]
 struct Bucket {
-    /// Thousandths of bytes, so that no part of one is lost from tick to tick; below zero: a debt.
+    /// The balance in thousandths of a byte, so that no fraction is lost between ticks. Negative
+    /// values are a debt.
     left: i64,
     at_ms: u64,
 }
 
 impl Budget {
-    /// So many bytes a second; 0: no limit.
+    /// Creates a budget of `bytes_per_s` bytes per second. 0 means unlimited.
     pub fn new(bytes_per_s: u64) -> Budget {
         Budget {
-            bytes_per_s: bytes_per_s.min(MOST),
+            bytes_per_s: bytes_per_s.min(MAX_BYTES_PER_S),
             bucket: Mutex::default(),
             courtesy: Throttle::default(),
         }
     }
 
-    /// Whether a transfer may send now.
+    /// Returns whether a transfer of this class may send now.
     pub fn allows(&self, urgency: Urgency, now_ms: u64) -> bool {
         let flows = self.bytes_per_s == 0 || self.left(now_ms) > -urgency.debt() * self.full();
         flows && (urgency != Urgency::Move || self.courtesy.allows(now_ms))
     }
 
-    /// Bytes were sent.
+    /// Charges `bytes` that were sent to the budget.
     pub fn spend(&self, now_ms: u64, bytes: usize) {
         if self.bytes_per_s > 0 {
             self.left(now_ms);
@@ -76,23 +79,23 @@ impl Budget {
         }
     }
 
-    /// How large a message should be that would else be `most`: no more than the bucket holds.
+    /// Returns the message size to use: `most` bytes, capped at the bucket's capacity.
     pub fn message_bytes(&self, most: usize) -> usize {
-        match usize::try_from(self.bytes_per_s / BURST_PART) {
+        match usize::try_from(self.bytes_per_s / BURST_DIVISOR) {
             Ok(burst) if self.bytes_per_s > 0 => most.min(burst.max(1)),
             _ => most,
         }
     }
 
-    /// What a full bucket holds, in thousandths of bytes.
+    /// Returns the bucket's capacity in thousandths of a byte.
     fn full(&self) -> i64 {
-        (self.bytes_per_s * 1_000 / BURST_PART) as i64
+        (self.bytes_per_s * 1_000 / BURST_DIVISOR) as i64
     }
 
-    /// Fills the bucket up to now, and says what it holds.
+    /// Refills the bucket up to `now_ms` and returns its balance.
     fn left(&self, now_ms: u64) -> i64 {
         let bucket = &mut *self.bucket.lock();
-        let passed_ms = now_ms.saturating_sub(bucket.at_ms).min(PASSED_MS);
+        let passed_ms = now_ms.saturating_sub(bucket.at_ms).min(MAX_ELAPSED_MS);
         bucket.at_ms = bucket.at_ms.max(now_ms);
         let filled = (passed_ms * self.bytes_per_s) as i64;
         bucket.left = bucket.left.saturating_add(filled).min(self.full());
@@ -100,16 +103,17 @@ impl Budget {
     }
 }
 
-/// No network is quicker; keeps the arithmetic within its bounds.
-const MOST: u64 = 1 << 40;
-/// Nobody looks more seldom than this while anything flows; keeps the arithmetic within its bounds.
-const PASSED_MS: u64 = 1_000_000;
+/// Exceeds any real network's bandwidth. Prevents overflow.
+const MAX_BYTES_PER_S: u64 = 1 << 40;
+/// Exceeds any interval between refills during a transfer. Prevents overflow.
+const MAX_ELAPSED_MS: u64 = 1_000_000;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Sends messages of `bytes` whenever it may, for ten seconds of ticks, and says how much that was.
+    /// Sends messages of `bytes` whenever the budget allows, for ten simulated seconds. Returns the
+    /// total bytes sent.
     fn sent(budget: &Budget, urgency: Urgency, bytes: usize) -> usize {
         let mut sent = 0;
         for tick in 0..200 {
@@ -122,21 +126,22 @@ mod tests {
         sent
     }
 
-    /// Lost without it: transfers take the whole network from those who wait for answers.
     #[test]
-    fn no_more_is_sent_than_flows_in() {
+    fn transfers_stay_within_the_configured_rate() {
         for (bytes_per_s, message) in [(100_000, 1_000), (1_000_000, 250_000), (1_000, 7)] {
             let sent = sent(&Budget::new(bytes_per_s), Urgency::Move, message);
             let most = bytes_per_s as usize * 10 + bytes_per_s as usize / 4 + message;
             assert!(sent <= most, "{sent} of at most {most}");
-            assert!(sent * 10 > most * 9, "{sent} of {most}: it starves");
+            assert!(
+                sent * 10 > most * 9,
+                "{sent} of {most}: the transfer is starved"
+            );
         }
         assert_eq!(sent(&Budget::new(0), Urgency::Move, 1 << 20), 1 << 30);
     }
 
-    /// Lost without it: an owner that comes back waits for its hints until a large move is over.
     #[test]
-    fn hints_go_before_moves() {
+    fn hints_take_priority_over_repair_and_handoff() {
         let budget = Budget::new(1_000);
         assert!(budget.allows(Urgency::Move, 1_000));
         budget.spend(1_000, 400);
@@ -147,6 +152,6 @@ mod tests {
         assert_eq!(all.map(allowed), [true, false, false]);
         budget.spend(1_000, 200);
         assert_eq!(all.map(allowed), [false; 3]);
-        assert!(budget.allows(Urgency::Move, 2_000), "a debt is paid");
+        assert!(budget.allows(Urgency::Move, 2_000), "debt not repaid");
     }
 }

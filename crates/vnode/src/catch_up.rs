@@ -1,11 +1,13 @@
-//! Decides when a copy that came back counts for reads again.
+//! Decides when a restarted or rebuilt replica counts towards read quorums again.
 //!
-//! It does when no reachable member holds a counted hint for it and, if it may have lost what it acknowledged, when it has
-//! exchanged with at least n - w + 1 other owners of the row (members marked down excepted). Each write that it
-//! acknowledged is on w nodes, itself one of them, so any n - w + 1 of the others include one that holds it.
+//! It counts once no reachable member holds a counted hint for it. If it may have lost acknowledged
+//! writes, it must also complete an anti-entropy exchange with at least n - w + 1 other owners
+//! (members marked down are excluded). Every write that it acknowledged is on w nodes, including
+//! itself, so any n - w + 1 of the other owners include one that has the write.
 //!
-//! Where one owner alone answers a command, what others have acknowledged meanwhile is wanted too: it is on w owners without this
-//! one, so that any n - w of the others include one that holds it.
+//! If a service lets a single owner answer commands, the replica also needs the writes that others
+//! acknowledged in its absence. Each of those is on w other owners, so any n - w of the other
+//! owners include one that has it.
 
 use rkv_messages::message::CopyId;
 use rkv_ring::{NodeName, Status};
@@ -14,22 +16,22 @@ use crate::compare::{Aim, Comparison};
 use crate::holding::Holding;
 use crate::view::View;
 
-/// How long members that are not up yet are waited for before their hints are left aside.
+/// How long to wait for members that are not yet known to be up before ignoring their hints.
 const SETTLE_MS: u64 = 2_000;
 
-/// The way back of one copy.
+/// The catch-up state of one replica.
 #[derive(Debug)]
 pub struct CatchUp {
     since_ms: u64,
     lost: bool,
-    /// Whether it is asked together with others.
+    /// Whether a coordinator reads this replica as part of a quorum.
     is_coordinated: bool,
     exchanged: Vec<NodeName>,
     comparison: Option<Comparison>,
 }
 
 impl CatchUp {
-    /// Begins now.
+    /// Starts catching up at `now_ms`. `lost` is whether acknowledged writes may be missing.
     pub fn new(now_ms: u64, lost: bool, is_coordinated: bool) -> CatchUp {
         CatchUp {
             since_ms: now_ms,
@@ -40,22 +42,22 @@ impl CatchUp {
         }
     }
 
-    /// When it began: what peers said before that is not heard.
+    /// Returns the start time. Earlier hint reports from peers are ignored.
     pub fn since_ms(&self) -> u64 {
         self.since_ms
     }
 
-    /// The exchange under way.
+    /// Returns the exchange in progress, mutably.
     pub fn comparison_mut(&mut self) -> Option<&mut Comparison> {
         self.comparison.as_mut()
     }
 
-    /// The exchange under way, to look at.
+    /// Returns the exchange in progress.
     pub fn comparison(&self) -> Option<&Comparison> {
         self.comparison.as_ref()
     }
 
-    /// Begins the next exchange when there is none and one is needed.
+    /// Starts the next exchange if one is needed and none is in progress.
     pub fn advance(&mut self, copy: CopyId, view: &View, holding: &Holding) {
         if let Some(done) = self.comparison.take_if(|c| c.is_done()) {
             self.exchanged.push(done.with);
@@ -94,13 +96,13 @@ impl CatchUp {
         exchanged.count() >= possible.min(needed)
     }
 
-    /// Whether those who may be reached have had the time to show themselves.
+    /// Returns whether all peers are up, or have had enough time to connect.
     pub fn has_settled(&self, now_ms: u64, view: &View) -> bool {
         view.peers().all(|node| view.is_up(node))
             || now_ms.saturating_sub(self.since_ms) >= SETTLE_MS
     }
 
-    /// Whether its exchanges suffice; hints are the caller's to ask about.
+    /// Returns whether enough exchanges have completed. The caller must check for hints itself.
     pub fn is_done(&self, view: &View, copy: CopyId) -> bool {
         self.comparison.is_none() && self.has_exchanged(view, copy)
     }

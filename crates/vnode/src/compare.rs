@@ -1,13 +1,25 @@
-//! Compares two copies of a partition and sends what is missing.
+//! Anti-entropy: compares two replicas of a partition and sends the missing entries.
 //!
-//! The asker finds the spans of slots that differ ([`crate::survey`]) and walks its entries there in key order. For each
-//! stretch it sends the digests of its entries. The other answers which of them it lacks or holds differently, and sends
-//! its own when both ways are wanted. What is missing is sent, merged and synced before the walk goes on. Every step is a
-//! merge, so writes may go on meanwhile and a step may be repeated.
+//! The initiator finds the slot spans that differ ([`crate::survey`]) and scans its entries in
+//! those spans in key order. For each key range it sends the digests of its entries. The responder
+//! ([`crate::stretch`]) replies with the entries it needs and, in a two-way exchange, includes the
+//! entries that the initiator needs. Missing entries are sent, merged and synced before the scan
+//! continues. Every step is a merge, so concurrent writes and repeated steps are safe.
 //!
-//! One way, this proves that the owner has all of a copy that is to be dropped: spans with equal sums are passed over,
-//! since the other reports sums only of what it has synced. Both ways, it fills a copy that came back empty and repairs
-//! what a lost message left behind. For a move that resumes, the missing entries go to its session.
+//! ```text
+//! initiator                          responder
+//! AskSums (range hashes)      --->
+//!                             <---   SumsAre (spans that differ)
+//! Compare (entry digests)     --->
+//!                             <---   Compared (positions it needs, its own entries)
+//! Fill (missing entries)      --->
+//!                             <---   Filled (after sync)
+//! ```
+//!
+//! A one-way exchange proves that an owner has all entries of a replica that is about to be
+//! dropped. Spans with equal hashes can be skipped, because the responder reports hashes only for
+//! synced data. A two-way exchange rebuilds a replica that lost its data and repairs the effects of
+//! lost messages. When a handoff resumes, the missing entries are sent through its session.
 
 use std::collections::VecDeque;
 
@@ -24,85 +36,94 @@ use crate::progress::{Amount, Progress};
 use crate::stretch::{self, FILL_BYTES, STRETCH_ENTRIES};
 use crate::survey::{self, Differing, Survey};
 
-/// How long an answer may take before it is asked again.
-const PATIENCE_MS: u64 = 2_000;
-/// How long to wait after a refusal.
-const REFUSED_MS: u64 = 250;
-/// How many keys that the other lacks are kept for a session at most, about: then it is to send some first.
-const MOST_LACKING: usize = 2_048;
+/// How long to wait for a reply before resending a request.
+const REPLY_TIMEOUT_MS: u64 = 2_000;
+/// How long to wait after a request was rejected.
+const RETRY_DELAY_MS: u64 = 250;
+/// Approximate limit on the keys queued for a handoff session. At the limit, the scan pauses until
+/// the session has sent some of them.
+const MAX_QUEUED_KEYS: usize = 2_048;
 
-/// What a comparison is for.
+/// The purpose of an exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Aim {
-    /// The other is to cover this copy, which may then be dropped.
+    /// One-way: ensures that the peer has all local entries, so that this replica can be dropped.
     Cover,
-    /// Each is to cover the other, now.
+    /// Two-way: repairs every difference immediately.
     Fill,
-    /// The same where both take writes all the time, for the so-manieth time: what differs because one is under way is left
-    /// to it.
+    /// Two-way, between replicas that both accept writes. Differences caused by in-flight writes
+    /// are skipped. The value is the round number.
     Mend(usize),
-    /// The other is to cover this copy: what it lacks is left for the session of a move to send.
+    /// Resumes a handoff: finds the entries that the peer is missing, for the session to send.
     Resume,
 }
 
-/// Where a comparison stands.
+/// The state of an exchange.
 #[derive(Debug)]
 enum Step {
-    /// To find out which spans differ, not before this time.
-    Survey { not_before_ms: u64 },
-    /// Asked for sums.
-    Surveying { since_ms: u64 },
-    /// To ask about the stretch that begins at the cursor, not before this time.
-    Ask { not_before_ms: u64 },
-    /// Asked about these keys.
+    /// Waiting to request range hashes, no earlier than the given time.
+    Survey {
+        not_before_ms: u64,
+    },
+    /// Range hashes were requested.
+    Surveying {
+        since_ms: u64,
+    },
+    /// Waiting to compare the key range that starts at the cursor, no earlier than the given time.
+    Ask {
+        not_before_ms: u64,
+    },
+    /// The digests of these keys were sent.
     Asked {
         id: RequestId,
         since_ms: u64,
         keys: Vec<(Bytes, Amount)>,
     },
-    /// Sent what was lacking in this stretch; what does not fit follows.
+    /// Missing entries of this key range were sent. `rest` did not fit and is sent next.
     Filling {
         id: RequestId,
         since_ms: u64,
         rest: Vec<Bytes>,
         upto: Bytes,
     },
-    /// To send what was lacking in this stretch, when the budget allows.
-    Fill { lacking: Vec<Bytes>, upto: Bytes },
-    /// Done.
+    /// Waiting for bandwidth to send the missing entries of this key range.
+    Fill {
+        lacking: Vec<Bytes>,
+        upto: Bytes,
+    },
     Done,
 }
 
-/// The asker's side of one comparison with one other copy.
+/// The initiator's side of an anti-entropy exchange with one peer.
 #[derive(Debug)]
 pub struct Comparison {
     copy: CopyId,
-    /// The other copy's node.
+    /// The peer.
     pub with: NodeName,
     aim: Aim,
     survey: Survey,
-    /// Spans that differ and were not walked to their end.
+    /// Differing spans that have not been fully scanned.
     walk: VecDeque<Differing>,
-    /// Whether there was anything to walk.
+    /// Whether any span differed.
     has_walked: bool,
     cursor: Bytes,
     step: Step,
-    /// Keys of entries that the other lacks, for the session to send.
+    /// Keys that the peer is missing, queued for the handoff session.
     lacking: VecDeque<Bytes>,
-    /// Entries that were held differently, here or there.
+    /// The number of entries repaired on either side.
     pub mended: u64,
-    /// Whether traces that are old enough to go were left alone, here or there.
+    /// Whether either side skipped tombstones that are old enough to be reaped.
     has_spared: bool,
-    /// Whether the other is not to be compared with now.
+    /// Whether the peer rejected the exchange for a reason other than being busy.
     is_refused: bool,
-    /// What was compared, for people.
+    /// Progress, for status reports.
     pub progress: Progress,
-    /// Why it does not move on, if it does not.
+    /// The reason why the exchange is stalled, if it is.
     pub trouble: Option<String>,
 }
 
 impl Comparison {
-    /// A comparison of the whole copy with that of `with`.
+    /// Creates an exchange that compares the whole replica with the one on node `with`.
     pub fn new(copy: CopyId, with: NodeName, aim: Aim, holding: &Holding) -> Comparison {
         let patient = match aim {
             Aim::Mend(round) => Some(round),
@@ -127,27 +148,27 @@ impl Comparison {
         }
     }
 
-    /// Whether it walked to the end.
+    /// Returns whether the exchange has completed.
     pub fn is_done(&self) -> bool {
         matches!(self.step, Step::Done)
     }
 
-    /// Whether it waits before it asks again.
+    /// Returns whether the exchange is backing off before its next request.
     pub fn is_resting(&self, now_ms: u64) -> bool {
         matches!(self.step, Step::Ask { not_before_ms } if now_ms < not_before_ms)
     }
 
-    /// Whether the other will not be compared with now.
+    /// Returns whether the peer rejected the exchange for a reason other than being busy.
     pub fn is_refused(&self) -> bool {
         self.is_refused
     }
 
-    /// Whether something was found to differ.
+    /// Returns whether any span was found to differ.
     pub fn has_walked(&self) -> bool {
         self.has_walked
     }
 
-    /// How many slots are known to differ now.
+    /// Returns the number of slots currently known to differ.
     pub fn slots(&self) -> u64 {
         let walk = self.walk.iter();
         self.survey.slots()
@@ -156,23 +177,23 @@ impl Comparison {
                 .sum::<u64>()
     }
 
-    /// Whether something differs that no write under way explains.
+    /// Returns whether a difference was found that no in-flight write can explain.
     pub fn has_certain(&self) -> bool {
         self.has_walked && self.survey.is_certain()
     }
 
-    /// Whether something differed the same way twice though all entries turned out to be equal: then one of the copies is
-    /// miscounted.
+    /// Returns whether a range hash differed in the same way twice although all its entries were
+    /// equal. In that case the totals of one replica are wrong.
     pub fn shows_miscount(&self) -> bool {
         self.has_certain() && self.mended == 0 && !self.has_spared
     }
 
-    /// Whether nothing that differed was left to writes under way.
+    /// Returns whether no difference was skipped because of in-flight writes.
     pub fn is_certain(&self) -> bool {
         self.survey.is_certain()
     }
 
-    /// Whether an answer to `id` is meant for it.
+    /// Returns whether this exchange is waiting for the reply to `id`.
     pub fn is_about(&self, id: RequestId) -> bool {
         match &self.step {
             Step::Asked { id: asked, .. } | Step::Filling { id: asked, .. } => *asked == id,
@@ -181,7 +202,8 @@ impl Comparison {
         }
     }
 
-    /// Asks, or sends what is lacking, when it is time and the budget allows.
+    /// Sends the next request or missing entries, if they are due and the budget allows. Fails if
+    /// the store cannot be read.
     pub fn pump(
         &mut self,
         cx: &Cx<'_>,
@@ -192,20 +214,24 @@ impl Comparison {
         let allowed = cx.budget.allows(self.urgency(), cx.now_ms);
         match &mut self.step {
             Step::Asked { since_ms, .. } | Step::Filling { since_ms, .. }
-                if cx.now_ms.saturating_sub(*since_ms) >= PATIENCE_MS =>
+                if cx.now_ms.saturating_sub(*since_ms) >= REPLY_TIMEOUT_MS =>
             {
-                self.trouble = Some(format!("{} does not answer", self.with));
+                self.trouble = Some(format!("{} is not responding", self.with));
                 self.ask(cx, copy, ids, effects)
             }
-            Step::Surveying { since_ms } if cx.now_ms.saturating_sub(*since_ms) >= PATIENCE_MS => {
-                self.trouble = Some(format!("{} does not answer", self.with));
-                self.look(cx, copy, ids, effects)
+            Step::Surveying { since_ms }
+                if cx.now_ms.saturating_sub(*since_ms) >= REPLY_TIMEOUT_MS =>
+            {
+                self.trouble = Some(format!("{} is not responding", self.with));
+                self.request_hashes(cx, copy, ids, effects)
             }
             Step::Survey { not_before_ms } if allowed && cx.now_ms >= *not_before_ms => {
-                self.look(cx, copy, ids, effects)
+                self.request_hashes(cx, copy, ids, effects)
             }
             Step::Ask { not_before_ms }
-                if allowed && cx.now_ms >= *not_before_ms && self.lacking.len() < MOST_LACKING =>
+                if allowed
+                    && cx.now_ms >= *not_before_ms
+                    && self.lacking.len() < MAX_QUEUED_KEYS =>
             {
                 self.ask(cx, copy, ids, effects)
             }
@@ -224,14 +250,15 @@ impl Comparison {
         }
     }
 
-    /// What was deleted or ended before then is left alone where the other holds nothing of its key: between
-    /// owners that both serve it is known of anyway. Who must be covered gets all.
+    /// Returns the Unix time up to which deleted or expired entries are not sent to a peer that
+    /// lacks their key. Two serving owners both know of such a deletion already. `None` for all
+    /// other aims, which must send every entry.
     fn spared_ms(&self, cx: &Cx<'_>) -> Option<u64> {
-        matches!(self.aim, Aim::Mend(_)).then(|| cx.ripe_ms(cx.wall_ms))
+        matches!(self.aim, Aim::Mend(_)).then(|| cx.reap_cutoff_ms(cx.wall_ms))
     }
 
-    /// Whether the entry of `key`, of which the other holds nothing, is left alone.
-    fn spares(&self, cx: &Cx<'_>, copy: Contents<'_>, key: &Bytes) -> Result<bool, Error> {
+    /// Returns whether to skip the entry of `key`, which the peer does not have.
+    fn skips(&self, cx: &Cx<'_>, copy: Contents<'_>, key: &Bytes) -> Result<bool, Error> {
         let Some(spared_ms) = self.spared_ms(cx) else {
             return Ok(false);
         };
@@ -245,12 +272,12 @@ impl Comparison {
         self.aim != Aim::Cover
     }
 
-    /// Takes the next key that the other lacks, for the session of a move.
+    /// Removes and returns the next key that the handoff session must send.
     pub fn next_lacking(&mut self) -> Option<Bytes> {
         self.lacking.pop_front()
     }
 
-    /// Whether an answer is waited for.
+    /// Returns whether a reply is outstanding.
     pub fn waits(&self) -> bool {
         matches!(
             self.step,
@@ -258,13 +285,13 @@ impl Comparison {
         )
     }
 
-    /// Whether a session has still something to send of what was found so far.
+    /// Returns whether keys are queued for the handoff session.
     pub fn has_lacking(&self) -> bool {
         !self.lacking.is_empty()
     }
 
-    /// Asks for sums, or begins to walk when all that differs is found.
-    fn look(
+    /// Requests range hashes, or starts the scan once all differing spans are known.
+    fn request_hashes(
         &mut self,
         cx: &Cx<'_>,
         copy: Contents<'_>,
@@ -288,7 +315,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// All but what is to be walked is equal, and so it is compared.
+    /// Counts all entries outside the differing spans as compared.
     fn note_equal(&mut self, now_ms: u64, holding: &Holding) {
         let differ: u64 = self
             .walk
@@ -303,7 +330,7 @@ impl Comparison {
         self.progress.begin_behind(now_ms, equal);
     }
 
-    /// The other answered what it holds of the spans asked about.
+    /// Handles the peer's range hashes for the spans that differ, or its rejection.
     pub fn surveyed(
         &mut self,
         cx: &Cx<'_>,
@@ -316,7 +343,7 @@ impl Comparison {
             self.trouble = Some(self.refusal(&refused));
             self.is_refused = refused != Answer::Busy;
             self.step = Step::Survey {
-                not_before_ms: cx.now_ms + REFUSED_MS,
+                not_before_ms: cx.now_ms + RETRY_DELAY_MS,
             };
             return Ok(());
         }
@@ -324,12 +351,12 @@ impl Comparison {
         self.survey.answered(cx.now_ms, differ);
         self.step = Step::Survey { not_before_ms: 0 };
         if cx.budget.allows(self.urgency(), cx.now_ms) {
-            return self.look(cx, copy, ids, effects);
+            return self.request_hashes(cx, copy, ids, effects);
         }
         Ok(())
     }
 
-    /// Goes on with the next span that differs, if there is one.
+    /// Advances to the next differing span, or completes the exchange.
     fn next_span(&mut self, holding: &Holding) {
         self.step = match self.walk.front() {
             Some(next) => {
@@ -357,7 +384,7 @@ impl Comparison {
             .page(cx.store, &self.cursor, &end, STRETCH_ENTRIES, usize::MAX)?;
         let to = page.next.unwrap_or(end);
         if differing.is_empty_there {
-            // Nothing to compare with.
+            // The peer has no entries in this span, so digests are unnecessary.
             let mut compared = Amount::default();
             let mut lacking = Vec::with_capacity(page.entries.len());
             for (key, entry) in &page.entries {
@@ -392,13 +419,14 @@ impl Comparison {
         self.step = Step::Asked {
             id,
             since_ms: cx.now_ms,
-            keys: page.entries.iter().map(weighed).collect(),
+            keys: page.entries.iter().map(key_and_size).collect(),
         };
         effects.push(Effect::send(self.with.clone(), message));
         Ok(())
     }
 
-    /// The other answered. `Ok(true)`: the items of its body are to be merged here.
+    /// Handles the peer's reply to a list of digests. Returns `true` if the caller should merge the
+    /// entries in the reply's body.
     pub fn compared(
         &mut self,
         cx: &Cx<'_>,
@@ -412,7 +440,7 @@ impl Comparison {
             _ => return Ok(false),
         };
         if let Some(refused) = answer.refused {
-            self.put_off(cx.now_ms, &refused);
+            self.back_off(cx.now_ms, &refused);
             return Ok(false);
         }
         self.trouble = None;
@@ -422,15 +450,15 @@ impl Comparison {
             let Some((key, _)) = keys.get(*at as usize) else {
                 continue;
             };
-            if answer.absent.contains(at) && self.spares(cx, copy, key)? {
+            if answer.absent.contains(at) && self.skips(cx, copy, key)? {
                 self.has_spared = true;
             } else {
                 lacking.push(key.clone());
             }
         }
         if answer.upto <= self.cursor {
-            // An honest answer moves on by at least one entry.
-            self.put_off(cx.now_ms, &Answer::Busy);
+            // A valid reply advances by at least one entry.
+            self.back_off(cx.now_ms, &Answer::Busy);
             return Ok(false);
         }
         self.mended += answer.mended;
@@ -443,7 +471,8 @@ impl Comparison {
         Ok(true)
     }
 
-    /// Sends what the other lacks of a stretch, as much as fits, or moves on to the next.
+    /// Sends as many missing entries of a key range as fit in a message. Advances to the next range
+    /// if none are left.
     fn fill(
         &mut self,
         cx: &Cx<'_>,
@@ -496,7 +525,7 @@ impl Comparison {
         Ok(())
     }
 
-    /// The other stored, and synced, what was sent; or refused.
+    /// Handles the peer's reply to sent entries: it has stored and synced them, or rejected them.
     pub fn filled(
         &mut self,
         cx: &Cx<'_>,
@@ -519,7 +548,7 @@ impl Comparison {
             self.mended += u64::from(changed);
             self.fill(cx, copy.holding, (rest, upto), ids, effects)
         } else {
-            self.put_off(cx.now_ms, answer);
+            self.back_off(cx.now_ms, answer);
             Ok(())
         }
     }
@@ -535,10 +564,10 @@ impl Comparison {
         }
     }
 
-    fn put_off(&mut self, now_ms: u64, refused: &Answer) {
+    fn back_off(&mut self, now_ms: u64, refused: &Answer) {
         self.trouble = Some(self.refusal(refused));
         self.step = Step::Ask {
-            not_before_ms: now_ms + REFUSED_MS,
+            not_before_ms: now_ms + RETRY_DELAY_MS,
         };
     }
 
@@ -546,29 +575,29 @@ impl Comparison {
         match refused {
             Answer::Busy => format!("{} is busy", self.with),
             Answer::Failed { text, .. } => format!("{}: {text}", self.with),
-            _ => format!("{} refused: {refused:?}", self.with),
+            _ => format!("{} rejected the request: {refused:?}", self.with),
         }
     }
 }
 
-fn weighed((key, value): &(Bytes, Bytes)) -> (Bytes, Amount) {
+fn key_and_size((key, value): &(Bytes, Bytes)) -> (Bytes, Amount) {
     (key.clone(), Amount::one(key, value))
 }
 
-/// A [`Message::Compared`] taken apart.
+/// The fields of a [`Message::Compared`].
 pub struct Compared {
-    /// Of which.
+    /// The request that this replies to.
     pub id: RequestId,
-    /// Positions that the answerer lacks.
+    /// Positions, in the digest list, of the entries that the responder needs.
     pub lacking: Vec<u32>,
-    /// Those of them of whose keys it holds nothing.
+    /// The subset of `lacking` whose keys the responder does not have at all.
     pub absent: Vec<u32>,
-    /// Whether it left traces alone.
+    /// Whether the responder skipped old tombstones.
     pub spared: bool,
-    /// Why it did not compare.
+    /// The responder's reason for rejecting the request, if it did.
     pub refused: Option<Answer>,
-    /// How far it compared.
+    /// The exclusive end of the key range that was compared.
     pub upto: Bytes,
-    /// How many of the items that came with it change what is held here.
+    /// The number of entries in the reply that change the local replica.
     pub mended: u64,
 }

@@ -1,71 +1,75 @@
-//! Known faults that the simulator can switch on, to show that its checks catch them.
+//! Known bugs that the simulator can inject to prove that its checks detect them.
 
-/// A fault built in on purpose. Programs run with [`Fault::None`]; the simulator shows that each other one is caught.
+/// A deliberately injected bug. Real nodes run with [`Fault::None`]; the simulator verifies that
+/// each of the others is detected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
-    /// As it should be.
+    /// Correct behaviour.
     #[default]
     None,
-    /// An acceptor answers before its promise is on disk.
+    /// A Paxos acceptor replies before its promise is on disk.
     PromiseNotPersisted,
-    /// The target of a move stores what comes instead of merging it.
+    /// A handoff target overwrites entries instead of merging them.
     OverwriteInsteadOfMerge,
-    /// The source of a move acknowledges a write before the target has it.
+    /// A handoff source acknowledges a write before the target has it.
     AckBeforeForward,
-    /// A move goes on where an earlier session ended, and nobody looks at what was written meanwhile.
+    /// A handoff resumes where the previous session stopped and ignores the writes in between.
     ResumeByCursorAlone,
-    /// The source drops its copy before the owner is known to cover it.
+    /// A handoff source drops its replica before the new owner is known to have all entries.
     DeleteSourceEarly,
-    /// A copy that came back empty votes in reads.
+    /// A replica that restarted empty counts towards read quorums.
     EmptiedCopyVotes,
-    /// Hints go to the owner of the day they were written.
+    /// Hints are delivered to the nodes that owned the partition when the hint was written.
     HintToOldOwner,
-    /// EXPIRE writes the value that it read once more, with the deadline.
+    /// `EXPIRE` rewrites the value that it read, together with the expiry time.
     ExpireRewritesValue,
-    /// A copy that is opened knows its floors and shows what lies below them.
+    /// A newly opened replica exposes entries below its flush watermarks.
     FloorNotAppliedAtOpening,
-    /// What comes from other copies is merged though it lies below the floor.
+    /// Entries from other replicas are merged even if they are below the flush watermark.
     MergeIgnoresFloor,
-    /// A flush goes by the clock of the node that was asked, and by nothing that others hold.
+    /// A flush takes its watermark from the coordinator's clock and ignores other nodes'
+    /// timestamps.
     FloorOfOneClock,
-    /// A ring is taken as chosen though no majority has it.
+    /// A ring is treated as chosen although no majority has accepted it.
     MajoritySkipped,
-    /// A report of readiness counts for whatever attempt its move is in, and the target of the move takes the ring's word for it.
+    /// A readiness report counts for any attempt of its handoff, and the target trusts the ring
+    /// without checking its own state.
     ActOnOldReady,
-    /// Who got a place by force, without a move of its own, votes at once.
+    /// A node that became an owner without a handoff counts towards quorums immediately.
     ForcedOwnerVotes,
     /// Hints are acknowledged before they are on disk.
     HintAckedBeforeSync,
-    /// What was deleted is let go of though members are away, and hints are held for them or by them.
+    /// Tombstones are reaped although members are down and hints are held for them or by them.
     ReapDespiteHints,
-    /// What was deleted is let go of as soon as it is old enough.
+    /// Tombstones are reaped as soon as they are old enough.
     ReapByAgeAlone,
-    /// A fallback that holds no hint of a key votes that there is nothing.
+    /// A fallback without a hint for a key votes that the key does not exist.
     FallbackAbsenceVotes,
-    /// A get never asks the owners that it spared.
+    /// A get never sends hedged requests to the owners that it skipped.
     GetNeverHedges,
-    /// A copy that goes leaves its entries behind, and whoever fills the place anew merges into them.
+    /// A dropped replica leaves its entries behind, and a later handoff merges into them.
     MergeIntoLeftover,
-    /// What comes from other copies is not merged when its stamp is too far ahead of the node's own clock.
+    /// Entries from other replicas are discarded if their timestamp is too far ahead of the local
+    /// clock.
     DriftCheckOnMerges,
-    /// A node on an older state of its disk goes on as who it was.
+    /// A node restored from an old disk image keeps its previous identity.
     DeadIdentityReused,
-    /// A node that starts takes everybody for dead until it hears from them.
+    /// A starting node treats every peer as down until it receives a message from it.
     UntriedTakenForDead,
-    /// Fields of a hash are shown that were written before its key was deleted.
+    /// Hash fields that were written before their key was deleted remain visible.
     PartsOutliveDelete,
-    /// A node judges by its own clock what has ended, though its peers have found that it is off.
+    /// A node expires keys by its own clock although its peers have found that clock to be wrong.
     OwnClockAlone,
-    /// A strong group's replica votes before that survives a power cut.
+    /// A Raft replica votes before the vote is synced to disk.
     VoteNotSynced,
-    /// A strong group's replica answers for entries before they survive a power cut.
+    /// A Raft replica acknowledges log entries before they are synced to disk.
     EntryNotSynced,
-    /// A strong group's leader reads without asking whether it still leads.
+    /// A Raft leader serves reads without confirming that it is still the leader.
     ReadWithoutBarrier,
-    /// A store forgets which replicas of strong groups have left it.
+    /// A store keeps no tombstones for removed Raft replicas.
     NoStones,
-    /// A store that is added to a strong group again is the voter that it was.
+    /// A store that is added to a Raft group again reuses its previous voter ID.
     NumberReused,
-    /// A strong group carries a command out again when it comes again.
+    /// A Raft group applies a retried command twice.
     SessionForgotten,
 }

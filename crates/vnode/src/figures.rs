@@ -1,4 +1,4 @@
-//! Counters of what this node has done for its copies, for metrics.
+//! Metrics of this node's replicas and transfers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -6,7 +6,7 @@ use rkv_messages::message::Message;
 
 use crate::budget::Urgency;
 
-/// What is counted while it happens.
+/// The live counters behind [`Figures`].
 #[derive(Debug, Default)]
 pub struct Counters {
     busy: AtomicU64,
@@ -20,50 +20,50 @@ pub struct Counters {
     compare_in: AtomicU64,
 }
 
-/// What [`crate::Host::figures`] tells.
+/// A snapshot of the metrics, returned by [`crate::Host::figures`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Figures {
-    /// Commands that were turned away because a mailbox was full.
+    /// Commands rejected because a mailbox was full.
     pub busy: u64,
-    /// Events that wait in all mailboxes together, now.
+    /// Events currently queued in all mailboxes.
     pub mailboxes: u64,
-    /// Events that wait in the fullest mailbox, now.
+    /// Events currently queued in the fullest mailbox.
     pub fullest_mailbox: u64,
-    /// Hints that were delivered to all who were there.
+    /// Hints delivered to all of their reachable targets.
     pub hints_drained: u64,
-    /// Traces of what was deleted that were let go of.
+    /// Tombstones reaped.
     pub reaped: u64,
     /// Bytes of hints sent to owners.
     pub hinted_out: u64,
-    /// Bytes sent in comparisons, and of what they found.
+    /// Bytes sent by anti-entropy: hashes, digests and entries.
     pub repair_out: u64,
-    /// Bytes of copies sent to their new owners, writes under way included.
+    /// Bytes sent in ownership handoffs, including forwarded writes.
     pub ownership_out: u64,
-    /// Bytes of copies that came.
+    /// Bytes received in ownership handoffs.
     pub ownership_in: u64,
-    /// Bytes of hints and repairs that came: on arrival they are alike.
+    /// Bytes of hints and repairs received. The receiver counts them together.
     pub fill_in: u64,
-    /// Bytes that came in comparisons.
+    /// Bytes received in digest comparisons.
     pub compare_in: u64,
 }
 
 impl Counters {
-    /// A full mailbox turned a command away.
-    pub(crate) fn turned_away(&self) {
+    /// Counts a command rejected by a full mailbox.
+    pub(crate) fn count_rejection(&self) {
         add(&self.busy, 1);
     }
 
-    /// Hints were delivered.
+    /// Counts delivered hints.
     pub(crate) fn drained(&self, hints: u64) {
         add(&self.hints_drained, hints);
     }
 
-    /// Traces of what was deleted were let go of.
-    pub(crate) fn reaped(&self, traces: u64) {
-        add(&self.reaped, traces);
+    /// Counts reaped tombstones.
+    pub(crate) fn reaped(&self, tombstones: u64) {
+        add(&self.reaped, tombstones);
     }
 
-    /// A page was sent.
+    /// Counts a page sent by a transfer.
     pub(crate) fn sent(&self, urgency: Urgency, bytes: usize) {
         let total = match urgency {
             Urgency::Hint => &self.hinted_out,
@@ -73,15 +73,15 @@ impl Counters {
         add(total, bytes as u64);
     }
 
-    /// A message leaves that no page is: a write that is forwarded in a move.
-    pub(crate) fn leaves(&self, message: &Message) {
+    /// Counts an outgoing message if it is a write forwarded during a handoff.
+    pub(crate) fn count_outgoing(&self, message: &Message) {
         if let Message::HandoffForward { body, .. } = message {
             add(&self.ownership_out, body.len() as u64);
         }
     }
 
-    /// A message came.
-    pub(crate) fn came(&self, message: &Message) {
+    /// Counts an incoming message.
+    pub(crate) fn count_incoming(&self, message: &Message) {
         match message {
             Message::HandoffItems { body, .. } | Message::HandoffForward { body, .. } => {
                 add(&self.ownership_in, body.len() as u64);
@@ -94,7 +94,7 @@ impl Counters {
         }
     }
 
-    /// What was counted; `waiting` are the lengths of the mailboxes.
+    /// Returns a snapshot of the counters. `waiting` yields the length of each mailbox.
     pub(crate) fn read(&self, waiting: impl Iterator<Item = usize>) -> Figures {
         let mut figures = Figures {
             busy: read(&self.busy),

@@ -1,8 +1,9 @@
-//! Takes in the entries of a move at its target.
+//! The target's side of a handoff session.
 //!
-//! Entries and forwarded writes are numbered and taken in order; what comes early waits. Everything is merged, never
-//! overwritten, since an entry that was read before a write may arrive after it. At a mark the totals are compared at
-//! exactly that point of the source's order.
+//! Pages and forwarded writes are numbered and merged in order; messages that arrive early are
+//! buffered. Entries are always merged, never overwritten, because a page read before a write may
+//! arrive after that write. A mark names a point in the source's write order, and the totals of
+//! both replicas are compared at exactly that point.
 
 use std::collections::BTreeMap;
 
@@ -14,53 +15,54 @@ use crate::actor::Cx;
 use crate::fault::Fault;
 use crate::places::Place;
 
-/// Early messages kept at most; a source's window is smaller, so more than this is no honest source.
-const EARLY: usize = 8192;
-/// How long a source may be silent and keep its place: longer than one is that gives up.
+/// Maximum number of out-of-order messages buffered per stream. A correct source's window is
+/// smaller.
+const MAX_BUFFERED: usize = 8192;
+/// How long a silent source keeps its permit. Longer than the source's own timeout.
 const IDLE_MS: u64 = 5_000;
 
-/// Which of the two streams of a session.
+/// One of the two message streams of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stream {
     /// Pages of entries.
     Items,
-    /// Writes since the session began.
+    /// Writes forwarded since the session began.
     Forwards,
 }
 
-/// A mark that was received.
+/// A point in the source's write order at which the replicas are compared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
-    /// Items sent in all.
+    /// The total number of pages sent.
     pub items: u64,
-    /// Forwards before the mark.
+    /// The number of forwarded writes before the mark.
     pub forwards: u64,
-    /// What the source amounts to there.
+    /// The source's totals at the mark.
     pub totals: Totals,
 }
 
 /// The target's side of one session.
 #[derive(Debug)]
 pub struct HandoffIn {
-    /// The source.
+    /// The source node.
     pub from: NodeName,
-    /// This session.
+    /// The session's ID.
     pub session: SessionId,
-    /// What an earlier session left, if this one goes on with that.
+    /// The totals of the data kept from an earlier session, if this session resumes it.
     pub kept: Option<Totals>,
-    /// Number of the last one merged of each stream.
+    /// The last sequence number merged, per stream.
     merged: [u64; 2],
-    /// Number of the last one stored of each stream.
+    /// The last sequence number stored, per stream.
     stored: [u64; 2],
     early: [BTreeMap<u64, Bytes>; 2],
     mark: Option<Mark>,
-    /// Held while entries flow.
+    /// Held while entries are being transferred.
     place: Option<Place>,
     heard_ms: u64,
 }
 
 impl HandoffIn {
-    /// A session of which nothing came yet.
+    /// Creates a session that has received nothing yet.
     pub fn new(
         from: NodeName,
         session: SessionId,
@@ -81,38 +83,39 @@ impl HandoffIn {
         }
     }
 
-    /// The source is there, or not to be expected to say anything.
+    /// Resets the idle timer, because the source sent a message or is not expected to send one.
     pub fn note_heard(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
     }
 
-    /// Others may come in: all is here.
+    /// Releases the permit so that another incoming handoff can start.
     pub fn give_place_back(&mut self) {
         self.place = None;
     }
 
-    /// The same when the source has said nothing for long: it may be gone, and others must not wait for it. When it goes
-    /// on after all, it does.
+    /// Releases the permit if the source has been silent for too long, so that a dead source does
+    /// not block other handoffs. The session continues if the source resumes.
     pub fn give_idle_place_back(&mut self, now_ms: u64) {
         if now_ms.saturating_sub(self.heard_ms) >= IDLE_MS {
             self.place = None;
         }
     }
 
-    /// The fault of that name: a session that goes on by a cursor is not judged by what the copies amount to.
+    /// Returns whether [`Fault::ResumeByCursorAlone`] applies, which skips the comparison of totals
+    /// for a resumed session.
     pub(crate) fn goes_by_cursor(&self, cx: &Cx<'_>) -> bool {
         cx.settings.fault == Fault::ResumeByCursorAlone && self.kept.is_some()
     }
 
-    /// A message of a stream came; what can be merged next, one call at a time, is told by [`HandoffIn::next`].
+    /// Buffers a received message. [`HandoffIn::next`] returns buffered messages in order.
     pub fn came(&mut self, stream: Stream, seq: u64, body: Bytes) {
         let early = &mut self.early[stream as usize];
-        if seq > self.merged[stream as usize] && early.len() < EARLY {
+        if seq > self.merged[stream as usize] && early.len() < MAX_BUFFERED {
             early.insert(seq, body);
         }
     }
 
-    /// The next body to merge, and its number.
+    /// Returns the sequence number and body to merge next, or `None` if it has not arrived.
     pub fn next(&mut self, stream: Stream) -> Option<(u64, Bytes)> {
         let s = stream as usize;
         let seq = self.merged[s] + 1;
@@ -121,26 +124,26 @@ impl HandoffIn {
         Some((seq, body))
     }
 
-    /// What was merged up to `seq` is stored.
+    /// Records that all messages up to `seq` are stored.
     pub fn stored(&mut self, stream: Stream, seq: u64) {
         let s = stream as usize;
         self.stored[s] = self.stored[s].max(seq);
     }
 
-    /// What the source may be told: items and forwards stored.
+    /// Returns the numbers of pages and forwarded writes that can be acknowledged.
     pub fn took(&self) -> (u64, u64) {
         (self.stored[0], self.stored[1])
     }
 
-    /// A mark came; the latest counts.
+    /// Records a received mark. Only the latest one is kept.
     pub fn marked(&mut self, mark: Mark) {
         if self.mark.is_none_or(|m| m.forwards <= mark.forwards) {
             self.mark = Some(mark);
         }
     }
 
-    /// Whether this copy is at the mark now, and if so whether it is equal. A mark that was passed is forgotten: the
-    /// source sends another.
+    /// If the replica is exactly at the mark, returns the mark's number of forwarded writes and
+    /// whether the totals are equal. A mark that was passed is discarded; the source sends another.
     pub fn at_mark(&mut self, totals: Totals) -> Option<(u64, bool)> {
         let mark = self.mark?;
         if self.merged[1] > mark.forwards {
@@ -167,11 +170,10 @@ mod tests {
         }
     }
 
-    /// Lost without it: a mark judged before all that precedes it was merged, or after something that follows it.
     #[test]
-    fn a_mark_is_judged_at_its_own_place() {
+    fn mark_is_checked_exactly_at_its_position() {
         let session = SessionId { boot: 1, number: 1 };
-        let place = Places::default().take_in(1).expect("it is free");
+        let place = Places::default().take_in(1).expect("a permit is free");
         let mut handoff = HandoffIn::new("a".into(), session, None, place, 0);
         let mark = Mark {
             items: 1,

@@ -1,12 +1,18 @@
-//! Sends the entries of a move from its source.
+//! The source's side of a handoff session.
 //!
-//! One session begins with an empty copy at the target and ends when both copies are equal at a mark in the source's write
-//! order. The source serves all the while; each write that it applies is forwarded in order and acknowledged only when the
-//! target has it too. Entries are read from the live copy behind a cursor: whatever is written after the session began is
-//! forwarded anyway, and the target merges, so nothing is missed or overwritten.
+//! A session starts with an empty replica at the target and ends when both replicas are equal at a
+//! mark in the source's write order. The source keeps serving throughout. It forwards each write in
+//! order and acknowledges it only once the target has it too. Pages are read from the live replica
+//! with a cursor. Writes made after the session began are forwarded anyway, and the target merges
+//! everything, so no write is missed or overwritten.
 //!
-//! A target that is silent for [`SILENCE_MS`] is dropped and the session ends. The next one compares the copies and sends
-//! only what differs. A saved cursor would not do: writes between two sessions were acknowledged without the target.
+//! ```text
+//! Opening -> Filling -> Marking -> Equal -> Ready
+//! ```
+//!
+//! If the target is silent for [`SILENCE_MS`], the session is aborted. The next session compares
+//! the replicas and sends only the difference. Resuming from a saved cursor would be wrong, because
+//! writes between the two sessions were acknowledged without the target.
 
 use bytes::Bytes;
 use rkv_messages::items::{ItemsWriter, one_item};
@@ -21,28 +27,28 @@ use crate::fault::Fault;
 use crate::holding::{Contents, Holding};
 use crate::progress::{Amount, Progress};
 
-/// How long a target may be silent while something is outstanding.
+/// How long to wait for an outstanding reply from the target before aborting the session.
 pub const SILENCE_MS: u64 = 2_000;
-/// How often what was not answered is said again.
+/// The interval at which an unanswered open request or mark is resent.
 const REPEAT_MS: u64 = 300;
-/// Pages on their way at most.
-const WINDOW: u64 = 8;
-/// Entries of a page at most, and about how many bytes: what a request waits for that comes behind one.
+/// Maximum number of pages in flight.
+const MAX_PAGES_IN_FLIGHT: u64 = 8;
+/// Maximum entries and approximate bytes per page. Bounds the delay of a request queued behind it.
 const PAGE_ENTRIES: usize = 128;
 const PAGE_BYTES: usize = 256 << 10;
 
-/// How far a session is.
+/// The stage of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
-    /// The target was asked to begin.
+    /// The open request was sent to the target.
     Opening,
-    /// Entries flow.
+    /// Pages are being sent.
     Filling,
-    /// All entries are there; a mark was sent.
+    /// The target has all pages, and a mark was sent.
     Marking,
-    /// The copies were equal at the mark; the source is writing down that it forwards.
+    /// The replicas were equal at the mark. The source is persisting its `Forwarding` phase.
     Equal,
-    /// Written down: the target may be named owner at any moment.
+    /// The phase is persisted. The target may become the owner at any moment.
     Ready,
 }
 
@@ -50,33 +56,34 @@ pub enum Stage {
 #[derive(Debug)]
 pub struct HandoffOut {
     copy: CopyId,
-    /// The target.
+    /// The target node.
     pub to: NodeName,
-    /// This session.
+    /// The session's ID.
     pub session: SessionId,
-    /// The move's attempt.
+    /// The attempt number of the handoff.
     pub attempt: u32,
-    /// How far it is.
+    /// The current stage.
     pub stage: Stage,
-    /// Where the next page begins; `None`: all pages were sent, or the session resumes.
+    /// The start of the next page. `None` if all pages were sent or the session is a resumed one.
     cursor: Option<Bytes>,
-    /// Whether the target may keep what earlier sessions left.
+    /// Whether the target may keep the data of earlier sessions.
     resume: bool,
-    /// It has: what of this copy it lacks is found by this.
+    /// Finds the entries that the target is missing, if it kept such data.
     resumed: Option<Comparison>,
     items_sent: u64,
-    items_took: u64,
+    items_acked: u64,
     forwards_sent: u64,
     forwards_took: u64,
-    /// Forwards before the mark that was sent last.
+    /// The number of forwarded writes before the last mark sent.
     mark: u64,
-    heard_ms: u64,
-    said_ms: u64,
+    last_received_ms: u64,
+    last_sent_ms: u64,
     progress: Progress,
 }
 
 impl HandoffOut {
-    /// A session to be: the target is asked until it answers; nothing is gated until then.
+    /// Creates a session in the `Opening` stage. Writes do not wait for the target until it
+    /// accepts.
     pub fn new(
         copy: CopyId,
         to: NodeName,
@@ -95,22 +102,23 @@ impl HandoffOut {
             resume,
             resumed: None,
             items_sent: 0,
-            items_took: 0,
+            items_acked: 0,
             forwards_sent: 0,
             forwards_took: 0,
             mark: 0,
-            heard_ms: now_ms,
-            said_ms: 0,
+            last_received_ms: now_ms,
+            last_sent_ms: 0,
             progress: Progress::default(),
         }
     }
 
-    /// Whether the target began: from here on every write is forwarded.
+    /// Returns whether the target has accepted the session. From then on every write is forwarded.
     pub fn is_open(&self) -> bool {
         self.stage != Stage::Opening
     }
 
-    /// Forwards a write; its acknowledgement waits until the target has taken the number returned.
+    /// Forwards a write and returns its sequence number. The write must not be acknowledged until
+    /// the target has confirmed that number.
     pub fn forward(&mut self, key: &Bytes, value: &Bytes, effects: &mut Vec<Effect>) -> u64 {
         self.forwards_sent += 1;
         let message = Message::HandoffForward {
@@ -123,18 +131,18 @@ impl HandoffOut {
         self.forwards_sent
     }
 
-    /// Forwards sent so far.
+    /// Returns the number of writes forwarded.
     pub fn forwards_sent(&self) -> u64 {
         self.forwards_sent
     }
 
-    /// Forwards that the target has.
+    /// Returns the number of forwarded writes that the target has confirmed.
     pub fn forwards_took(&self) -> u64 {
         self.forwards_took
     }
 
-    /// The target began, with an empty copy or with what it kept. What left but has not landed is forwarded at once: no
-    /// page that is read before it lands would show it.
+    /// Handles the target's acceptance. `kept` describes the data that it kept, if any. In-flight
+    /// writes are forwarded immediately, because a page read before they complete could miss them.
     pub fn opened(
         &mut self,
         cx: &Cx<'_>,
@@ -142,7 +150,7 @@ impl HandoffOut {
         holding: &Holding,
         effects: &mut Vec<Effect>,
     ) {
-        self.heard_ms = cx.now_ms;
+        self.last_received_ms = cx.now_ms;
         if self.stage != Stage::Opening {
             return;
         }
@@ -163,37 +171,38 @@ impl HandoffOut {
         }
     }
 
-    /// The comparison with what an earlier session left.
+    /// Returns the exchange that compares with the data of an earlier session, if any.
     pub fn resumed_mut(&mut self) -> Option<&mut Comparison> {
         self.resumed.as_mut()
     }
 
-    /// The target said something.
+    /// Records that a message from the target arrived.
     pub fn note_heard(&mut self, now_ms: u64) {
-        self.heard_ms = now_ms;
+        self.last_received_ms = now_ms;
     }
 
-    /// The target stored everything up to these numbers.
+    /// Records that the target has stored all pages and forwarded writes up to these numbers.
     pub fn took(&mut self, now_ms: u64, items: u64, forwards: u64) {
-        self.heard_ms = now_ms;
-        self.items_took = self.items_took.max(items.min(self.items_sent));
+        self.last_received_ms = now_ms;
+        self.items_acked = self.items_acked.max(items.min(self.items_sent));
         self.forwards_took = self.forwards_took.max(forwards.min(self.forwards_sent));
     }
 
-    /// The target answered a mark; whether the copies are equal now for the first time.
+    /// Handles the target's reply to a mark. Returns `true` the first time that the replicas are
+    /// equal. Fails if they differ.
     pub fn marked(&mut self, now_ms: u64, forwards: u64, equal: bool) -> Result<bool, String> {
-        self.heard_ms = now_ms;
+        self.last_received_ms = now_ms;
         if self.stage != Stage::Marking || forwards > self.mark {
             return Ok(false);
         }
         if !equal {
-            return Err("the copies differ at the mark".to_owned());
+            return Err("the replicas differ after the transfer".to_owned());
         }
         self.stage = Stage::Equal;
         Ok(true)
     }
 
-    /// Sends what may be sent now.
+    /// Sends all pages and marks that are due. Fails if the store cannot be read.
     pub fn pump(
         &mut self,
         cx: &Cx<'_>,
@@ -209,20 +218,20 @@ impl HandoffOut {
                     let Some(cursor) = self.cursor.take() else {
                         break;
                     };
-                    self.send_stretch(cx, cursor, holding, effects)?;
+                    self.send_next_range(cx, cursor, holding, effects)?;
                 }
                 while self.may_send_page(cx) {
-                    if !self.send_lacking(cx, copy, ids, effects)? {
+                    if !self.send_missing(cx, copy, ids, effects)? {
                         break;
                     }
                 }
-                if self.has_sent_all() && self.items_took == self.items_sent {
+                if self.has_sent_all() && self.items_acked == self.items_sent {
                     self.stage = Stage::Marking;
                     self.send_mark(cx.now_ms, holding, effects);
                 }
             }
             Stage::Marking => {
-                if cx.now_ms.saturating_sub(self.said_ms) >= REPEAT_MS {
+                if cx.now_ms.saturating_sub(self.last_sent_ms) >= REPEAT_MS {
                     self.send_mark(cx.now_ms, holding, effects);
                 }
             }
@@ -232,7 +241,7 @@ impl HandoffOut {
     }
 
     fn may_send_page(&self, cx: &Cx<'_>) -> bool {
-        self.items_sent - self.items_took < WINDOW
+        self.items_sent - self.items_acked < MAX_PAGES_IN_FLIGHT
             && !cx.is_paused()
             && cx.budget.allows(Urgency::Move, cx.now_ms)
     }
@@ -242,8 +251,9 @@ impl HandoffOut {
         self.cursor.is_none() && resumed.is_none_or(|c| c.is_done() && !c.has_lacking())
     }
 
-    /// Sends what was found that the target lacks, or looks for more of that. Says whether there may be more to send at once.
-    fn send_lacking(
+    /// Sends a page of the entries that the target is missing, or continues searching for them.
+    /// Returns whether another page may be ready immediately.
+    fn send_missing(
         &mut self,
         cx: &Cx<'_>,
         copy: Contents<'_>,
@@ -275,7 +285,7 @@ impl HandoffOut {
         Ok(is_some)
     }
 
-    fn send_stretch(
+    fn send_next_range(
         &mut self,
         cx: &Cx<'_>,
         cursor: Bytes,
@@ -313,7 +323,7 @@ impl HandoffOut {
     }
 
     fn send_mark(&mut self, now_ms: u64, holding: &Holding, effects: &mut Vec<Effect>) {
-        self.said_ms = now_ms;
+        self.last_sent_ms = now_ms;
         self.mark = self.forwards_sent;
         let message = Message::HandoffMark {
             copy: self.copy,
@@ -325,10 +335,11 @@ impl HandoffOut {
         effects.push(Effect::send(self.to.clone(), message));
     }
 
-    /// Asks (again) to begin, when it is time, under this ring; the source has let go of traces up to that time.
+    /// Sends or resends the open request, if it is due. `reaped` is the highest timestamp of a
+    /// tombstone that the source has reaped.
     pub fn ask(&mut self, now_ms: u64, (ring, reaped): (RingId, u64), effects: &mut Vec<Effect>) {
-        if self.stage == Stage::Opening && now_ms.saturating_sub(self.said_ms) >= REPEAT_MS {
-            self.said_ms = now_ms;
+        if self.stage == Stage::Opening && now_ms.saturating_sub(self.last_sent_ms) >= REPEAT_MS {
+            self.last_sent_ms = now_ms;
             let message = Message::HandoffOpen {
                 copy: self.copy,
                 session: self.session,
@@ -341,8 +352,8 @@ impl HandoffOut {
         }
     }
 
-    /// For people: what was sent of a copy that amounts to `totals`, and how fast it goes. Once all is there, so is
-    /// what came as a forward.
+    /// Returns the amount sent and the rate in entries per second, for status reports. Once all
+    /// pages are sent, the amount equals `totals`, which includes forwarded writes.
     pub fn progress(&self, totals: Totals, now_ms: u64) -> (Amount, u64) {
         let all = Amount {
             entries: totals.entries,
@@ -355,30 +366,30 @@ impl HandoffOut {
         (done, self.progress.entries_per_s(now_ms))
     }
 
-    /// Whether the target is silent though something is outstanding.
+    /// Returns whether an outstanding reply from the target has timed out.
     pub fn is_silent(&self, now_ms: u64) -> bool {
         let compares = self.resumed.as_ref().is_some_and(Comparison::waits);
         let outstanding = match self.stage {
             Stage::Opening | Stage::Marking => true,
             Stage::Filling if compares => true,
             Stage::Filling | Stage::Equal | Stage::Ready => {
-                self.items_took < self.items_sent || self.forwards_took < self.forwards_sent
+                self.items_acked < self.items_sent || self.forwards_took < self.forwards_sent
             }
         };
-        outstanding && now_ms.saturating_sub(self.heard_ms) >= SILENCE_MS
+        outstanding && now_ms.saturating_sub(self.last_received_ms) >= SILENCE_MS
     }
 
-    /// Nothing was outstanding until now: silence counts from here.
+    /// Returns whether no reply is outstanding, so that the timeout should restart.
     pub fn was_quiet(&self) -> bool {
         self.stage != Stage::Opening
             && self.stage != Stage::Marking
             && !self.resumed.as_ref().is_some_and(Comparison::waits)
-            && self.items_took == self.items_sent
+            && self.items_acked == self.items_sent
             && self.forwards_took == self.forwards_sent
     }
 
-    /// Restarts the count of silence.
+    /// Restarts the timeout.
     pub fn note_quiet(&mut self, now_ms: u64) {
-        self.heard_ms = now_ms;
+        self.last_received_ms = now_ms;
     }
 }

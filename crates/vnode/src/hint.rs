@@ -1,7 +1,8 @@
 //! The stored form of a hint.
 //!
-//! A hint is addressed to a partition, never to a node: it drains to whoever owns the partition then. `missing` only saves
-//! work, and only while the ring is still the one that the hint was written under.
+//! A hint is addressed to a partition, never to a node: it is delivered to the partition's owners
+//! at the time of delivery. `missing` is only an optimisation, valid while the ring under which the
+//! hint was written is still current.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +12,28 @@ use serde::{Deserialize, Serialize};
 
 use crate::progress::Amount;
 
-/// What is kept for owners that missed a write; stored under the entry's key in the hints' space.
+/// A write kept for owners that missed it. Stored under the entry's key in the hint space.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hint {
-    /// Who missed it, under which ring.
+    /// The owners that missed the write, and the ring at that time.
     pub head: Head,
-    /// The entry; `None`: this node is an owner itself and sends what it holds then.
+    /// The entry. `None` if this node is itself an owner and sends its current entry on delivery.
     pub entry: Option<Bytes>,
 }
 
-/// A hint without its entry.
+/// The header of a hint.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Head {
-    /// The ring under which it was written; `None`: none that counts, so every owner gets it.
+    /// The ring under which the hint was written. `None` sends the hint to every owner.
     pub ring: Option<RingId>,
-    /// Owners that missed it under that ring.
+    /// The owners that missed the write under that ring.
     pub missing: Vec<NodeName>,
-    /// Whether it was given as a vote.
+    /// Whether the hint counted towards a write quorum.
     pub counted: bool,
 }
 
 impl Hint {
-    /// A hint of nothing yet, written under this ring.
+    /// Creates an empty hint under `ring`.
     pub fn under(ring: RingId) -> Hint {
         Hint {
             head: Head {
@@ -43,20 +44,19 @@ impl Hint {
         }
     }
 
-    /// As it is stored: length of the head, head, entry.
+    /// Returns the stored form: an entry flag, the header's length, the header and the entry.
     pub fn encode(&self) -> Bytes {
-        let head =
-            rmp_serde::to_vec_named(&self.head).expect("a hint holds nothing MessagePack cannot");
+        let head = rmp_serde::to_vec_named(&self.head).expect("a hint is encodable as MessagePack");
         let entry = self.entry.as_deref();
         let mut bytes = BytesMut::with_capacity(5 + head.len() + entry.map_or(0, <[u8]>::len));
         bytes.put_u8(u8::from(entry.is_some()));
-        bytes.put_u32_le(u32::try_from(head.len()).expect("a row is short"));
+        bytes.put_u32_le(u32::try_from(head.len()).expect("a hint header is small"));
         bytes.put_slice(&head);
         bytes.put_slice(entry.unwrap_or_default());
         bytes.freeze()
     }
 
-    /// Reads what [`Hint::encode`] wrote.
+    /// Decodes the output of [`Hint::encode`]. `None` if the bytes are malformed.
     pub fn decode(mut bytes: Bytes) -> Option<Hint> {
         if bytes.len() < 5 {
             return None;
@@ -74,7 +74,7 @@ impl Hint {
         })
     }
 
-    /// Takes over what another hint for the same entry says; entries are the caller's to merge.
+    /// Merges the header of another hint for the same key. The caller must merge the entries.
     pub fn absorb(&mut self, ring: Option<RingId>, missing: &[NodeName], counted: bool) {
         if self.head.ring != ring {
             self.head.ring = None;
@@ -87,7 +87,7 @@ impl Hint {
         self.head.counted |= counted;
     }
 
-    /// Who is to get it, given today's ring and owners.
+    /// Returns the nodes that need this hint, given the current ring and owners.
     pub fn targets(&self, ring: RingId, owners: &[NodeName]) -> Vec<NodeName> {
         self.head.targets(ring, owners)
     }
@@ -104,20 +104,21 @@ impl Head {
     }
 }
 
-/// How many hints of a copy are for whom; kept with every write of one.
+/// Counts the hints of a replica by recipient. Updated on every write of a hint.
 #[derive(Debug, Default)]
 pub struct Addressed {
-    /// How many have which head: few have another, for most were written while the same owners were away.
+    /// The amount per distinct header. There are few, because most hints are written while the same
+    /// owners are down.
     heads: Vec<(Head, Amount)>,
 }
 
 impl Addressed {
-    /// A hint is held from now on.
+    /// Counts a stored hint.
     pub fn add(&mut self, key: &[u8], raw: &Bytes) {
         *self.of(raw) += Amount::one(key, raw);
     }
 
-    /// A hint is gone, or has become another.
+    /// Uncounts a hint that was deleted or replaced.
     pub fn remove(&mut self, key: &[u8], raw: &Bytes) {
         let gone = Amount::one(key, raw);
         let held = self.of(raw);
@@ -126,7 +127,7 @@ impl Addressed {
         self.heads.retain(|(_, held)| held.entries > 0);
     }
 
-    /// How many are alike with this one. What does not decode is for everybody.
+    /// Returns the counter for this hint's header. A malformed hint counts for all owners.
     fn of(&mut self, raw: &Bytes) -> &mut Amount {
         let head = Hint::decode(raw.clone()).map(|hint| hint.head);
         let head = head.unwrap_or_default();
@@ -138,17 +139,18 @@ impl Addressed {
         &mut self.heads[at].1
     }
 
-    /// Whether there are any that were given as votes.
+    /// Returns whether any hint counted towards a write quorum.
     pub fn has_votes(&self) -> bool {
         self.heads.iter().any(|(head, _)| head.counted)
     }
 
-    /// How many there are.
+    /// Returns the number of hints.
     pub fn count(&self) -> u64 {
         self.heads.iter().map(|(_, held)| held.entries).sum()
     }
 
-    /// Whether there are any that can leave now: `is_there` says who is. One that nobody is to get is dropped.
+    /// Returns whether any hint can be delivered now, or has no recipient and can be dropped.
+    /// `is_there` tells whether a node is reachable.
     pub fn can_leave(
         &self,
         ring: RingId,
@@ -161,12 +163,12 @@ impl Addressed {
         })
     }
 
-    /// Bytes of their keys and values.
+    /// Returns the total size of the hints' keys and values in bytes.
     pub fn bytes(&self) -> u64 {
         self.heads.iter().map(|(_, held)| held.bytes).sum()
     }
 
-    /// How much each of today's owners is to get.
+    /// Returns the amount of hints for each current owner.
     pub fn targets(&self, ring: RingId, owners: &[NodeName]) -> BTreeMap<NodeName, Amount> {
         let mut all: BTreeMap<NodeName, Amount> = BTreeMap::new();
         for (head, held) in &self.heads {
@@ -191,9 +193,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a hint that goes to the node that owned the partition once, and is dropped there.
     #[test]
-    fn a_hint_goes_to_todays_owners() {
+    fn hint_is_delivered_to_the_current_owners() {
         let hint = Hint {
             head: Head {
                 ring: Some(ring(3)),

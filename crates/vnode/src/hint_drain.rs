@@ -1,8 +1,9 @@
-//! Sends the hints of one partition to its owners.
+//! Hinted handoff: delivers the hints of one partition to its owners.
 //!
-//! Page by page, each hint goes to those of today's owners that need it and are up. When all of them have stored and synced
-//! it, it is dropped, or rewritten for owners that are absent. A hint that changed meanwhile stays, and so does one that
-//! the owners of a newer ring need. Nothing is dropped on a guess.
+//! Hints are sent page by page to the current owners that need them and are up. Once all of those
+//! have stored and synced a hint, it is deleted, or rewritten for the owners that are down. A hint
+//! is kept if it changed in the meantime or if the owners under a newer ring still need it. No hint
+//! is deleted without confirmation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,58 +23,58 @@ use crate::vnode::Merged;
 
 const PAGE_ENTRIES: usize = 512;
 const PAGE_BYTES: usize = 512 << 10;
-const PATIENCE_MS: u64 = 2_000;
-const REFUSED_MS: u64 = 250;
-/// After so many refusals in a row a node counts as absent for the rest of the drain, so that the others get theirs: it may
-/// be unable to follow the ring for long.
-const REFUSALS: u32 = 4;
+const REPLY_TIMEOUT_MS: u64 = 2_000;
+const RETRY_DELAY_MS: u64 = 250;
+/// After this many consecutive rejections, a node is treated as down for the rest of the drain so
+/// that the others receive their hints. It may be unable to adopt the ring for a long time.
+const MAX_REJECTIONS: u32 = 4;
 
-/// One hint on its way.
+/// A hint that was sent and awaits acknowledgement.
 #[derive(Debug)]
-struct OnItsWay {
+struct InFlightHint {
     key: Bytes,
     raw: Bytes,
     hint: Hint,
     sent_to: Vec<NodeName>,
     absent: Vec<NodeName>,
-    here: bool,
+    merge_locally: bool,
 }
 
-impl OnItsWay {
-    /// Whether all that need it by the ring of now were thought of when it was sent. A ring that came meanwhile names
-    /// others, and an answer says nothing about them.
-    fn is_all(&self, cx: &Cx<'_>, owners: &[NodeName]) -> bool {
-        let is_thought_of = |node: &NodeName| match node == cx.view.me() {
-            true => self.here || self.hint.entry.is_none(),
+impl InFlightHint {
+    /// Returns whether every recipient under the current ring was considered when the hint was
+    /// sent. A newer ring may name other owners, for which the acknowledgements prove nothing.
+    fn covers_all_targets(&self, cx: &Cx<'_>, owners: &[NodeName]) -> bool {
+        let is_covered = |node: &NodeName| match node == cx.view.me() {
+            true => self.merge_locally || self.hint.entry.is_none(),
             false => self.sent_to.contains(node) || self.absent.contains(node),
         };
         let targets = self.hint.targets(cx.view.id(), owners);
-        cx.settings.fault == Fault::HintToOldOwner || targets.iter().all(is_thought_of)
+        cx.settings.fault == Fault::HintToOldOwner || targets.iter().all(is_covered)
     }
 }
 
-/// The drain of one copy's hints.
+/// One pass over the hints of a replica.
 #[derive(Debug)]
 pub struct HintDrain {
     copy: CopyId,
     cursor: Bytes,
-    page: Vec<OnItsWay>,
+    page: Vec<InFlightHint>,
     awaited: BTreeMap<RequestId, NodeName>,
     refused: BTreeSet<NodeName>,
-    /// How often in a row each node has refused.
+    /// Consecutive rejections per node.
     refusals: BTreeMap<NodeName, u32>,
     since_ms: u64,
     not_before_ms: u64,
     finished: bool,
-    /// Hints that were delivered to all who are there.
+    /// The number of hints delivered to all of their reachable recipients.
     pub delivered: u64,
     progress: BTreeMap<NodeName, Progress>,
-    /// Why it does not move on.
+    /// The reason why the drain is stalled, if it is.
     pub trouble: Option<String>,
 }
 
 impl HintDrain {
-    /// A drain from the first hint on.
+    /// Creates a drain that starts at the first hint.
     pub fn new(copy: CopyId, holding: &Holding) -> HintDrain {
         HintDrain {
             copy,
@@ -91,18 +92,18 @@ impl HintDrain {
         }
     }
 
-    /// Whether it came to the end of the hints that can be delivered now.
+    /// Returns whether all currently deliverable hints have been processed.
     pub fn is_finished(&self) -> bool {
         self.finished
     }
 
-    /// Whether it waits before it sends again.
+    /// Returns whether the drain is backing off.
     pub fn is_resting(&self, now_ms: u64) -> bool {
         now_ms < self.not_before_ms
     }
 
-    /// Sends the next page when the last one is settled. Writes to make here (hints dropped or rewritten, entries
-    /// merged) are returned.
+    /// Sends the next page once the previous one is settled. Returns the local writes to apply:
+    /// deleted or rewritten hints, and merged entries. Fails if the store cannot be read.
     pub fn pump(
         &mut self,
         cx: &Cx<'_>,
@@ -115,12 +116,14 @@ impl HintDrain {
             return Ok(Vec::new());
         }
         if !self.awaited.is_empty() {
-            if now_ms.saturating_sub(self.since_ms) < PATIENCE_MS {
+            if now_ms.saturating_sub(self.since_ms) < REPLY_TIMEOUT_MS {
                 return Ok(Vec::new());
             }
             let silent: Vec<NodeName> = self.awaited.values().cloned().collect();
-            self.trouble = Some(format!("{silent:?} do not answer"));
-            silent.into_iter().for_each(|node| self.refuses(node));
+            self.trouble = Some(format!("no reply from {silent:?}"));
+            silent
+                .into_iter()
+                .for_each(|node| self.note_rejection(node));
             self.awaited.clear();
         }
         let writes = self.settle(cx, copy)?;
@@ -163,14 +166,14 @@ impl HintDrain {
                 Fault::HintToOldOwner if !hint.head.missing.is_empty() => hint.head.missing.clone(),
                 _ => hint.targets(view.id(), &owners),
             };
-            let here = hint.entry.is_some() && targets.contains(view.me());
+            let merge_locally = hint.entry.is_some() && targets.contains(view.me());
             let others = targets.into_iter().filter(|node| node != view.me());
             let takes = |node: &NodeName| {
                 let refusals = self.refusals.get(node).copied().unwrap_or(0);
-                view.is_up(node) && refusals < REFUSALS
+                view.is_up(node) && refusals < MAX_REJECTIONS
             };
             let (up, absent): (Vec<_>, Vec<_>) = others.partition(takes);
-            if up.is_empty() && !here && !absent.is_empty() {
+            if up.is_empty() && !merge_locally && !absent.is_empty() {
                 continue;
             }
             if let Some(entry) = entry {
@@ -179,13 +182,13 @@ impl HintDrain {
                     list.push(&data_key, &entry);
                 }
             }
-            self.page.push(OnItsWay {
+            self.page.push(InFlightHint {
                 key,
                 raw,
                 hint,
                 sent_to: up,
                 absent,
-                here,
+                merge_locally,
             });
         }
         match page.next {
@@ -211,17 +214,17 @@ impl HintDrain {
         Ok(())
     }
 
-    /// Whether an answer to `id` is meant for it.
+    /// Returns whether this drain is waiting for the reply to `id`.
     pub fn is_about(&self, id: RequestId) -> bool {
         self.awaited.contains_key(&id)
     }
 
-    /// For people: what a target was given so far.
+    /// Returns the progress of delivery to `to`, for status reports.
     pub fn progress(&self, to: &NodeName) -> Option<&Progress> {
         self.progress.get(to)
     }
 
-    /// A target answered.
+    /// Handles a recipient's reply.
     pub fn filled(&mut self, now_ms: u64, id: RequestId, answer: &Answer) {
         let Some(node) = self.awaited.remove(&id) else {
             return;
@@ -230,30 +233,30 @@ impl HintDrain {
             self.trouble = None;
             self.refusals.remove(&node);
         } else {
-            self.trouble = Some(format!("{node} refused: {answer:?}"));
-            self.not_before_ms = now_ms + REFUSED_MS;
-            self.refuses(node);
+            self.trouble = Some(format!("{node} rejected the hints: {answer:?}"));
+            self.not_before_ms = now_ms + RETRY_DELAY_MS;
+            self.note_rejection(node);
         }
     }
 
-    fn refuses(&mut self, node: NodeName) {
+    fn note_rejection(&mut self, node: NodeName) {
         *self.refusals.entry(node.clone()).or_default() += 1;
         self.refused.insert(node);
     }
 
-    /// Drops or rewrites what was delivered.
+    /// Returns the writes that delete or rewrite the delivered hints.
     fn settle(&mut self, cx: &Cx<'_>, copy: Contents<'_>) -> Result<Vec<Write>, Error> {
         let Contents { holding, vnode } = copy;
         let mut writes = Vec::new();
         let refused = std::mem::take(&mut self.refused);
         let owners = cx.view.owners_of(self.copy);
-        let mut begins_again = !refused.is_empty();
+        let mut must_restart = !refused.is_empty();
         for sent in std::mem::take(&mut self.page) {
             if sent.sent_to.iter().any(|node| refused.contains(node)) {
                 continue;
             }
-            if !sent.is_all(cx, &owners) {
-                begins_again = true;
+            if !sent.covers_all_targets(cx, &owners) {
+                must_restart = true;
                 continue;
             }
             self.delivered += 1;
@@ -263,11 +266,11 @@ impl HintDrain {
                 progress.begin(self.since_ms);
                 progress.add(cx.now_ms, amount);
             }
-            if sent.here {
+            if sent.merge_locally {
                 let data_key = StoreKey::respace(&sent.key, Space::Data);
                 let held = holding.get(cx.store, &data_key)?;
                 let entry = sent.hint.entry.clone();
-                let entry = entry.expect("only entries are merged here");
+                let entry = entry.expect("a locally merged hint has an entry");
                 if let Some(entry) = holding.above(&data_key, entry)
                     && let Merged::Changed(merged) = vnode.merge(held.as_ref(), &entry)
                 {
@@ -286,10 +289,10 @@ impl HintDrain {
                 writes.push(Write::put(sent.key, rest.encode()));
             }
         }
-        if begins_again {
-            // What was refused, or is to go to others too, is still there: begin again, after a while.
+        if must_restart {
+            // Rejected hints and hints with new recipients remain. Start over after a delay.
             self.cursor = holding.range(Space::Hint).0;
-            self.not_before_ms = self.not_before_ms.max(cx.now_ms + REFUSED_MS);
+            self.not_before_ms = self.not_before_ms.max(cx.now_ms + RETRY_DELAY_MS);
         }
         Ok(writes)
     }

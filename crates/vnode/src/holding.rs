@@ -1,17 +1,24 @@
-//! The contents of one copy, including writes on their way to the disk.
+//! The contents of one replica, including its in-flight writes.
 //!
-//! Writes leave in order and land in order; until one has landed, reads see it here. The totals follow each write as it
-//! leaves, so at any point of the copy's order they are exact. What lies below a keyspace's floor is neither seen nor
-//! counted, though the store may still hold it.
+//! Writes are submitted to the store in order and complete ("land") in order. Until a write
+//! completes, reads see it in an in-memory overlay. The totals are updated when a write is
+//! submitted, so they are exact at every point in the replica's write order. Entries at or below a
+//! keyspace's flush watermark ("floor") are hidden and not counted, even if the store still has
+//! them.
 //!
-//! `count` has the totals, `tree` the totals of any range of slots, `floors` what is deleted by a floor, `parts` entries that are
-//! parts of others, `heir` what is taken over when the number of partitions changes.
+//! Submodules:
+//!
+//! - `count`: the totals.
+//! - `tree`: the Merkle tree, which gives the totals of any slot range.
+//! - `watermarks`: entries deleted by a flush.
+//! - `collections`: collections and their elements.
+//! - `inherit`: takes over other replicas' contents when the partition count changes.
 
+mod collections;
 mod count;
-mod floors;
-mod heir;
-mod parts;
+mod inherit;
 mod tree;
+mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -29,39 +36,41 @@ use crate::vnode::{Cut, Known, Nature, Vnode, Weighed};
 
 use count::{Tally, earlier, newest_of_hint, note_newest};
 
-/// At most this many writes of one copy are under way; one more is answered with BUSY.
+/// Maximum number of in-flight writes, and of queued commands, per replica. Further commands are
+/// rejected as busy.
 pub const MAILBOX: usize = 4096;
 
-/// What to hold under a store key from now on.
+/// A put or delete of one store key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Write {
     /// The store key.
     pub key: Bytes,
-    /// The entry; `None`: nothing.
+    /// The new entry, or `None` to delete the key.
     pub value: Option<Bytes>,
-    /// What is known of the entry and of what is held: of one that a vnode decided on.
+    /// Metadata of the old and new entry, if the vnode supplied it.
     known: Option<Known>,
 }
 
 impl Write {
-    /// Hold `value` under `key`; `None`: nothing.
+    /// Creates a put of `value`, or a delete if it is `None`.
     pub fn new(key: Bytes, value: Option<Bytes>) -> Write {
         let known = None;
         Write { key, value, known }
     }
 
-    /// Hold this.
+    /// Creates a put.
     pub fn put(key: Bytes, value: Bytes) -> Write {
         Write::new(key, Some(value))
     }
 
-    /// Hold nothing.
+    /// Creates a delete.
     pub fn delete(key: Bytes) -> Write {
         Write::new(key, None)
     }
 
-    /// Whether there must be room for a value: not for the trace of a deletion, nor for what a copy notes of itself.
-    pub(crate) fn brings_value(&self, vnode: &dyn Vnode) -> bool {
+    /// Returns whether this write needs free capacity. Tombstones and the replica's own metadata do
+    /// not.
+    pub(crate) fn needs_capacity(&self, vnode: &dyn Vnode) -> bool {
         let Some(value) = &self.value else {
             return false;
         };
@@ -79,65 +88,66 @@ impl Write {
         }
     }
 
-    /// The same, where it is known what that changes.
+    /// Attaches metadata that saves reading the old entry again.
     pub fn knowing(self, known: Option<Known>) -> Write {
         Write { known, ..self }
     }
 }
 
-/// A copy to read: what it holds and what that means.
+/// Read access to a replica: its entries and the vnode that interprets them.
 #[derive(Clone, Copy)]
 pub struct Contents<'a> {
-    /// What it holds.
+    /// The entries.
     pub holding: &'a Holding,
-    /// Merges it and tells versions apart.
+    /// Merges and digests the entries.
     pub vnode: &'a dyn Vnode,
 }
 
-/// Entries of one copy in key order, from a cursor on.
+/// A page of a replica's entries in key order.
 pub struct Page {
-    /// Store key and entry.
+    /// Pairs of store key and entry.
     pub entries: Vec<(Bytes, Bytes)>,
-    /// Where to go on; `None`: this was the rest.
+    /// The start of the next page. `None` if this is the last page.
     pub next: Option<Bytes>,
 }
 
-/// What one copy holds.
+/// The replica store: the entries and hints of one replica.
 pub struct Holding {
     id: CopyId,
     partitions: PartitionCount,
-    /// Writes that left and have not landed: the latest for each key, and its number.
+    /// The latest in-flight write for each key, with its token.
     leaving: BTreeMap<Bytes, (u64, Option<Bytes>)>,
-    /// The keys of each number under way, in the order of these.
+    /// The keys of each in-flight batch, in token order.
     keys: VecDeque<(u64, SmallVec<[Bytes; 1]>)>,
     in_flight: usize,
     last_token: u64,
-    /// The number of the last write that no later one may overtake: a phase, a hint, a deletion, or one that is synced.
+    /// The token of the last write that later writes must not overtake: a phase, a hint, a deletion
+    /// or a synced write.
     barrier: u64,
     tally: Tally,
     hints: Addressed,
-    /// No entry ends before this; some that did may have been replaced since.
+    /// A lower bound on the expiry times of all entries.
     first_end_ms: Option<u64>,
-    /// No entry is a trace since before this; some that were may have been replaced since.
+    /// A lower bound on the deletion times of all tombstones.
     oldest_trace_ms: Option<u64>,
-    /// The highest hybrid time of anything that it held since it was counted, by keyspace, hints too.
+    /// The highest HLC timestamp per keyspace since the last recount, including hints.
     newest: BTreeMap<u32, u64>,
-    /// Whether it held an entry that bears no stamp, since it was counted.
+    /// Whether an entry without a timestamp was stored since the last recount.
     has_unstamped: bool,
-    /// Entries of which parts may be dead.
-    buried: BTreeSet<Bytes>,
-    /// What of it is dead.
+    /// Keys of collections that may have deleted elements to purge.
+    purge_queue: BTreeSet<Bytes>,
+    /// Hides flushed entries.
     mask: Mask,
-    /// Ranges on their way out, by number.
+    /// Tokens of in-flight range deletions.
     drops: BTreeSet<u64>,
-    /// Set when a write failed, so that what the totals counted is not there, or when there is another reason for doubt.
+    /// Set if the totals may be wrong, for example because a counted write failed.
     miscounted: bool,
-    /// Whether some of what is not kept by slot was shared out, and not counted since.
+    /// Whether some totals were estimated during a split and have not been recounted since.
     is_estimate: bool,
 }
 
 impl Holding {
-    /// A copy that holds nothing yet; [`Holding::count`] learns what the store has.
+    /// Creates an empty replica store. Call [`Holding::count`] to load the totals from the store.
     pub fn new(id: CopyId, partitions: PartitionCount, cut: Cut) -> Holding {
         Holding {
             id,
@@ -153,7 +163,7 @@ impl Holding {
             oldest_trace_ms: None,
             newest: BTreeMap::new(),
             has_unstamped: false,
-            buried: BTreeSet::new(),
+            purge_queue: BTreeSet::new(),
             mask: Mask::new(cut),
             drops: BTreeSet::new(),
             miscounted: false,
@@ -161,13 +171,13 @@ impl Holding {
         }
     }
 
-    /// The range of store keys of this copy in `space`.
+    /// Returns this replica's range of store keys in `space`.
     pub fn range(&self, space: Space) -> (Bytes, Bytes) {
         let slots = self.partitions.slots(self.id.partition);
         StoreKey::range(space, self.id.service.0, slots)
     }
 
-    /// Whether `key` is the store key of an entry that this copy may hold.
+    /// Returns whether `key` is a data key that belongs to this replica.
     pub fn is_place_of(&self, key: &[u8]) -> bool {
         let [space, service, high, low, ..] = *key else {
             return false;
@@ -178,44 +188,44 @@ impl Holding {
             && slots.contains(&u16::from_be_bytes([high, low]))
     }
 
-    /// How many of its entries are values.
+    /// Returns the number of entries that are values.
     pub fn live(&self) -> u64 {
         self.tally.keys.iter().map(|keys| keys.live).sum()
     }
 
-    /// How many of these end at some time.
+    /// Returns the number of values with an expiry time.
     pub fn ending(&self) -> u64 {
         self.tally.keys.iter().map(|keys| keys.ending).sum()
     }
 
-    /// How many of both lie in keyspaces other than `default`.
+    /// Returns both counts for each non-empty keyspace other than `default`.
     pub fn elsewhere(&self) -> Vec<KeyCount> {
         let keys = self.tally.keys.iter();
-        let is_told = |keys: &&KeyCount| keys.keyspace != DEFAULT_KEYSPACE && keys.live > 0;
-        keys.filter(is_told).copied().collect()
+        let is_reported = |keys: &&KeyCount| keys.keyspace != DEFAULT_KEYSPACE && keys.live > 0;
+        keys.filter(is_reported).copied().collect()
     }
 
-    /// The highest hybrid time of anything that it held since it was counted, or higher.
+    /// Returns an upper bound on the HLC timestamps stored since the last recount.
     pub fn newest(&self) -> u64 {
         self.newest.values().copied().max().unwrap_or(0)
     }
 
-    /// The number of the last write that left.
+    /// Returns the token of the last submitted write.
     pub fn last_token(&self) -> u64 {
         self.last_token
     }
 
-    /// What the copy amounts to, writes under way included.
+    /// Returns the replica's totals, including in-flight writes.
     pub fn totals(&self) -> Totals {
         self.tally.totals
     }
 
-    /// What nothing amounts to.
-    fn nothing(&self) -> Tally {
+    /// Returns an empty tally for this replica's slots.
+    fn empty_tally(&self) -> Tally {
         Tally::new(self.partitions.slots(self.id.partition))
     }
 
-    /// All of its slots.
+    /// Returns the span of all slots of this replica.
     pub fn span(&self) -> Span {
         let slots = self.partitions.slots(self.id.partition);
         Span {
@@ -224,87 +234,89 @@ impl Holding {
         }
     }
 
-    /// What the entries of `span` amount to, writes under way included.
+    /// Returns the entry count and hash of `span`, including in-flight writes.
     pub fn sum(&self, span: Span) -> Sum {
         self.tally.tree.sum(span)
     }
 
-    /// `key` is written in a moment: what is counted of its slot is fetched meanwhile.
+    /// Prefetches the Merkle leaf of `key`, which is about to be written.
     pub fn expect(&self, key: &[u8]) {
         self.tally.tree.expect(key);
     }
 
-    /// The store keys of the entries of `span`: the first, and the first behind them.
+    /// Returns the half-open range of data keys in `span`.
     pub fn keys_of(&self, span: Span) -> (Bytes, Bytes) {
         StoreKey::range(Space::Data, self.id.service.0, span.first..=span.last)
     }
 
-    /// Whether totals and sums are as the entries are: a write failed, otherwise, and nothing was counted since.
+    /// Returns whether the totals and range hashes are reliable. They are not between a failed
+    /// write and the next recount.
     pub fn is_exact(&self) -> bool {
         !self.miscounted
     }
 
-    /// No entry ends before this; `None`: none ends.
+    /// Returns a lower bound on the expiry times of all entries. `None` if no entry expires.
     pub fn first_end_ms(&self) -> Option<u64> {
         self.first_end_ms
     }
 
-    /// All entries are about to be looked at: from here on only ends that are noted count.
+    /// Resets the expiry bound before a full scan, which rebuilds it with [`Holding::note_end`].
     pub fn forget_ends(&mut self) {
         self.first_end_ms = None;
     }
 
-    /// An entry ends then.
+    /// Lowers the expiry bound to `ends_ms`, if that is earlier.
     pub fn note_end(&mut self, ends_ms: Option<u64>) {
         self.first_end_ms = earlier(self.first_end_ms, ends_ms);
     }
 
-    /// No entry has been a trace of something deleted since before this; `None`: none is one.
+    /// Returns a lower bound on the deletion times of all tombstones. `None` if there are none.
     pub fn oldest_trace_ms(&self) -> Option<u64> {
         self.oldest_trace_ms
     }
 
-    /// All entries are about to be looked at: from here on only traces that are noted count.
+    /// Resets the tombstone bound before a full scan, which rebuilds it with
+    /// [`Holding::note_trace`].
     pub fn forget_traces(&mut self) {
         self.oldest_trace_ms = None;
     }
 
-    /// An entry is a trace since then.
+    /// Lowers the tombstone bound to `trace_ms`, if that is earlier.
     pub fn note_trace(&mut self, trace_ms: Option<u64>) {
         self.oldest_trace_ms = earlier(self.oldest_trace_ms, trace_ms);
     }
 
-    /// How many hints it holds.
+    /// Returns the number of hints.
     pub fn hints(&self) -> u64 {
         self.hints.count()
     }
 
-    /// What it takes in the store, hints included: bytes of keys and values.
+    /// Returns the total size of all keys and values in bytes, including hints.
     pub fn live_bytes(&self) -> u64 {
         self.totals().bytes + self.hints.bytes()
     }
 
-    /// Whom they are for.
+    /// Returns the hint counts by recipient.
     pub fn addressed(&self) -> &Addressed {
         &self.hints
     }
 
-    /// Writes under way.
+    /// Returns the number of in-flight writes.
     pub fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Whether another write would be too much.
+    /// Returns whether the limit on in-flight writes is reached.
     pub fn is_full(&self) -> bool {
         self.in_flight >= MAILBOX
     }
 
-    /// Whether a write of `key` is under way.
+    /// Returns whether a write of `key` is in flight.
     pub fn is_leaving(&self, key: &[u8]) -> bool {
         self.leaving.contains_key(key)
     }
 
-    /// The keys and entries of `space` under way.
+    /// Returns the keys and entries of the in-flight puts in `space`.
     pub fn leaving(&self, space: Space) -> Vec<(Bytes, Bytes)> {
         let (from, to) = self.range(space);
         let range = self.leaving.range(from..to);
@@ -315,7 +327,7 @@ impl Holding {
             .collect()
     }
 
-    /// The entry under `key`.
+    /// Returns the entry under `key`, taking in-flight writes and flushes into account.
     pub fn get(&self, store: &dyn Store, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let value = match self.leaving.get(key) {
             Some((_, value)) => value.clone(),
@@ -324,7 +336,8 @@ impl Holding {
         Ok(value.and_then(|value| self.mask.see(key, value)))
     }
 
-    /// Shows the entry under `key` where it lies, if all of it is to be seen; `see` asks the store nothing.
+    /// Calls `see` with the entry under `key`, without copying it if possible. `see` must not
+    /// access the store.
     pub fn look(
         &self,
         store: &dyn Store,
@@ -338,7 +351,8 @@ impl Holding {
         store.look(key, see)
     }
 
-    /// Entries of `from..to` in key order, at most about `entries` and `bytes` of them.
+    /// Returns a page of the entries in `from..to`, limited to about `entries` entries and `bytes`
+    /// bytes.
     pub fn page(
         &self,
         store: &dyn Store,
@@ -357,7 +371,7 @@ impl Holding {
         Ok(page)
     }
 
-    /// The same with what is dead.
+    /// Like [`Holding::page`], but includes flushed entries.
     fn stored(
         &self,
         store: &dyn Store,
@@ -375,12 +389,12 @@ impl Holding {
         let stored = store.page(from, to, entries, bytes)?;
         let next = stored.last().map(|(last, _)| after(last));
         let end = next.clone().unwrap_or_else(|| to.clone());
-        let under_way = self.leaving.range(from.clone()..end);
-        let entries = if under_way.clone().next().is_none() {
+        let pending = self.leaving.range(from.clone()..end);
+        let entries = if pending.clone().next().is_none() {
             stored
         } else {
             let mut merged: BTreeMap<Bytes, Bytes> = stored.into_iter().collect();
-            for (key, (_, value)) in under_way {
+            for (key, (_, value)) in pending {
                 match value {
                     Some(value) => merged.insert(key.clone(), value.clone()),
                     None => merged.remove(key),
@@ -391,8 +405,8 @@ impl Holding {
         Ok(Page { entries, next })
     }
 
-    /// Sends writes on their way as one batch and counts them; the effect carries the number that comes back when they have
-    /// landed.
+    /// Submits `writes` as one batch and updates the totals. Returns the token that identifies the
+    /// batch when it completes.
     pub fn write(
         &mut self,
         store: &dyn Store,
@@ -411,7 +425,7 @@ impl Holding {
         let mut keys = SmallVec::new();
         for write in writes {
             self.recount(store, vnode, &write);
-            batch.without_values &= !write.brings_value(vnode);
+            batch.without_values &= !write.needs_capacity(vnode);
             let Write { key, value, .. } = write;
             if !volatile {
                 if sync || value.is_none() || !self.is_place_of(&key) {
@@ -433,7 +447,8 @@ impl Holding {
         token
     }
 
-    /// Whether a write of `key` may reach the store before those under way: they only put entries under other keys.
+    /// Returns whether a write of `key` may reach the store before the in-flight writes. It may if
+    /// they only put entries under other keys.
     pub fn may_overtake(&self, key: &[u8]) -> bool {
         let is_behind_barrier = |(token, _): &(u64, _)| *token > self.barrier;
         self.in_flight == self.keys.len()
@@ -441,8 +456,8 @@ impl Holding {
             && !self.is_leaving(key)
     }
 
-    /// Makes one write at once, if the store can. It is to land before anybody is told of it: see [`Store::land`]. `None`: nothing has
-    /// happened.
+    /// Applies one write inline. It must not be acknowledged before [`Store::land`] has persisted
+    /// it. Returns `None`, without any effect, if the store cannot apply it inline.
     pub fn write_at_once(
         &mut self,
         store: &dyn Store,
@@ -453,7 +468,7 @@ impl Holding {
             self.last_token += 1;
             self.recount(store, vnode, &write);
             let mut batch = Batch {
-                without_values: !write.brings_value(vnode),
+                without_values: !write.needs_capacity(vnode),
                 ..Batch::default()
             };
             match &write.value {
@@ -462,7 +477,7 @@ impl Holding {
             }
             batch
         })?;
-        self.ended(store, vnode, &applied);
+        self.write_finished(store, vnode, &applied);
         Some(applied)
     }
 
@@ -491,7 +506,7 @@ impl Holding {
         };
         debug_assert!(
             look().is_ok_and(|seen| seen == held) || look().is_err(),
-            "what is known is so"
+            "the vnode supplied wrong entry metadata"
         );
         if let Some(held) = held {
             self.tally.remove(key, &held);
@@ -500,18 +515,22 @@ impl Holding {
             let bytes = value.len();
             let known = write.known.map(|known| known.nature);
             let nature = known.unwrap_or_else(|| vnode.nature(value));
-            debug_assert_eq!(nature, vnode.nature(value), "what is known is so");
+            debug_assert_eq!(
+                nature,
+                vnode.nature(value),
+                "the vnode supplied wrong entry metadata"
+            );
             let held = held.as_ref().map(|held| &held.nature);
-            self.note_buried(key, held, &nature);
+            self.queue_purge_if_changed(key, held, &nature);
             if StoreKey::is_part(key) && nature.trace_ms.is_none() {
-                self.note_part(store, vnode, (key, value));
+                self.queue_purge_if_deleted(store, vnode, (key, value));
             }
             self.tally.add(key, &Weighed { bytes, nature });
             self.note(key, &nature);
         }
     }
 
-    /// An entry of this nature is there from now on.
+    /// Updates the time bounds for a newly stored entry.
     fn note(&mut self, key: &[u8], nature: &Nature) {
         self.note_end(nature.ends_ms);
         self.note_trace(nature.trace_ms);
@@ -535,7 +554,8 @@ impl Holding {
         }
     }
 
-    /// A batch landed or failed. After a failure the copy is counted afresh as soon as nothing is under way.
+    /// Handles the completion or failure of a batch. After a failure, the replica is recounted as
+    /// soon as no write is in flight.
     pub fn landed(
         &mut self,
         store: &dyn Store,
@@ -554,19 +574,19 @@ impl Holding {
             }
         }
         self.drops.remove(&token);
-        self.ended(store, vnode, result);
+        self.write_finished(store, vnode, result);
     }
 
-    fn ended(&mut self, store: &dyn Store, vnode: &dyn Vnode, result: &Result<(), Error>) {
+    fn write_finished(&mut self, store: &dyn Store, vnode: &dyn Vnode, result: &Result<(), Error>) {
         if result.is_err() {
             self.miscounted = true;
-            // What was to be deleted may be there.
+            // The failed batch may have been deleting flushed entries.
             self.mask.set(true);
         }
-        self.count_if_doubted(store, vnode);
+        self.recount_if_needed(store, vnode);
     }
 
-    /// Writes that were made at once have not landed: the next write finds the copy in doubt.
+    /// Records that inline writes failed to persist. The next completed write triggers a recount.
     pub fn has_lost(&mut self) {
         self.miscounted = true;
         self.mask.set(true);
@@ -578,19 +598,19 @@ impl Holding {
         taken.map(|(_, keys)| keys).unwrap_or_default()
     }
 
-    /// The totals may be wrong: the copy is counted afresh as soon as nothing is under way.
+    /// Marks the totals as unreliable. The replica is recounted as soon as no write is in flight.
     pub fn doubt(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
         self.miscounted = true;
-        self.count_if_doubted(store, vnode);
+        self.recount_if_needed(store, vnode);
     }
 
-    fn count_if_doubted(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
+    fn recount_if_needed(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
         if self.miscounted && self.in_flight == 0 && self.count(store, vnode).is_err() {
             self.miscounted = true;
         }
     }
 
-    /// The copy is dropped: everything of `space` goes.
+    /// Deletes all of this replica's keys in `space`. Returns the token of the deletion.
     pub fn drop_all(&mut self, space: Space, effects: &mut Vec<Effect>) -> u64 {
         self.last_token += 1;
         let token = self.last_token;
@@ -606,8 +626,8 @@ impl Holding {
         self.keys.push_back((token, gone));
         match space {
             Space::Data => {
-                self.tally = self.nothing();
-                self.buried.clear();
+                self.tally = self.empty_tally();
+                self.purge_queue.clear();
             }
             Space::Hint => self.hints = Addressed::default(),
             Space::Meta | Space::Foreign | Space::Log => {}

@@ -1,23 +1,39 @@
-//! The vnodes that run on this node, and how events reach them.
+//! Runs the vnodes of this node and delivers events to them.
 //!
-//! Every service has one actor for each partition. Messages from others are checked and delivered here, effects are carried
-//! out, and answers are passed on when no lock is held.
+//! Every service has one actor per partition. The host validates and delivers messages from other
+//! nodes, executes the actors' effects, and sends replies after releasing all locks.
 //!
-//! In reading order: `mailbox` the mailbox of an actor · `fence` commands sent under another ring · `opening` the phase in
-//! which a copy starts · `hints_heard` who holds hints for a copy that catches up · `gc_barrier` whether tombstones may go ·
-//! `report` what `rkv status` shows · `troubles` what is wrong with this node · `repair` comparisons on request, and
-//! damaged entries · `renumbering` a ring with another number of partitions.
+//! ```text
+//! command, message, tick --> mailbox --> Actor::step --> effects --> store, network
+//!                               ^                           |          |
+//!                               |                           v          |
+//!                               |                  outbox --> Upward   |
+//!                               +----------- write completed ----------+
+//! ```
+//!
+//! Submodules, in reading order:
+//!
+//! - `mailbox`: an actor's mailbox, and the execution of its effects.
+//! - `fence`: commands routed by a different ring.
+//! - `opening`: the phase in which a replica starts.
+//! - `peer_hints`: which peers hold hints for a replica that is catching up.
+//! - `gc_barrier`: whether tombstones may be reaped.
+//! - `report`: the data for `rkv status`.
+//! - `alarms`: this node's active alarms.
+//! - `store_watch`: raises alarms for storage problems.
+//! - `repair`: anti-entropy on request, and corrupt entries.
+//! - `resize`: changes of the partition count.
 
+mod alarms;
 mod fence;
 mod gc_barrier;
-mod hints_heard;
 mod mailbox;
 mod opening;
-mod renumbering;
+mod peer_hints;
 mod repair;
 mod report;
+mod resize;
 mod store_watch;
-mod troubles;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
@@ -43,17 +59,17 @@ use crate::vnode::Service;
 use crate::world::World;
 
 use fence::{Parked, no_such_service};
-use gc_barrier::Quiet;
-use hints_heard::HintsHeard;
+use gc_barrier::GcBarrier;
 use mailbox::{Mailbox, Outbox, Running};
 use opening::Opening;
-use renumbering::Renumbering;
+use peer_hints::PeerHints;
+use resize::ResizeState;
 
-/// In how many ticks every copy is looked at once.
+/// Every replica, even an idle one, receives a tick at least once in this many host ticks.
 const SWEEP_TICKS: usize = 20;
 
-/// How many copies are swept of what a flush killed at once: requests go on beside it.
-const SWEEPS: usize = 2;
+/// Maximum number of replicas swept concurrently after a flush, to leave capacity for requests.
+const MAX_CONCURRENT_SWEEPS: usize = 2;
 
 /// All vnodes of one node.
 pub struct Host {
@@ -67,59 +83,59 @@ pub struct Host {
     figures: Counters,
     view: ArcSwap<View>,
     services: Vec<Running>,
-    /// Copies that want to see time pass.
-    restless: Mutex<BTreeSet<CopyId>>,
+    /// Replicas with background work, which receive every tick.
+    active: Mutex<BTreeSet<CopyId>>,
     parked: Mutex<Vec<Parked>>,
-    hints: Mutex<HintsHeard>,
-    quiet: Mutex<Quiet>,
+    hints: Mutex<PeerHints>,
+    quiet: Mutex<GcBarrier>,
     upward: OnceLock<Arc<dyn Upward>>,
     sweep: AtomicUsize,
-    /// Whether this node's clock agrees with its peers'; not before somebody has said so.
+    /// Whether this node's clock agrees with its peers' clocks. False until reported otherwise.
     clock_fits: AtomicBool,
-    /// What is added to its wall clock where its peers have found that it is off.
+    /// The offset added to the wall clock if peers have found it to be wrong.
     correction_ms: AtomicI64,
-    /// Damaged values met since the start.
+    /// The number of corrupt values found since boot.
     damaged: AtomicU64,
-    /// What people should know of the storage.
+    /// Storage warnings for the operator.
     notes: Mutex<Vec<String>>,
-    /// A ring with another number of partitions, until copies are numbered by it.
-    renumbering: Renumbering,
-    /// What is wrong with this node now.
-    troubles: troubles::Troubles,
+    /// The change of the partition count in progress, if any.
+    resize_state: ResizeState,
+    /// This node's active alarms.
+    troubles: alarms::Alarms,
     store_watch: store_watch::StoreWatch,
     next_id: Mutex<u64>,
     is_broken: AtomicBool,
 }
 
-/// What the host tells those above it.
+/// Callbacks through which the host notifies the layer above it.
 pub trait Upward: Send + Sync {
-    /// A replica answered a request of this node.
+    /// Called when a replica replies to a request from this node.
     fn answered(&self, id: RequestId, from: &NodeName, answer: Answer, body: Bytes);
-    /// A move's target is ready.
+    /// Called when the target of a handoff is ready to become an owner.
     fn move_ready(&self, partition: Partition, attempt: u32, to: &NodeName);
-    /// A move that was ready is so no more.
+    /// Called when a handoff that was ready has failed.
     fn move_broken(&self, partition: Partition, attempt: u32);
-    /// `from` routes by a later ring.
+    /// Called when `from` has a newer ring, which this node should fetch.
     fn pull(&self, from: &NodeName);
-    /// Something that people should know.
+    /// Called with a warning for the operator.
     fn warn(&self, text: String);
-    /// The node routes by a ring that it has adopted some time ago.
+    /// Called when the node starts routing by a ring whose adoption was delayed by a resize.
     fn routes_anew(&self) {}
 }
 
-/// What is known of this node's data when it starts.
+/// The state of this node's data at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Beginning {
-    /// The cluster was founded just now: empty copies are whole.
+    /// The cluster was just bootstrapped, so empty replicas are complete.
     Founded,
-    /// A restart after which every acknowledged write is there.
+    /// A restart that preserved every acknowledged write.
     Intact,
     /// A restart after which acknowledged writes may be missing.
     Lossy,
 }
 
 impl Host {
-    /// Opens every copy that the store knows of.
+    /// Opens every replica in the store. Fails if the store cannot be read or written.
     pub fn open(
         me: NodeName,
         ring: Arc<Ring>,
@@ -158,53 +174,58 @@ impl Host {
             next_id: Mutex::new(settings.boot),
             is_broken: AtomicBool::new(false),
             places: Places::default(),
-            sweeps: Limits::new(SWEEPS),
+            sweeps: Limits::new(MAX_CONCURRENT_SWEEPS),
             budget: Budget::new(settings.bytes_per_s),
             figures: Counters::default(),
             settings,
             view: ArcSwap::from_pointee(view),
             services,
-            restless: Mutex::new(BTreeSet::new()),
+            active: Mutex::new(BTreeSet::new()),
             parked: Mutex::new(Vec::new()),
-            hints: Mutex::new(HintsHeard::default()),
-            quiet: Mutex::new(Quiet::default()),
+            hints: Mutex::new(PeerHints::default()),
+            quiet: Mutex::new(GcBarrier::default()),
             upward: OnceLock::new(),
             sweep: AtomicUsize::new(0),
             clock_fits: AtomicBool::new(false),
             correction_ms: AtomicI64::new(0),
             damaged: AtomicU64::new(0),
             notes: Mutex::default(),
-            renumbering: Renumbering::default(),
-            troubles: troubles::Troubles::default(),
+            resize_state: ResizeState::default(),
+            troubles: alarms::Alarms::default(),
             store_watch: store_watch::StoreWatch::default(),
         }))
     }
 
-    /// Says whom to hand answers to, and begins: every copy is brought in line with the ring.
+    /// Registers the callbacks and applies the current ring to every replica. Panics if called
+    /// twice.
     pub fn start(&self, upward: Arc<dyn Upward>) {
-        assert!(self.upward.set(upward).is_ok(), "a host starts once");
-        self.tell_all(|| Event::View);
+        assert!(
+            self.upward.set(upward).is_ok(),
+            "the host was already started"
+        );
+        self.notify_all(|| Event::View);
     }
 
-    /// The view that requests are routed by.
+    /// Returns the view by which requests are routed.
     pub fn view(&self) -> Arc<View> {
         self.view.load_full()
     }
 
-    /// The same for a moment: held for long it slows whoever replaces it.
+    /// Like [`Host::view`], but cheaper. Hold the guard only briefly, because it slows view
+    /// updates.
     pub fn view_now(&self) -> Guard<Arc<View>> {
         self.view.load()
     }
 
-    /// The number of a service by its name: one of this node, or of another member's program.
+    /// Returns the ID of the service `name`, whether it runs on this node or only on other members.
     pub fn service_named(&self, name: &str) -> Option<ServiceId> {
         let found = self.services.iter().find(|r| r.service.name() == name);
         let own = found.map(|running| running.service.id());
         own.or_else(|| self.view.load().service_named(name))
     }
 
-    /// A request of this node asks a vnode of this node. The answer comes back at once when it is there at once,
-    /// otherwise by [`Upward::answered`].
+    /// Sends a command to a local vnode. Returns the reply if it is available immediately.
+    /// Otherwise returns `None` and delivers the reply through [`Upward::answered`].
     pub fn ask_here(&self, route: Route, command: Command, body: Bytes) -> Option<(Answer, Bytes)> {
         let view = self.view.load();
         if route.ring != view.id() {
@@ -212,11 +233,11 @@ impl Host {
         }
         let service = route.service;
         let partition = view.ring().partition_of(route.slot);
-        let Some(desk) = self.desk_by(&view, CopyId { service, partition }) else {
+        let Some(mailbox) = self.mailbox_in(&view, CopyId { service, partition }) else {
             return Some((no_such_service(service), Bytes::new()));
         };
         let fence = (route.ring, route.role);
-        let (command, body) = match self.answer_at_once(desk, fence, (command, body), false) {
+        let (command, body) = match self.execute_inline(mailbox, fence, (command, body), false) {
             Ok(answered) => return Some(answered),
             Err(asked) => asked,
         };
@@ -228,15 +249,15 @@ impl Host {
             within_ms: route.within_ms,
         });
         let mut outbox = Outbox::default();
-        self.deliver(desk, event, &mut outbox);
+        self.deliver(mailbox, event, &mut outbox);
         let mine = outbox.take_answer(&ReplyTo::Local(route.id));
-        self.hand_on(outbox);
+        self.dispatch(outbox);
         mine
     }
 
-    /// The same of a vnode of `partition`, that of the slot by the route's ring, where the answer is there when this returns:
-    /// the vnode is idle and waits for nothing. What it has written is to land before anybody is told of it: see
-    /// [`Store::land`]. `None`: that is not so, and nothing has happened.
+    /// Executes a command inline on an idle local vnode. `partition` must contain the route's slot
+    /// under the route's ring. A write must not be acknowledged before [`Store::land`] has
+    /// persisted it. Returns `None`, without any effect, if the command would have to wait.
     pub fn ask_at_once(
         &self,
         partition: Partition,
@@ -245,19 +266,21 @@ impl Host {
         body: Bytes,
     ) -> Option<(Answer, Bytes)> {
         let service = route.service;
-        let desk = self.desk(CopyId { service, partition })?;
+        let mailbox = self.mailbox(CopyId { service, partition })?;
         let fence = (route.ring, route.role);
-        self.answer_at_once(desk, fence, (command, body), true).ok()
+        self.execute_inline(mailbox, fence, (command, body), true)
+            .ok()
     }
 
-    /// Writes that were made at once have not landed: any copy may hold less than it has counted.
+    /// Records that inline writes failed to persist, so the totals of any replica may be wrong.
     pub fn has_lost(&self) {
-        let desks = self.desks();
-        desks.for_each(|desk| desk.actor.lock().has_lost());
+        let mailboxes = self.mailboxes();
+        mailboxes.for_each(|mailbox| mailbox.actor.lock().has_lost());
     }
 
-    /// Whether entries that a node brings, in this life of its folder, may be merged: a member's, and those of one who was removed
-    /// less than half the grace ago. After the whole of it the owners may have let go of the traces of what they deleted.
+    /// Returns whether entries sent by this incarnation of `node` may be merged. They may if it is
+    /// a member, or was removed less than half the delete grace period ago. After the full period,
+    /// the owners may have reaped tombstones that would suppress those entries.
     pub fn takes_entries_of(&self, node: &NodeName, incarnation: Incarnation) -> bool {
         let view = self.view.load();
         let ring = view.ring();
@@ -271,7 +294,7 @@ impl Host {
         removed.any(|it| it.incarnation == incarnation && !is_late(it.at_ms))
     }
 
-    /// A message came that concerns vnodes. Others are the caller's.
+    /// Handles a message from another node. Ignores messages that do not concern vnodes.
     pub fn message(&self, from: &NodeName, message: Message) {
         match message {
             Message::Command {
@@ -292,13 +315,13 @@ impl Host {
                     role,
                     within_ms,
                 };
-                self.command_from_afar(from, route, command, body);
+                self.remote_command(from, route, command, body);
             }
             Message::Answer { id, answer, body } => match asking_copy(id) {
                 Some(copy) => self.to_copy(copy, from, Message::Answer { id, answer, body }),
                 None => self.upward().answered(id, from, answer, body),
             },
-            // The attempt tells which ring it is about.
+            // No ring check is needed: the attempt number identifies the handoff.
             Message::HandoffOpen { copy, ring, .. } => {
                 if ring.supersedes(&self.view.load().id()) {
                     self.upward().pull(from);
@@ -326,7 +349,8 @@ impl Host {
                 if ring.supersedes(&self.view.load().id()) {
                     self.upward().pull(from);
                 }
-                // Else it means other slots: it is asked again when both go by one number of partitions.
+                // Under a different partition count the ID means other slots. The sender retries
+                // until both nodes use the same count.
                 if numbered == self.view.load().numbered() {
                     self.to_copy(copy, from, message);
                 }
@@ -345,7 +369,7 @@ impl Host {
                     self.to_copy(copy, from, message);
                 }
             }
-            // Nobody knows of copies that are closed what they hold: it is asked again.
+            // The state of closed replicas is unknown during a resize. The sender will retry.
             Message::AskHints { .. } | Message::AskUnsettled { .. } if self.renumbers() => {}
             Message::AskHints { id } => {
                 let message = Message::HintsAre {
@@ -361,7 +385,7 @@ impl Host {
                 counted,
             } => {
                 if numbered == self.view.load().numbered() {
-                    self.hints_heard(from, id, counted);
+                    self.record_peer_hints(from, id, counted);
                 }
             }
             Message::AskUnsettled { id } => {
@@ -371,7 +395,7 @@ impl Host {
                     .send(from, Message::UnsettledAre { id, ring, copies });
             }
             Message::UnsettledAre { id, ring, copies } => {
-                self.unsettled_heard(from, id, ring, copies);
+                self.record_unsettled(from, id, ring, copies);
             }
             Message::AskReport { id } => {
                 let report = Box::new(self.report());
@@ -405,148 +429,152 @@ impl Host {
         }
     }
 
-    /// A ring was adopted: route by it from now on, or as soon as copies are numbered by it.
+    /// Adopts `ring` for routing. If it changes the partition count, routing switches only after
+    /// the replicas have been resized.
     pub fn adopt(&self, ring: Arc<Ring>) {
-        if self.is_to_renumber(&ring) {
+        if self.schedule_resize(&ring) {
             return self.renumber();
         }
         self.route_by(ring);
-        self.tell_all(|| Event::View);
+        self.notify_all(|| Event::View);
         self.unpark();
     }
 
-    /// Requests are routed by `ring` from now on, and judged by it; the copies are told after that, one by one.
+    /// Routes and fences requests by `ring` from now on, without notifying the replicas.
     pub(crate) fn route_by(&self, ring: Arc<Ring>) {
         self.view.rcu(|view| view.with_ring(ring.clone()));
     }
 
-    /// `node` came up or is suspected.
+    /// Records that `node` is up, or is suspected to be down.
     pub fn suspect(&self, node: &NodeName, up: bool) {
         if self.view.load().known(node) == Some(up) {
             return;
         }
         self.view.rcu(|view| view.with_node(node, up));
         self.hints.lock().forget(node);
-        self.tell_restless(|| Event::View);
+        self.notify_active(|| Event::View);
     }
 
-    /// `node` was heard to have these services.
+    /// Records the services that `node` has announced.
     pub fn heard_services(&self, node: &NodeName, services: Offered) {
         if self.view.load().offered(node) != Some(&services) {
             self.view
                 .rcu(|view| view.with_offered(node, services.clone()));
-            self.tell_all(|| Event::View);
+            self.notify_all(|| Event::View);
         }
     }
 
-    /// `node` was heard to route by `ring`.
+    /// Records that `node` routes by `ring`.
     pub fn heard_ring(&self, node: &NodeName, ring: RingId) {
         if self.view.load().seen(node) != Some(ring) {
             self.view.rcu(|view| view.with_seen(node, ring));
         }
     }
 
-    /// Time passed; to be called some twenty times a second.
+    /// Runs timers and background work. Call about twenty times per second.
     pub fn tick(&self) {
         self.renumber();
-        self.count_one();
+        self.recount_next_estimate();
         self.watch_store();
-        self.mend_damaged();
-        self.ask_hints();
-        self.ask_quiet();
-        self.tell_restless(|| Event::Tick);
+        self.rebuild_corrupt();
+        self.poll_hints();
+        self.poll_gc_barrier();
+        self.notify_active(|| Event::Tick);
         self.sweep();
         self.forget_parked();
     }
 
-    /// Lets transfers go on that gave way to requests; whether there were any. To be called often while there are.
+    /// Resumes transfers that yielded to requests, and returns whether there were any. Call
+    /// frequently while it returns `true`.
     pub fn go_on(&self) -> bool {
         let has_put_off = self.budget.courtesy.take_put_off();
         if has_put_off {
-            // What is left when the moves have sent what they may is for old copies that are to go.
-            self.tell_restless(|| Event::MoveOn);
-            self.tell_restless(|| Event::CompareOn);
+            // Handoffs go first. Replicas waiting to be dropped get the remaining budget.
+            self.notify_active(|| Event::MoveOn);
+            self.notify_active(|| Event::CompareOn);
         }
         has_put_off
     }
 
-    /// Whether this node's clock agrees with its peers': else nothing that ended is let go of.
+    /// Sets whether this node's clock agrees with its peers' clocks. While it does not, no expired
+    /// value or tombstone is removed.
     pub fn clock_fits(&self, fits: bool) {
         self.clock_fits.store(fits, Ordering::Relaxed);
     }
 
-    /// From now on time is judged so much later than this node's wall clock shows it.
+    /// Sets the offset in milliseconds that [`Host::wall_ms`] adds to the local wall clock.
     pub fn correct_clock(&self, by_ms: i64) {
         if self.settings.fault == Fault::OwnClockAlone {
             return;
         }
-        // Called with each message: what others read is written only when it changes.
+        // This runs for every message, so avoid writing the shared cache line needlessly.
         if self.correction_ms.load(Ordering::Relaxed) != by_ms {
             self.correction_ms.store(by_ms, Ordering::Relaxed);
         }
     }
 
-    /// Unix time in milliseconds, by which it is judged what has ended: this node's wall clock, or its peers' where they have
-    /// found that this one is off.
+    /// Returns the Unix time in milliseconds used for expiry: the local wall clock, corrected to
+    /// the peers' time if they have found it to be wrong.
     pub fn wall_ms(&self) -> u64 {
         let correction_ms = self.correction_ms.load(Ordering::Relaxed);
         self.world.wall_ms().saturating_add_signed(correction_ms)
     }
 
-    /// The fault that is built in.
+    /// Returns the injected fault.
     pub fn fault(&self) -> Fault {
         self.settings.fault
     }
 
-    /// Shows time to a slice of all copies: none waits for longer than [`SWEEP_TICKS`].
+    /// Ticks the next slice of all replicas, so that each is ticked within [`SWEEP_TICKS`].
     fn sweep(&self) {
-        let desks: Vec<&Mailbox> = self.desks().collect();
-        let slice = desks.len().div_ceil(SWEEP_TICKS).max(1);
+        let mailboxes: Vec<&Mailbox> = self.mailboxes().collect();
+        let slice = mailboxes.len().div_ceil(SWEEP_TICKS).max(1);
         let start = self.sweep.fetch_add(slice, Ordering::Relaxed);
         let mut outbox = Outbox::default();
-        for at in start..start + slice.min(desks.len()) {
-            self.deliver(desks[at % desks.len()], Event::Tick, &mut outbox);
+        for at in start..start + slice.min(mailboxes.len()) {
+            self.deliver(mailboxes[at % mailboxes.len()], Event::Tick, &mut outbox);
         }
-        self.hand_on(outbox);
+        self.dispatch(outbox);
     }
 
-    /// Whether a step of a vnode has panicked: what that copy knew in memory may be half done, and only a new start finds
-    /// out what is true.
+    /// Returns whether a vnode has panicked. Its in-memory state may be inconsistent, so the node
+    /// must restart.
     pub fn is_broken(&self) -> bool {
         self.is_broken.load(Ordering::Relaxed)
     }
 
-    /// Whether this node holds nothing that anybody waits for: no copy but empty ones, no hint.
+    /// Returns whether this node has no replicas and no hints left to hand off.
     pub fn is_drained(&self) -> bool {
         let is_empty =
             |actor: &Actor| matches!(actor.phase, Phase::Absent) && actor.holding.hints() == 0;
-        self.desks().all(|desk| self.look(desk, is_empty))
+        self.mailboxes().all(|mailbox| self.look(mailbox, is_empty))
     }
 
-    /// Entries of its copies that comparisons mended since the start.
+    /// Returns the number of local entries repaired by anti-entropy since boot.
     pub fn repairs(&self) -> u64 {
-        self.desks()
-            .map(|desk| self.look(desk, |actor| actor.repairs))
+        self.mailboxes()
+            .map(|mailbox| self.look(mailbox, |actor| actor.repairs))
             .sum()
     }
 
-    /// What was done since the start, and what waits now.
+    /// Returns a snapshot of the metrics.
     pub fn figures(&self) -> Figures {
-        self.figures.read(self.desks().map(Mailbox::waiting))
+        self.figures.read(self.mailboxes().map(Mailbox::waiting))
     }
 
-    /// Looks at one copy: for tests and checks that observe from outside.
+    /// Calls `look` with a replica's state, for tests and checkers. `None` if there is no such
+    /// replica.
     pub fn inspect<T>(&self, copy: CopyId, look: impl FnOnce(&Phase, &Actor) -> T) -> Option<T> {
-        let desk = self.desk(copy)?;
-        Some(self.look(desk, |actor| look(&actor.phase, actor)))
+        let mailbox = self.mailbox(copy)?;
+        Some(self.look(mailbox, |actor| look(&actor.phase, actor)))
     }
 
-    /// What one copy shows to whoever reads it: for tests and checks that observe from outside.
+    /// Returns all entries of a replica that readers can see, for tests and checkers.
     pub fn shown(&self, copy: CopyId) -> Result<Vec<(Bytes, Bytes)>, Error> {
-        let Some(desk) = self.desk(copy) else {
+        let Some(mailbox) = self.mailbox(copy) else {
             return Ok(Vec::new());
         };
-        let actor = desk.actor.lock();
+        let actor = mailbox.actor.lock();
         if !actor.answers() {
             return Ok(Vec::new());
         }
@@ -556,13 +584,14 @@ impl Host {
         Ok(page.entries)
     }
 
-    /// How many transfers run here at once, in and out: as operators say, else as this node's configuration does.
+    /// Returns the limit on concurrent transfers in each direction: the cluster-wide override if an
+    /// operator has set one, otherwise this node's configured limit.
     pub fn transfers_at_once(&self) -> usize {
-        let said = self.view.load().ring().handoff;
-        said.limit_or(self.settings.transfers)
+        let overrides = self.view.load().ring().handoff;
+        overrides.limit_or(self.settings.transfers)
     }
 
-    /// The store that all copies lie in.
+    /// Returns the store that holds all replicas.
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.store
     }

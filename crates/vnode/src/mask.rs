@@ -1,4 +1,4 @@
-//! Hides entries that a floor has deleted and the sweep has not reached yet.
+//! Hides flushed entries that the sweep has not deleted yet.
 
 use bytes::Bytes;
 use rkv_ring::Floors;
@@ -7,16 +7,16 @@ use rkv_storage::{Space, StoreKey};
 use crate::hint::Hint;
 use crate::vnode::Cut;
 
-/// What a copy sees of its entries.
+/// Filters a replica's entries by the flush watermarks.
 pub struct Mask {
     floors: Floors,
     cut: Cut,
-    /// Off: nothing that is dead is left in the store, nor on its way there.
+    /// If false, neither the store nor any in-flight write contains flushed data.
     is_on: bool,
 }
 
 impl Mask {
-    /// Nothing is dead.
+    /// Creates a mask without watermarks.
     pub fn new(cut: Cut) -> Mask {
         Mask {
             floors: Floors::default(),
@@ -25,27 +25,27 @@ impl Mask {
         }
     }
 
-    /// The floors that it goes by.
+    /// Returns the watermarks.
     pub fn floors(&self) -> &Floors {
         &self.floors
     }
 
-    /// Goes by these from now on; whether it is on stays.
+    /// Replaces the watermarks without turning the mask on or off.
     pub fn set_floors(&mut self, floors: Floors) {
         self.floors = floors;
     }
 
-    /// Whether there may be something dead in the store.
+    /// Returns whether the store may contain flushed data.
     pub fn is_on(&self) -> bool {
         self.is_on
     }
 
-    /// Something dead may be there, or all of it is gone.
+    /// Turns the mask on or off. It stays off if there are no watermarks.
     pub fn set(&mut self, is_on: bool) {
         self.is_on = is_on && !self.floors.is_empty();
     }
 
-    /// What is to be seen of what is stored under `key`.
+    /// Returns the visible part of the value stored under `key`, if any.
     pub fn see(&self, key: &[u8], stored: Bytes) -> Option<Bytes> {
         if self.is_on {
             self.above(key, stored)
@@ -54,8 +54,8 @@ impl Mask {
         }
     }
 
-    /// What is left above the floor of what is stored, or comes to be stored, under `key`. A hint without an entry says
-    /// nothing that could be dead.
+    /// Returns the part of `stored` that is above the watermark of `key`, even if the mask is off.
+    /// A key-only hint has no data to flush and is returned unchanged.
     pub fn above(&self, key: &[u8], stored: Bytes) -> Option<Bytes> {
         let keyspace = StoreKey::keyspace_of(key);
         let floor = keyspace.map_or(0, |keyspace| self.floors.of(keyspace));

@@ -1,61 +1,70 @@
-//! The phases of a copy, and what it may do in each.
+//! The lifecycle phases of a replica.
 //!
-//! The phase is persisted beside the data, so that a restart continues where it was. Sending is not persisted: a session
-//! does not survive its node, and a copy that was sending serves again.
+//! The phase is persisted with the data, so that a restart resumes in the same state. Sending a
+//! handoff is not a phase: a session does not survive a restart, so its source simply serves again.
+//!
+//! ```text
+//! handoff target:     Absent  -> Receiving  -> Serving
+//! handoff source:     Serving -> Forwarding -> Draining -> Absent
+//! restart or rebuild:            CatchingUp -> Serving
+//! ```
 
 use bytes::Bytes;
 use rkv_messages::message::{CopyState, SessionId};
 use rkv_ring::{ClusterId, NodeName};
 use serde::{Deserialize, Serialize};
 
-/// The persisted state of a copy.
+/// The persisted state of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Phase {
-    /// Nothing is here.
+    /// This node has no replica of the partition.
     #[default]
     Absent,
-    /// Answers for its places in the row.
+    /// Serves reads and writes as an owner.
     Serving,
-    /// Answers for its places, but its reads do not count.
+    /// Serves as an owner, but does not count towards read quorums.
     CatchingUp {
-        /// Whether it may lack what it acknowledged itself (else: only what fallbacks acknowledged meanwhile).
+        /// Whether it may have lost writes that it acknowledged. If false, it only misses writes
+        /// that fallbacks acknowledged in its absence.
         lost: bool,
-        /// Hybrid time: a put stamped at or below it is refused while `lost`.
+        /// An HLC timestamp. While `lost` is set, puts at or below it are rejected.
         floor: u64,
     },
-    /// The source of a move whose target is ready: acks nothing without it, and only an epoch ends this.
+    /// The source of a handoff whose target is ready. Acknowledges no write without the target.
+    /// Only a new ring epoch ends this phase.
     Forwarding {
-        /// The target.
+        /// The target node.
         to: NodeName,
-        /// The session in which it became ready.
+        /// The session in which the target became ready.
         session: SessionId,
-        /// The move's attempt.
+        /// The attempt number of the handoff.
         attempt: u32,
     },
-    /// The target of a move.
+    /// The target of a handoff.
     Receiving {
-        /// The source.
+        /// The source node.
         from: NodeName,
-        /// The session.
+        /// The current session.
         session: SessionId,
-        /// The move's attempt.
+        /// The attempt number of the handoff.
         attempt: u32,
-        /// Since which epoch the move has been listed: what one session of a move leaves is good for the next, what another
-        /// move left is not. 0: not known.
+        /// The epoch in which the ring first listed the handoff, or 0 if unknown. Data from an
+        /// earlier session may be reused only if it belongs to the same handoff.
         #[serde(default)]
         since: u32,
-        /// Whether it equalled the source at a mark, synced; every write since came too.
+        /// Whether the replica equalled the source at a mark and was synced. It has also received
+        /// every write since.
         complete: bool,
     },
-    /// Out of the row: kept until the owners cover it.
+    /// No longer an owner. The replica is kept until the owners have all of its entries.
     Draining {
-        /// Who took its place.
+        /// The node that replaced this one, if known.
         to: Option<NodeName>,
     },
 }
 
 impl Phase {
-    /// What others are told.
+    /// Returns the state to report. `sending` is whether an outgoing handoff is in progress.
     pub fn state(&self, sending: bool) -> CopyState {
         match self {
             Phase::Absent => CopyState::Absent,
@@ -68,7 +77,7 @@ impl Phase {
         }
     }
 
-    /// Whether the copy answers, as an owner, for the places its node has in the row.
+    /// Returns whether a replica in this phase serves commands as an owner.
     pub fn answers(&self) -> bool {
         matches!(
             self,
@@ -77,29 +86,29 @@ impl Phase {
     }
 }
 
-/// A phase as it is stored: with the cluster whose data the copy holds.
+/// The stored record of a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// Whose data.
+    /// The cluster to which the data belongs.
     pub cluster: ClusterId,
-    /// In what phase.
+    /// The replica's phase.
     pub phase: Phase,
-    /// For how many places of the row it answers; none: it was not written down.
+    /// The number of positions that this node holds in the replica set. `None` if not recorded.
     #[serde(default)]
     pub places: Option<u8>,
-    /// The highest hybrid time of a trace of something deleted that was let go of.
+    /// The highest HLC timestamp of any reaped tombstone.
     #[serde(default)]
     pub reaped: u64,
 }
 
 impl Record {
-    /// The bytes that are stored.
+    /// Returns the stored form.
     pub fn encode(&self) -> Bytes {
         let bytes = rmp_serde::to_vec_named(self);
-        Bytes::from(bytes.expect("a phase holds nothing that MessagePack cannot"))
+        Bytes::from(bytes.expect("a record is encodable as MessagePack"))
     }
 
-    /// Reads what [`Record::encode`] wrote.
+    /// Decodes the output of [`Record::encode`]. `None` if the bytes are malformed.
     pub fn decode(bytes: &[u8]) -> Option<Record> {
         rmp_serde::from_slice(bytes).ok()
     }

@@ -1,4 +1,4 @@
-//! The smallest service: `ping` adds one to a number and says which node did it.
+//! A minimal service: `ping` returns its integer argument plus one.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
@@ -6,10 +6,10 @@ use rkv_ring::Partition;
 
 use crate::vnode::{Context, Decision, Merged, Service, Vnode};
 
-/// Its number.
+/// The ID of the ping service.
 pub const PING: ServiceId = ServiceId(0);
 
-/// The service.
+/// The ping service. It stores no entries.
 pub struct Ping;
 
 impl Service for Ping {
@@ -43,7 +43,7 @@ impl Vnode for PingVnode {
         let answer = match value.and_then(|value| value.checked_add(1)) {
             Some(pong) => Answer::Custom(Bytes::from(pong.to_string())),
             None => Answer::Failed {
-                text: "ping takes a whole number below 2^63 - 1".to_owned(),
+                text: "ping expects an integer below 2^63 - 1".to_owned(),
                 maybe_applied: false,
             },
         };

@@ -1,25 +1,25 @@
-//! How much a transfer has moved, and at what rate. For display only.
+//! Tracks the progress and rate of a transfer. For display only.
 
 use std::collections::VecDeque;
 
 use rkv_messages::message::Totals;
 
-/// The rate is that of the last so many milliseconds.
+/// The window over which the rate is averaged.
 const WINDOW_MS: u64 = 5_000;
-/// How far apart the moments are that are remembered.
-const GRAIN_MS: u64 = 250;
+/// The minimum interval between samples.
+const SAMPLE_INTERVAL_MS: u64 = 250;
 
-/// How many entries, and how many bytes of keys and values.
+/// An amount of data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Amount {
-    /// Entries.
+    /// The number of entries.
     pub entries: u64,
-    /// Bytes.
+    /// The size of their keys and values in bytes.
     pub bytes: u64,
 }
 
 impl Amount {
-    /// One entry.
+    /// Returns the amount of one entry.
     pub fn one(key: &[u8], value: &[u8]) -> Amount {
         Amount {
             entries: 1,
@@ -44,59 +44,59 @@ impl std::ops::AddAssign for Amount {
     }
 }
 
-/// What a transfer has moved so far.
+/// The progress of a transfer.
 #[derive(Debug, Clone, Default)]
 pub struct Progress {
     done: Amount,
-    /// When so many entries had been moved, oldest first.
-    marks: VecDeque<(u64, u64)>,
+    /// Samples of time and entry count, oldest first.
+    samples: VecDeque<(u64, u64)>,
 }
 
 impl Progress {
-    /// It begins now, unless it has begun: time counts from here.
+    /// Starts measuring at `now_ms`, unless already started.
     pub fn begin(&mut self, now_ms: u64) {
-        if self.marks.is_empty() {
-            self.marks.push_back((now_ms, self.done.entries));
+        if self.samples.is_empty() {
+            self.samples.push_back((now_ms, self.done.entries));
         }
     }
 
-    /// So much need not be moved: it begins now, behind that.
+    /// Counts `before` as done without affecting the rate, and restarts measuring at `now_ms`.
     pub fn begin_behind(&mut self, now_ms: u64, before: Amount) {
         self.done += before;
-        self.marks.clear();
+        self.samples.clear();
         self.begin(now_ms);
     }
 
-    /// More was moved.
+    /// Records that `moved` was transferred.
     pub fn add(&mut self, now_ms: u64, moved: Amount) {
         self.done += moved;
-        let newest = self.marks.back();
-        if newest.is_none_or(|(at_ms, _)| now_ms.saturating_sub(*at_ms) >= GRAIN_MS) {
-            self.marks.push_back((now_ms, self.done.entries));
+        let newest = self.samples.back();
+        if newest.is_none_or(|(at_ms, _)| now_ms.saturating_sub(*at_ms) >= SAMPLE_INTERVAL_MS) {
+            self.samples.push_back((now_ms, self.done.entries));
         }
-        while self.marks.len() > 1 && self.is_old(now_ms, 0) {
-            self.marks.pop_front();
+        while self.samples.len() > 1 && self.is_old(now_ms, 0) {
+            self.samples.pop_front();
         }
     }
 
     fn is_old(&self, now_ms: u64, at: usize) -> bool {
-        let mark = self.marks.get(at);
-        mark.is_some_and(|(at_ms, _)| now_ms.saturating_sub(*at_ms) > WINDOW_MS)
+        let sample = self.samples.get(at);
+        sample.is_some_and(|(at_ms, _)| now_ms.saturating_sub(*at_ms) > WINDOW_MS)
     }
 
-    /// What was moved so far.
+    /// Returns the amount transferred so far.
     pub fn done(&self) -> Amount {
         self.done
     }
 
-    /// Entries a second, over the last seconds.
+    /// Returns the rate in entries per second over the last five seconds.
     pub fn entries_per_s(&self, now_ms: u64) -> u64 {
-        let fresh = (0..self.marks.len()).find(|at| !self.is_old(now_ms, *at));
-        let Some((at_ms, entries)) = fresh.and_then(|at| self.marks.get(at)) else {
+        let fresh = (0..self.samples.len()).find(|at| !self.is_old(now_ms, *at));
+        let Some((at_ms, entries)) = fresh.and_then(|at| self.samples.get(at)) else {
             return 0;
         };
         let moved = self.done.entries - entries;
-        moved * 1_000 / now_ms.saturating_sub(*at_ms).max(GRAIN_MS)
+        moved * 1_000 / now_ms.saturating_sub(*at_ms).max(SAMPLE_INTERVAL_MS)
     }
 }
 
@@ -108,9 +108,8 @@ mod tests {
         Amount { entries, bytes: 0 }
     }
 
-    /// Lost without it: nobody knows how long a transfer takes, or a rate of an hour ago is shown for one that stands.
     #[test]
-    fn the_rate_is_that_of_the_last_seconds() {
+    fn rate_covers_only_the_recent_window() {
         let mut progress = Progress::default();
         progress.begin(10_000);
         assert_eq!(progress.entries_per_s(10_000), 0);
@@ -123,7 +122,11 @@ mod tests {
         assert!((190..=210).contains(&rate), "{rate} of 200 a second");
         let slower = progress.entries_per_s(now_ms + 4_000);
         assert!((1..rate / 2).contains(&slower), "{slower} after a stall");
-        assert_eq!(progress.entries_per_s(now_ms + 6_000), 0, "it stands");
-        assert!(progress.marks.len() <= 22, "{} marks", progress.marks.len());
+        assert_eq!(progress.entries_per_s(now_ms + 6_000), 0, "stalled");
+        assert!(
+            progress.samples.len() <= 22,
+            "{} samples",
+            progress.samples.len()
+        );
     }
 }

@@ -10,24 +10,24 @@ use crate::host::Host;
 use crate::view::View;
 use crate::world::World;
 
-/// Where a command goes and what fences it.
+/// The destination and fencing data of a command.
 #[derive(Debug, Clone)]
 pub struct Route {
-    /// The request that waits for the answer.
+    /// The ID of the request that awaits the reply.
     pub id: RequestId,
-    /// Whose vnode.
+    /// The target service.
     pub service: ServiceId,
     /// The key's slot.
     pub slot: Slot,
-    /// The ring that it was routed by.
+    /// The ring by which the command was routed.
     pub ring: RingId,
-    /// In what capacity the node is asked.
+    /// The role in which the node is addressed, such as owner or fallback.
     pub role: Role,
-    /// The answer is void after this.
+    /// The timeout in milliseconds. A later reply is ignored.
     pub within_ms: u32,
 }
 
-/// Delivers commands.
+/// Delivers commands to local and remote vnodes.
 #[derive(Clone)]
 pub struct Router {
     host: Arc<Host>,
@@ -35,27 +35,28 @@ pub struct Router {
 }
 
 impl Router {
-    /// A router to the vnodes of `host` and, through `world`, to everybody else's.
+    /// Creates a router that reaches local vnodes through `host` and remote ones through `world`.
     pub fn new(host: Arc<Host>, world: Arc<dyn World>) -> Router {
         Router { host, world }
     }
 
-    /// What is routed by now.
+    /// Returns the current routing view.
     pub fn view(&self) -> Arc<View> {
         self.host.view()
     }
 
-    /// The world's time in microseconds.
+    /// Returns the monotonic time in microseconds.
     pub fn now_us(&self) -> u64 {
         self.world.now_us()
     }
 
-    /// Unix time in milliseconds, as [`Host::wall_ms`] judges it.
+    /// Returns the corrected Unix time in milliseconds: see [`Host::wall_ms`].
     pub fn wall_ms(&self) -> u64 {
         self.host.wall_ms()
     }
 
-    /// Delivers. A vnode of this node that answers at once answers here; all others by [`crate::Upward::answered`].
+    /// Sends a command to node `to`. Returns the reply if a local vnode answers immediately.
+    /// Otherwise returns `None`, and the reply arrives through [`crate::Upward::answered`].
     pub fn deliver(
         &self,
         me: &NodeName,

@@ -5,39 +5,39 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::fault::Fault;
 
-/// What the configuration says, fixed for one boot.
+/// Configuration values, fixed for the lifetime of the process.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// This boot's id, unique among all boots of all nodes.
+    /// The boot ID, unique among all boots of all nodes.
     pub boot: u64,
-    /// `clock.max_drift_ms`.
+    /// `clock.max_drift_ms`: the maximum tolerated clock offset.
     pub max_drift_ms: u64,
-    /// `transfers.limit`: how many at once.
+    /// `transfers.limit`: the maximum number of concurrent transfers.
     pub transfers: usize,
-    /// `transfers.bytes_per_s`: how much they send together; 0: no limit.
+    /// `transfers.bytes_per_s`: the bandwidth limit for all transfers together. 0 means unlimited.
     pub bytes_per_s: u64,
-    /// How long a copy that left the row is kept at least.
+    /// The minimum time for which a replica is kept after this node stops owning it.
     pub grace_ms: u64,
-    /// `delete.grace_s`: how long what was deleted leaves a trace at least.
+    /// `delete.grace_s`: the minimum time for which a tombstone is kept.
     pub delete_grace_ms: u64,
-    /// How long after it began no message of a request is heeded any more.
+    /// The time from the start of a request after which all of its messages are ignored.
     pub void_after_ms: u64,
-    /// How often a quiet copy is compared with one of its peers.
+    /// The interval between anti-entropy exchanges of a replica.
     pub anti_entropy_ms: u64,
-    /// A fault built in on purpose, for the simulator.
+    /// The fault to inject, for the simulator.
     pub fault: Fault,
 }
 
 impl Settings {
-    /// The hybrid time up to which a copy that may have lost data refuses puts, from `wall_ms` on: no coordinator has
-    /// stamped anything above it so far. One that stamps is within the allowed drift of its peers' median, and so is
-    /// this node.
+    /// Returns the HLC timestamp up to which a replica that may have lost data at `wall_ms` rejects
+    /// puts. No coordinator can have issued a higher timestamp yet, because both it and this node
+    /// are within the maximum drift of their peers' median.
     pub fn floor(&self, wall_ms: u64) -> u64 {
         wall_ms.saturating_add(2 * self.max_drift_ms) << 16
     }
 }
 
-/// How many transfers may run at once on this node.
+/// A non-blocking semaphore that limits concurrent background work.
 #[derive(Debug, Clone)]
 pub struct Limits {
     running: Arc<AtomicUsize>,
@@ -45,7 +45,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// At most `most` at once.
+    /// Creates a semaphore with `most` permits, but at least one.
     pub fn new(most: usize) -> Limits {
         Limits {
             running: Arc::new(AtomicUsize::new(0)),
@@ -53,7 +53,7 @@ impl Limits {
         }
     }
 
-    /// A permit, if one is free; it is given back when dropped.
+    /// Acquires a permit. `None` if all are in use.
     pub fn take(&self) -> Option<Permit> {
         let most = self.most;
         let claimed = self
@@ -65,7 +65,7 @@ impl Limits {
     }
 }
 
-/// The right to run one transfer.
+/// A permit from [`Limits`]. Released when dropped.
 #[derive(Debug)]
 pub struct Permit(Arc<AtomicUsize>);
 

@@ -1,6 +1,6 @@
-//! Finds what differs between a stretch of this copy and the digests of another.
+//! Compares a key range ("stretch") of the local replica with a peer's digests.
 //!
-//! This is the answerer's side of a comparison; [`crate::compare`] is the asker's.
+//! This is the responder's side of an anti-entropy exchange. [`crate::compare`] is the initiator's.
 
 use bytes::Bytes;
 use rkv_messages::items::{BadItems, ItemsWriter, read_items};
@@ -9,42 +9,43 @@ use rkv_storage::{Error, Space, Store};
 
 use crate::holding::{Contents, Page};
 
-/// Entries whose digests are compared in one step, at most: a request waits for no more of them.
+/// Maximum number of digests compared in one step. Bounds the delay of a request queued behind it.
 pub const STRETCH_ENTRIES: usize = 256;
-/// Bytes of entries in one message, about.
+/// Approximate limit on the bytes of entries in one message.
 pub const FILL_BYTES: usize = 512 << 10;
 
-/// A [`rkv_messages::message::Message::Compare`] taken apart.
+/// The fields of a [`rkv_messages::message::Message::Compare`].
 pub struct Stretch {
-    /// The first store key.
+    /// The first store key of the range.
     pub from: Bytes,
-    /// The first behind it.
+    /// The exclusive end of the range.
     pub to: Bytes,
-    /// Whether the asker wants what it lacks itself.
+    /// Whether the initiator also wants the entries that it is missing.
     pub both_ways: bool,
-    /// What was deleted or ended before this unix time is left alone where the other holds nothing of its key.
+    /// Entries deleted or expired by this Unix time are not sent if the initiator lacks their key.
     pub spared_ms: Option<u64>,
-    /// The asker's keys and digests.
+    /// The initiator's keys and digests.
     pub digests: Bytes,
 }
 
-/// What came of a comparison.
+/// The result of comparing a key range.
 #[derive(Debug, Default)]
 pub struct Found {
-    /// What the answerer lacks or holds differently, by position.
+    /// Positions, in the digest list, of the entries that are missing or different locally.
     pub lacking: Vec<u32>,
-    /// Those of them of whose keys it holds nothing.
+    /// The subset of `lacking` whose keys do not exist locally.
     pub absent: Vec<u32>,
-    /// Whether it holds something that was spared.
+    /// Whether a local entry was skipped because of [`Stretch::spared_ms`].
     pub spared: bool,
-    /// Up to where it compared.
+    /// The exclusive end of the range that was compared.
     pub upto: Bytes,
-    /// What the asker lacks or holds differently.
+    /// The encoded entries that are missing or different at the initiator.
     pub items: Bytes,
 }
 
-/// The answerer's side: what it lacks of the asker's entries in `from..to`, up to where it compared, and (both ways)
-/// the items that the asker lacks or holds differently, about `most_bytes` of them.
+/// Compares the local entries in a key range with the initiator's digests. In a two-way exchange,
+/// stops early after collecting about `most_bytes` of entries for the initiator. Fails if the
+/// digests are malformed or the store cannot be read.
 pub fn answer(
     store: &dyn Store,
     copy: Contents<'_>,
@@ -115,8 +116,8 @@ pub fn answer(
     Ok(found)
 }
 
-/// Whether an entry was deleted or ended before `spared_ms`: who holds nothing of its key may have let go of that already, also
-/// where this copy holds the body still.
+/// Returns whether an entry was deleted or expired by `spared_ms`. A peer that lacks its key may
+/// have reaped it already, even if this replica still stores the expired value.
 pub fn is_spared(
     store: &dyn Store,
     copy: Contents<'_>,
@@ -130,10 +131,10 @@ pub fn is_spared(
     Ok(gone_ms.is_some_and(|gone_ms| gone_ms <= spared_ms))
 }
 
-/// Why a comparison that was asked for could not be made.
+/// The reason why a key range could not be compared.
 #[derive(Debug, thiserror::Error)]
 pub enum Uncomparable {
-    /// The list does not decode.
+    /// The digest list is malformed.
     #[error(transparent)]
     Bad(#[from] BadItems),
     /// The store failed.

@@ -1,12 +1,12 @@
-//! Finds the slots in which two copies of a partition differ.
+//! Merkle tree diff: finds the slots in which two replicas of a partition differ.
 //!
-//! The asker sends the sums of its copy, first as a whole. The other answers with those spans of slots whose sums differ.
-//! Each of these is split and asked about again, down to spans with so few entries that these are compared directly. Equal
-//! copies cost one message each way.
+//! The initiator first sends the hash ("sum") of its whole replica. The responder returns the slot
+//! spans whose hashes differ. Each of those is split and compared again, until the spans are small
+//! enough to compare entry by entry. Equal replicas cost one message in each direction.
 //!
-//! A span may differ because a write is in flight. Where there is time, such a span is looked at again after a pause, and
-//! counts when it differs in the same way. Spans that differ in another way each time are written to constantly; a few of
-//! them are compared each round, others the next time.
+//! A span may differ only because a write is in flight. Routine anti-entropy therefore rechecks a
+//! span after a pause, and accepts the difference if both hashes are unchanged. Spans that change
+//! on every check are under constant writes. A few of them are compared in each round, in rotation.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,54 +17,56 @@ use crate::actor::{Cx, Effect, Ids};
 use crate::budget::Urgency;
 use crate::holding::Holding;
 
-/// How many spans are asked about in one message, and answered, at most.
+/// Maximum number of spans in one request or reply.
 pub const MOST_SPANS: usize = 1024;
-/// Into how many a span is split.
-const SPLIT: u16 = 32;
-/// A span of which neither holds more is not split.
-const FEW_ENTRIES: u64 = 16;
-/// How long after it differed a span is looked at again.
-const PAUSE_MS: u64 = 500;
-/// How often a span that differs otherwise each time is looked at again.
-const MOST_LOOKS: u32 = 3;
-/// How many of the spans that differed otherwise each time count as differing.
-const MOST_BUSY: usize = 16;
-/// What one span costs on its way, about.
+/// The number of subspans into which a span is split.
+const FANOUT: u16 = 32;
+/// A span is not split if neither side has more entries than this in it.
+const MAX_LEAF_ENTRIES: u64 = 16;
+/// The delay before a differing span is rechecked.
+const RECHECK_DELAY_MS: u64 = 500;
+/// Maximum number of rechecks of a span that keeps changing.
+const MAX_RECHECKS: u32 = 3;
+/// Maximum number of constantly changing spans compared per round.
+const MAX_BUSY_SPANS: usize = 16;
+/// The approximate encoded size of one span.
 const SPAN_BYTES: usize = 24;
 
 /// A span that differs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Differing {
-    /// Which slots.
+    /// The slots.
     pub span: Span,
-    /// Whether the other holds nothing of it.
+    /// Whether the peer has no entries in the span.
     pub is_empty_there: bool,
 }
 
-/// The asker's side of looking for what differs from one other copy.
+/// The initiator's side of a Merkle tree diff with one peer.
 #[derive(Debug)]
 pub struct Survey {
     copy: CopyId,
     with: NodeName,
     both_ways: bool,
-    /// The number of this one among those in which what differs is looked at again before it counts; `None`: it counts.
+    /// The round number, if differences must be confirmed by a recheck. `None` accepts them
+    /// immediately.
     patient: Option<usize>,
-    /// To be asked about.
+    /// Spans that remain to be compared.
     todo: VecDeque<Span>,
     asked: Option<(RequestId, Vec<SpanSum>)>,
-    /// What differed, and as what, ours and theirs: looked at again.
+    /// Differing spans that await a recheck, with the local and remote hashes.
     suspects: BTreeMap<Span, (Sum, Sum)>,
-    /// Looks at suspects so far, and when the next is due.
-    looks: u32,
-    look_ms: u64,
-    /// What differs.
+    /// The number of rechecks so far, and the time of the next one.
+    rechecks: u32,
+    recheck_at_ms: u64,
+    /// Spans that are accepted as differing.
     found: Vec<Differing>,
-    /// Whether some of that only differed otherwise each time.
+    /// Whether some spans changed on every check.
     has_busy: bool,
 }
 
 impl Survey {
-    /// Of the whole copy and that of `with`.
+    /// Creates a diff of the whole replica against node `with`. If `patient` is a round number,
+    /// differences are rechecked before they are accepted.
     pub fn new(
         copy: CopyId,
         with: NodeName,
@@ -73,7 +75,7 @@ impl Survey {
         holding: &Holding,
     ) -> Survey {
         let whole = holding.span();
-        // Who only wants to get rid of its own need not ask when it has nothing.
+        // An empty replica has nothing to send in a one-way exchange.
         let is_needed = both_ways || holding.sum(whole).entries > 0;
         Survey {
             copy,
@@ -83,35 +85,36 @@ impl Survey {
             todo: is_needed.then_some(whole).into_iter().collect(),
             asked: None,
             suspects: BTreeMap::new(),
-            looks: 0,
-            look_ms: 0,
+            rechecks: 0,
+            recheck_at_ms: 0,
             found: Vec::new(),
             has_busy: false,
         }
     }
 
-    /// How many slots are known to differ, be it for a moment.
+    /// Returns the number of slots in the spans that await a recheck.
     pub fn slots(&self) -> u64 {
         let suspects = self.suspects.keys();
         suspects.map(|span| slots(*span)).sum()
     }
 
-    /// Whether all that was found differed the same way twice: no write under way explains it.
+    /// Returns whether every difference was confirmed by a recheck, so that no in-flight write can
+    /// explain it.
     pub fn is_certain(&self) -> bool {
         self.patient.is_some() && !self.has_busy
     }
 
-    /// Whether an answer to `id` is meant for it.
+    /// Returns whether this diff is waiting for the reply to `id`.
     pub fn is_about(&self, id: RequestId) -> bool {
         self.asked.as_ref().is_some_and(|(asked, _)| *asked == id)
     }
 
-    /// Whether all spans that differ are found.
+    /// Returns whether all differing spans have been found.
     pub fn is_done(&self) -> bool {
         self.todo.is_empty() && self.asked.is_none() && self.suspects.is_empty()
     }
 
-    /// What differs, in the order of slots.
+    /// Removes and returns the differing spans in slot order, with adjacent ones joined.
     pub fn take_found(&mut self) -> VecDeque<Differing> {
         self.found.sort_by_key(|differing| differing.span);
         let mut found: VecDeque<Differing> = VecDeque::new();
@@ -129,7 +132,7 @@ impl Survey {
         found
     }
 
-    /// Asks about what is to be asked about, if it is time; whether it did.
+    /// Sends the next request if one is due. Returns whether it did.
     pub fn ask(
         &mut self,
         cx: &Cx<'_>,
@@ -139,12 +142,12 @@ impl Survey {
         effects: &mut Vec<Effect>,
     ) -> bool {
         if !holding.is_exact() {
-            return self.doubt(holding.span());
+            return self.assume_all_differ(holding.span());
         }
         if let Some((_, unanswered)) = self.asked.take() {
             self.todo.extend(unanswered.iter().map(|asked| asked.span));
         }
-        if self.todo.is_empty() && !self.look_again(cx.now_ms) {
+        if self.todo.is_empty() && !self.queue_recheck(cx.now_ms) {
             return false;
         }
         let most = self.todo.len().min(MOST_SPANS);
@@ -168,8 +171,9 @@ impl Survey {
         true
     }
 
-    /// Sums that may be wrong say nothing: all of `whole` is looked at. Nobody was asked.
-    fn doubt(&mut self, whole: Span) -> bool {
+    /// Marks all of `whole` as differing, because the local hashes are unreliable. Returns `false`:
+    /// no request was sent.
+    fn assume_all_differ(&mut self, whole: Span) -> bool {
         self.todo.clear();
         self.suspects.clear();
         self.asked = None;
@@ -180,27 +184,27 @@ impl Survey {
         false
     }
 
-    /// Whether suspects are to be asked about now.
-    fn look_again(&mut self, now_ms: u64) -> bool {
-        if self.looks == MOST_LOOKS {
+    /// Queues the suspect spans if their recheck is due. Returns whether it did.
+    fn queue_recheck(&mut self, now_ms: u64) -> bool {
+        if self.rechecks == MAX_RECHECKS {
             self.take_busy();
         }
-        if self.suspects.is_empty() || now_ms < self.look_ms {
+        if self.suspects.is_empty() || now_ms < self.recheck_at_ms {
             return false;
         }
-        self.looks += 1;
+        self.rechecks += 1;
         self.todo = self.suspects.keys().copied().collect();
         true
     }
 
-    /// What was written to at each look counts as differing, as much of it as may be.
+    /// Accepts a limited number of the constantly changing spans as differing.
     fn take_busy(&mut self) {
         let busy: Vec<(Span, (Sum, Sum))> =
             std::mem::take(&mut self.suspects).into_iter().collect();
-        // Turns go round: the one before the first is the highest number there is.
-        let first = self.patient.unwrap_or(0).wrapping_mul(MOST_BUSY);
+        // The round number wraps around: the one before 0 is `usize::MAX`.
+        let first = self.patient.unwrap_or(0).wrapping_mul(MAX_BUSY_SPANS);
         self.has_busy |= !busy.is_empty();
-        for step in 0..MOST_BUSY.min(busy.len()) {
+        for step in 0..MAX_BUSY_SPANS.min(busy.len()) {
             let (span, (_, theirs)) = busy[first.wrapping_add(step) % busy.len()];
             self.found.push(Differing {
                 span,
@@ -209,7 +213,7 @@ impl Survey {
         }
     }
 
-    /// The other answered: these differ.
+    /// Handles the peer's reply, which lists the spans that differ.
     pub fn answered(&mut self, now_ms: u64, differ: Vec<SpanSum>) {
         let Some((_, asked)) = self.asked.take() else {
             return;
@@ -223,7 +227,7 @@ impl Survey {
             }
         }
         if self.todo.is_empty() {
-            self.look_ms = now_ms + PAUSE_MS;
+            self.recheck_at_ms = now_ms + RECHECK_DELAY_MS;
         }
     }
 
@@ -233,7 +237,7 @@ impl Survey {
             return;
         }
         let is_leaf = span.first == span.last
-            || (sum.entries <= FEW_ENTRIES && theirs.entries <= FEW_ENTRIES)
+            || (sum.entries <= MAX_LEAF_ENTRIES && theirs.entries <= MAX_LEAF_ENTRIES)
             || sum.entries == 0
             || theirs.entries == 0;
         if !is_leaf {
@@ -250,15 +254,15 @@ impl Survey {
     }
 }
 
-/// How many slots it is.
+/// Returns the number of slots in `span`.
 pub fn slots(span: Span) -> u64 {
     u64::from(span.last.saturating_sub(span.first)) + 1
 }
 
-/// The parts of a span.
+/// Splits a span into subspans.
 fn split(span: Span) -> impl Iterator<Item = Span> {
     let slots = span.last.saturating_sub(span.first) + 1;
-    let each = slots.div_ceil(SPLIT).max(1);
+    let each = slots.div_ceil(FANOUT).max(1);
     (span.first..=span.last)
         .step_by(usize::from(each))
         .map(move |first| Span {
@@ -267,8 +271,8 @@ fn split(span: Span) -> impl Iterator<Item = Span> {
         })
 }
 
-/// The answerer's side: what is held here of those spans in which that is something else. Sums that may be wrong prove nothing:
-/// then everything differs.
+/// The responder's side: returns the local hashes of the requested spans that differ. If the local
+/// hashes are unreliable, all spans count as differing.
 pub fn answer(holding: &Holding, asked: &[SpanSum]) -> Vec<SpanSum> {
     let asked = asked.iter().take(MOST_SPANS);
     let held = asked.map(|theirs| {
@@ -291,7 +295,7 @@ mod tests {
 
     const SPANS: u16 = 40;
 
-    /// A survey of that turn in which so many spans differed otherwise each time.
+    /// Returns a diff in round `turn` in which `SPANS` spans changed on every check.
     fn busy(turn: usize) -> Survey {
         let copy = CopyId {
             service: ServiceId(1),
@@ -311,23 +315,23 @@ mod tests {
             suspects: (0..SPANS)
                 .map(|slot| (span(slot), Default::default()))
                 .collect(),
-            looks: MOST_LOOKS,
-            look_ms: 0,
+            rechecks: MAX_RECHECKS,
+            recheck_at_ms: 0,
             found: Vec::new(),
             has_busy: false,
         }
     }
 
-    /// Lost without it: a node that dies when the turn goes back behind the first, or takes what it left aside for compared.
+    /// Also verifies that the round number may wrap around without a panic.
     #[test]
-    fn each_turn_takes_others_of_what_is_busy_and_proves_nothing() {
+    fn busy_spans_rotate_between_rounds_and_stay_unconfirmed() {
         let mut seen = std::collections::BTreeSet::new();
-        for turn in [usize::MAX, 0, 1, 2, usize::MAX / MOST_BUSY + 1] {
+        for turn in [usize::MAX, 0, 1, 2, usize::MAX / MAX_BUSY_SPANS + 1] {
             let mut survey = busy(turn);
-            assert!(!survey.look_again(0), "nothing is looked at once more");
+            assert!(!survey.queue_recheck(0), "no further recheck");
             assert!(!survey.is_certain());
             let found = std::mem::take(&mut survey.found);
-            assert_eq!(found.len(), MOST_BUSY);
+            assert_eq!(found.len(), MAX_BUSY_SPANS);
             seen.extend(found.into_iter().map(|differing| differing.span));
         }
         assert_eq!(seen.len(), usize::from(SPANS));

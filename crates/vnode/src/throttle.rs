@@ -1,125 +1,128 @@
-//! Makes moves give way to requests.
+//! Makes handoffs yield to requests.
 //!
-//! A node without requests moves copies as fast as it can. While requests come, moves get a 64th of one thread's time, as
-//! measured, so nobody needs to know what a page costs on this machine. They never get less, so no move starves. Pages are
-//! small then and go one by one.
+//! An idle node hands off replicas as fast as it can. While it serves requests, handoffs get 1/64
+//! of one thread's time. The time is measured, so the cost of a page on this host need not be
+//! known. Handoffs never get less, so they cannot starve. Pages are then smaller and are sent one
+//! at a time.
 //!
-//! In a simulation a step takes no time, and nothing is put off.
+//! In a simulation, steps take no time and nothing is deferred.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// For so long after a request more are expected.
-const CALM_MS: u64 = 100;
-/// One part in so many of the time, while requests come. A page costs some six times what its source's step takes:
-/// encoding, system calls and the target's merge come on top. So this is about a tenth of a core.
-const PART: u64 = 64;
-/// What is saved up at most, in microseconds.
+/// The node counts as busy for this long after a request.
+const BUSY_WINDOW_MS: u64 = 100;
+/// Handoffs get `1 / TIME_DIVISOR` of the time while the node is busy. With encoding, system calls
+/// and the target's merge, a page costs about six times its step at the source, so this amounts to
+/// about a tenth of a core.
+const TIME_DIVISOR: u64 = 64;
+/// The maximum credit in microseconds.
 const BURST_US: i64 = 50;
-/// How long nothing more is sent when what the last took stays unknown.
+/// How long to wait for the cost of the last page before sending another anyway.
 const STEP_MS: u64 = 10;
-/// What is owed at most: a step that took longer was held up by others. So even on a machine that has no time left a page
-/// follows within 32 ms.
-const DEBT_US: i64 = 500;
+/// The maximum debt in microseconds. A longer step was probably preempted. With this cap, even an
+/// overloaded host sends a page every 32 ms.
+const MAX_DEBT_US: i64 = 500;
 
-/// A page is one part in so many of what it would else be, while requests come: some wait behind it, at its source and at its
-/// target.
-const PAGE_PART: usize = 6;
+/// The factor by which pages shrink while the node is busy, because requests queue behind a page at
+/// both the source and the target.
+const PAGE_DIVISOR: usize = 6;
 
-/// The time that moves may take.
+/// Limits the CPU time of handoffs.
 #[derive(Debug, Default)]
 pub struct Throttle {
-    /// Whether a request came since that was looked at. What all threads write to is written seldom.
+    /// Whether a request arrived since the last check. Shared by all threads, so written only when
+    /// it changes.
     is_asked: AtomicBool,
-    /// When it was seen last that one had.
-    asked_ms: AtomicU64,
-    /// Whether somebody was told to wait.
-    has_put_off: AtomicBool,
-    purse: Mutex<Purse>,
+    /// The time of the last check that saw a request.
+    last_request_ms: AtomicU64,
+    /// Whether a transfer was deferred.
+    has_deferred: AtomicBool,
+    budget: Mutex<TimeBudget>,
 }
 
 #[derive(Debug, Default)]
-struct Purse {
-    /// Microseconds; below zero: a debt.
+struct TimeBudget {
+    /// The balance in microseconds. Negative values are a debt.
     left_us: i64,
     at_ms: u64,
-    /// When something was sent of which it is not known yet how long that takes.
-    lent_ms: Option<u64>,
-    /// Whether steps take time here.
+    /// The send time of a page whose cost is not known yet.
+    unbilled_ms: Option<u64>,
+    /// Whether steps take measurable time. False in a simulation.
     is_timed: bool,
 }
 
 impl Throttle {
-    /// A request came.
+    /// Records that a request arrived.
     pub fn asked(&self) {
         if !self.is_asked.load(Ordering::Relaxed) {
             self.is_asked.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Whether requests come.
+    /// Returns whether the node has served a request recently.
     pub fn is_asked(&self, now_ms: u64) -> bool {
         if self.is_asked.load(Ordering::Relaxed) {
             self.is_asked.store(false, Ordering::Relaxed);
-            self.asked_ms.store(now_ms, Ordering::Relaxed);
+            self.last_request_ms.store(now_ms, Ordering::Relaxed);
         }
-        now_ms.saturating_sub(self.asked_ms.load(Ordering::Relaxed)) < CALM_MS
+        now_ms.saturating_sub(self.last_request_ms.load(Ordering::Relaxed)) < BUSY_WINDOW_MS
     }
 
-    /// How many entries a page has that would have `most` if nothing were asked.
+    /// Returns the page size in entries: `most` on an idle node, fewer on a busy one.
     pub fn page_entries(&self, now_ms: u64, most: usize) -> usize {
         match self.is_asked(now_ms) {
-            true => most.div_ceil(PAGE_PART),
+            true => most.div_ceil(PAGE_DIVISOR),
             false => most,
         }
     }
 
-    /// Whether a move may go on now.
+    /// Returns whether a handoff may proceed now.
     pub fn allows(&self, now_ms: u64) -> bool {
         if !self.is_asked(now_ms) {
             return true;
         }
-        let purse = &mut *self.purse.lock();
-        purse.fill(now_ms);
-        let lent_ms = purse.lent_ms.map(|since| now_ms.saturating_sub(since));
-        let may = purse.left_us >= 0 && lent_ms.is_none_or(|for_ms| for_ms >= STEP_MS);
+        let budget = &mut *self.budget.lock();
+        budget.fill(now_ms);
+        let unbilled_ms = budget.unbilled_ms.map(|since| now_ms.saturating_sub(since));
+        let may = budget.left_us >= 0 && unbilled_ms.is_none_or(|for_ms| for_ms >= STEP_MS);
         if !may {
-            self.has_put_off.store(true, Ordering::Relaxed);
+            self.has_deferred.store(true, Ordering::Relaxed);
         }
         may
     }
 
-    /// Something of a move is sent: what that takes is said by [`Throttle::spend`].
+    /// Records that a page was sent. Its cost is reported later through [`Throttle::spend`].
     pub fn lend(&self, now_ms: u64) {
         if self.is_asked(now_ms) {
-            let purse = &mut *self.purse.lock();
-            purse.lent_ms = purse.is_timed.then_some(now_ms);
+            let budget = &mut *self.budget.lock();
+            budget.unbilled_ms = budget.is_timed.then_some(now_ms);
         }
     }
 
-    /// A move took so much time.
+    /// Charges `us` microseconds of handoff work.
     pub fn spend(&self, now_ms: u64, us: u64) {
         if us > 0 && self.is_asked(now_ms) {
-            let purse = &mut *self.purse.lock();
-            purse.fill(now_ms);
-            (purse.lent_ms, purse.is_timed) = (None, true);
+            let budget = &mut *self.budget.lock();
+            budget.fill(now_ms);
+            (budget.unbilled_ms, budget.is_timed) = (None, true);
             let us = i64::try_from(us).unwrap_or(i64::MAX);
-            purse.left_us = purse.left_us.saturating_sub(us).max(-DEBT_US);
+            budget.left_us = budget.left_us.saturating_sub(us).max(-MAX_DEBT_US);
         }
     }
 
-    /// Whether somebody was told to wait since this was asked last.
+    /// Returns whether a transfer was deferred since the last call.
     pub fn take_put_off(&self) -> bool {
-        self.has_put_off.swap(false, Ordering::Relaxed)
+        self.has_deferred.swap(false, Ordering::Relaxed)
     }
 }
 
-impl Purse {
+impl TimeBudget {
     fn fill(&mut self, now_ms: u64) {
         let passed_us = now_ms.saturating_sub(self.at_ms).saturating_mul(1_000);
         self.at_ms = self.at_ms.max(now_ms);
-        let filled = i64::try_from(passed_us / PART).unwrap_or(i64::MAX);
+        let filled = i64::try_from(passed_us / TIME_DIVISOR).unwrap_or(i64::MAX);
         self.left_us = self.left_us.saturating_add(filled).min(BURST_US);
     }
 }
@@ -128,67 +131,64 @@ impl Purse {
 mod tests {
     use super::*;
 
-    /// Runs steps of 100 us whenever it may, for ten seconds in which requests come every so many milliseconds, or none;
-    /// says how many steps there were and how many at once.
+    /// Runs steps of 100 us whenever allowed, for ten seconds with the given request interval.
+    /// Returns the total number of steps and the largest burst.
     fn steps(request_each_ms: Option<u64>) -> (u64, u64) {
-        let courtesy = Throttle::default();
+        let throttle = Throttle::default();
         let (mut steps, mut most) = (0, 0);
         for now_ms in 5_000..15_000 {
             if request_each_ms.is_some_and(|each| now_ms % each == 0) {
-                courtesy.asked();
+                throttle.asked();
             }
-            let mut at_once = 0;
-            while at_once < 10 && courtesy.allows(now_ms) {
-                courtesy.spend(now_ms, 100);
-                at_once += 1;
+            let mut burst = 0;
+            while burst < 10 && throttle.allows(now_ms) {
+                throttle.spend(now_ms, 100);
+                burst += 1;
             }
-            steps += at_once;
-            most = most.max(at_once);
+            steps += burst;
+            most = most.max(burst);
         }
         (steps, most)
     }
 
-    /// Lost without it: readers wait behind pages of a move, or a move waits for ever behind readers.
     #[test]
-    fn moves_take_their_part_and_no_more() {
+    fn handoffs_get_their_time_share_and_no_more() {
         let all = 10_000_000 / 100;
         for each_ms in [1, 2, 50] {
             let (steps, most) = steps(Some(each_ms));
-            let part = all / PART;
+            let part = all / TIME_DIVISOR;
             assert!(steps.abs_diff(part) * 10 < part, "{steps} and not {part}");
-            assert!(most <= 4, "{most} at once");
+            assert!(most <= 4, "burst of {most}");
         }
-        assert_eq!(steps(None), (all, 10), "nobody to be courteous to");
+        assert_eq!(steps(None), (all, 10), "an idle node is not throttled");
     }
 
-    /// Lost without it: one step sends all pages that may be on their way, before it is known how long the first took.
     #[test]
-    fn one_page_goes_before_its_price_is_known() {
-        let courtesy = Throttle::default();
-        courtesy.asked();
-        courtesy.spend(1_000, 1);
-        courtesy.asked();
+    fn only_one_page_is_sent_before_its_cost_is_known() {
+        let throttle = Throttle::default();
+        throttle.asked();
+        throttle.spend(1_000, 1);
+        throttle.asked();
         assert!(
-            courtesy.allows(1_100) && courtesy.allows(1_100),
+            throttle.allows(1_100) && throttle.allows(1_100),
             "none was sent"
         );
-        courtesy.lend(1_100);
-        assert!(!courtesy.allows(1_100) && courtesy.take_put_off());
-        courtesy.spend(1_101, 10);
-        assert!(courtesy.allows(1_101));
-        courtesy.lend(1_101);
-        assert!(courtesy.allows(1_101 + STEP_MS), "nothing is heard of it");
+        throttle.lend(1_100);
+        assert!(!throttle.allows(1_100) && throttle.take_put_off());
+        throttle.spend(1_101, 10);
+        assert!(throttle.allows(1_101));
+        throttle.lend(1_101);
+        assert!(throttle.allows(1_101 + STEP_MS), "the wait times out");
     }
 
-    /// Lost without it: one step that the machine held up stops moves for long.
     #[test]
-    fn what_is_owed_is_bounded() {
-        let courtesy = Throttle::default();
-        courtesy.asked();
-        courtesy.spend(1_000, 10_000_000);
-        assert!(!courtesy.allows(1_000) && courtesy.take_put_off());
-        assert!(!courtesy.take_put_off());
-        courtesy.asked();
-        assert!(courtesy.allows(1_033), "it is paid within 33 ms");
+    fn debt_is_bounded() {
+        let throttle = Throttle::default();
+        throttle.asked();
+        throttle.spend(1_000, 10_000_000);
+        assert!(!throttle.allows(1_000) && throttle.take_put_off());
+        assert!(!throttle.take_put_off());
+        throttle.asked();
+        assert!(throttle.allows(1_033), "repaid within 33 ms");
     }
 }

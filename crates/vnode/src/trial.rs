@@ -1,7 +1,8 @@
-//! A cluster in one process, to try a service.
+//! An in-process cluster for testing a service.
 //!
-//! Hosts in memory, messages that arrive in the order in which they were sent, a clock that the caller moves, and moves
-//! that complete as soon as they are ready. Nobody crashes and nothing is lost here: that is the simulator's part.
+//! The hosts use in-memory stores, messages arrive in the order in which they were sent, and the
+//! caller advances the clock. No node crashes and no message is lost unless the test arranges it;
+//! random faults are the simulator's job.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -26,12 +27,12 @@ use crate::settings::Settings;
 use crate::vnode::Service;
 use crate::world::World;
 
-/// How much time passes at once.
+/// The simulated time per tick.
 const TICK_MS: u64 = 50;
-/// How long a request or a move may take before the trial has failed.
-const PATIENCE_MS: u64 = 60_000;
+/// The simulated time after which a request or handoff fails the test.
+const TIMEOUT_MS: u64 = 60_000;
 
-/// What a trial's nodes are set to, but for their boots.
+/// Default settings for a test cluster. Each node gets its own boot ID.
 pub const SETTINGS: Settings = Settings {
     boot: 0,
     max_drift_ms: 500,
@@ -44,19 +45,19 @@ pub const SETTINGS: Settings = Settings {
     fault: Fault::None,
 };
 
-/// Services for one node.
+/// The services of one node.
 pub type Services = Vec<Arc<dyn Service>>;
 
-/// A message on its way: from, to, what.
+/// A message in flight: sender, recipient and message.
 pub type OnItsWay = (NodeName, NodeName, Message);
 
-/// What the nodes share.
+/// The state shared by all nodes.
 #[derive(Default)]
 struct Net {
     now_ms: AtomicU64,
-    /// How far the wall clocks are ahead of that.
+    /// The offset of the wall clocks from `now_ms`.
     ahead_ms: AtomicU64,
-    /// What passes between two looks at the microseconds, and what has passed so.
+    /// The time added by each reading of the microsecond clock, and the total added so far.
     step_us: AtomicU64,
     spent_us: AtomicU64,
     queue: Mutex<VecDeque<OnItsWay>>,
@@ -64,13 +65,13 @@ struct Net {
     ready: Mutex<Vec<(Partition, u32)>>,
 }
 
-/// One node's place in it.
-struct Place {
+/// One node's [`World`] and [`Upward`] implementation.
+struct NodeWorld {
     me: NodeName,
     net: Arc<Net>,
 }
 
-impl World for Place {
+impl World for NodeWorld {
     fn now_ms(&self) -> u64 {
         self.net.now_ms.load(Ordering::Relaxed)
     }
@@ -91,7 +92,7 @@ impl World for Place {
     }
 }
 
-impl Upward for Place {
+impl Upward for NodeWorld {
     fn answered(&self, id: RequestId, _: &NodeName, answer: Answer, body: Bytes) {
         self.net.answers.lock().insert(id, (answer, body));
     }
@@ -107,21 +108,21 @@ impl Upward for Place {
     fn warn(&self, _: String) {}
 }
 
-/// A cluster in one process.
+/// An in-process test cluster.
 pub struct Trial {
     net: Arc<Net>,
     settings: Settings,
     services: fn() -> Services,
     hosts: BTreeMap<NodeName, Arc<Host>>,
     faults: BTreeMap<NodeName, Faults>,
-    /// The ring that was adopted last.
+    /// The most recently adopted ring.
     pub ring: Arc<Ring>,
     requests: u64,
     boots: u64,
 }
 
 impl Trial {
-    /// A cluster of `founder` alone, of 8 partitions.
+    /// Bootstraps a cluster with 8 partitions and the single node `founder`.
     pub fn found(
         founder: &str,
         replicas: u8,
@@ -147,18 +148,18 @@ impl Trial {
         trial
     }
 
-    /// Starts a node that is no member yet.
+    /// Starts a node that is not a member yet.
     pub fn start(&mut self, name: &str) {
         self.start_on(name, Arc::new(Memory::new()));
     }
 
-    /// The same over an engine of the caller's.
+    /// Like [`Trial::start`], with the given storage engine.
     pub fn start_on(&mut self, name: &str, engine: Arc<dyn Backend>) {
         let store = self.store(name, engine);
         self.open(name, self.ring.clone(), store, Beginning::Founded);
     }
 
-    /// Starts a node that founds a cluster of its own.
+    /// Starts a node that bootstraps a separate cluster.
     pub fn start_alone(&mut self, name: &str) {
         let ring = Ring::found(
             ClusterId(self.ring.cluster.0 + 1),
@@ -177,15 +178,15 @@ impl Trial {
         Arc::new(Direct::new(engine, faults.clone()))
     }
 
-    /// How a node's disk is made to fail.
+    /// Returns the handle for injecting disk faults into a node.
     pub fn faults(&self, name: &str) -> &Faults {
         &self.faults[&NodeName::from(name)]
     }
 
-    /// Kills a node and starts it again with what it had stored. What was on its way to it is lost.
+    /// Kills a node and restarts it with its stored data. Messages in flight to it are lost.
     pub fn restart(&mut self, name: &str) {
         let before = self.hosts.remove(&NodeName::from(name));
-        let before = before.expect("only who runs is restarted");
+        let before = before.expect("the node is running");
         self.net
             .queue
             .lock()
@@ -196,7 +197,7 @@ impl Trial {
 
     fn open(&mut self, name: &str, ring: Arc<Ring>, store: Arc<dyn Store>, beginning: Beginning) {
         let me = NodeName::from(name);
-        let place = Arc::new(Place {
+        let place = Arc::new(NodeWorld {
             me: me.clone(),
             net: self.net.clone(),
         });
@@ -214,7 +215,7 @@ impl Trial {
             settings,
             beginning,
         )
-        .expect("a store in memory opens");
+        .expect("an in-memory store opens");
         host.start(place);
         for (other, running) in &self.hosts {
             running.suspect(&me, true);
@@ -225,36 +226,37 @@ impl Trial {
         self.hosts.insert(me, host);
     }
 
-    /// The ring in which `name` has joined and its moves are under way.
+    /// Returns the ring in which `name` has joined and its handoffs are pending. Does not adopt it.
     pub fn joined(&self, name: &str) -> Ring {
         let incarnation = self.ring.members.len() as u128 + 1;
         let joining = member(incarnation, Status::Joining);
-        let staged =
-            stage_join(&self.ring, name.into(), joining, false).expect("it is no member yet");
-        commit(&staged, None, 0).expect("something is staged")
+        let staged = stage_join(&self.ring, name.into(), joining, false)
+            .expect("the node is not a member yet");
+        commit(&staged, None, 0).expect("the join is staged")
     }
 
-    /// Starts a node, has it join, and lets time pass until all its moves are done; nothing when it is a member.
+    /// Starts a node, joins it to the cluster and advances time until its handoffs complete. Does
+    /// nothing if it is already a member. Panics if the handoffs time out.
     pub fn join(&mut self, name: &str) {
         self.join_on(name, Arc::new(Memory::new()));
     }
 
-    /// The same over an engine of the caller's.
+    /// Like [`Trial::join`], with the given storage engine.
     pub fn join_on(&mut self, name: &str, engine: Arc<dyn Backend>) {
         if self.ring.members.contains_key(&NodeName::from(name)) {
             return;
         }
         self.start_on(name, engine);
         self.adopt(self.joined(name));
-        let end_ms = self.now_ms() + PATIENCE_MS;
+        let end_ms = self.now_ms() + TIMEOUT_MS;
         while !self.ring.moves.is_empty() {
-            assert!(self.now_ms() < end_ms, "the moves do not end");
+            assert!(self.now_ms() < end_ms, "the handoffs timed out");
             self.pass(TICK_MS);
             self.complete_ready();
         }
     }
 
-    /// Every node routes by `ring` from now on, and knows it of the others.
+    /// Makes every node adopt `ring` and learn that the others have adopted it.
     pub fn adopt(&mut self, ring: Ring) {
         self.ring = Arc::new(ring);
         for host in self.hosts.values() {
@@ -267,12 +269,13 @@ impl Trial {
         }
     }
 
-    /// The moment in which `name` routes by `ring` and its copies have not been told yet.
+    /// Makes `name` route by `ring` without notifying its replicas, as happens briefly during
+    /// adoption.
     pub fn half_adopt(&self, name: &str, ring: &Ring) {
         self.host(name).route_by(Arc::new(ring.clone()));
     }
 
-    /// Completes the moves that are ready, in one epoch. Says whether there were any.
+    /// Completes all ready handoffs in one epoch. Returns whether there were any.
     pub fn complete_ready(&mut self) -> bool {
         let mut ring = (*self.ring).clone();
         let mut completed = false;
@@ -289,12 +292,13 @@ impl Trial {
         completed
     }
 
-    /// A node's host.
+    /// Returns the host of node `name`.
     pub fn host(&self, name: &str) -> &Arc<Host> {
         &self.hosts[&NodeName::from(name)]
     }
 
-    /// Asks `name`'s vnode for `slot` as an owner, and lets time pass until it has answered.
+    /// Sends a command to node `name` as an owner of the given service and slot, and advances time
+    /// until it replies. Panics on timeout.
     pub fn ask(
         &mut self,
         name: &str,
@@ -305,7 +309,7 @@ impl Trial {
         self.ask_as(Role::Owner, name, place, command, body)
     }
 
-    /// The same in another capacity.
+    /// Like [`Trial::ask`], with the given role.
     pub fn ask_as(
         &mut self,
         role: Role,
@@ -322,37 +326,38 @@ impl Trial {
             slot,
             ring: self.ring.id(),
             role,
-            within_ms: PATIENCE_MS as u32,
+            within_ms: TIMEOUT_MS as u32,
         };
         if let Some(answered) = self.host(name).ask_here(route, command, body) {
             return answered;
         }
-        let end_ms = self.now_ms() + PATIENCE_MS;
+        let end_ms = self.now_ms() + TIMEOUT_MS;
         loop {
             if let Some(answered) = self.net.answers.lock().remove(&id) {
                 return answered;
             }
-            assert!(self.now_ms() < end_ms, "nobody answers");
+            assert!(self.now_ms() < end_ms, "the request timed out");
             self.pass(TICK_MS);
         }
     }
 
-    /// Milliseconds since some moment.
+    /// Returns the simulated monotonic time in milliseconds.
     pub fn now_ms(&self) -> u64 {
         self.net.now_ms.load(Ordering::Relaxed)
     }
 
-    /// Sets all wall clocks, which are 0 ahead of [`Trial::now_ms`] at first.
+    /// Sets all wall clocks to `ahead_ms` ahead of [`Trial::now_ms`]. The initial offset is 0.
     pub fn set_clocks(&self, ahead_ms: u64) {
         self.net.ahead_ms.store(ahead_ms, Ordering::Relaxed);
     }
 
-    /// From here on a step takes so long as it is measured, and who is asked for something moves less.
+    /// Makes each step appear to take `us` microseconds, so that nodes that serve requests throttle
+    /// their handoffs.
     pub fn steps_take(&self, us: u64) {
         self.net.step_us.store(us, Ordering::Relaxed);
     }
 
-    /// Lets time pass while nothing arrives.
+    /// Advances time by one tick without delivering messages.
     pub fn tick(&self) {
         self.net.now_ms.fetch_add(TICK_MS, Ordering::Relaxed);
         for host in self.hosts.values() {
@@ -361,7 +366,7 @@ impl Trial {
         }
     }
 
-    /// Lets `ms` pass while everything arrives that is sent.
+    /// Advances time by `ms` and delivers all messages.
     pub fn pass(&self, ms: u64) {
         for _ in 0..ms.div_ceil(TICK_MS) {
             self.tick();
@@ -371,12 +376,12 @@ impl Trial {
         }
     }
 
-    /// Takes the message that arrives next.
+    /// Removes and returns the next message in flight.
     pub fn next(&self) -> Option<OnItsWay> {
         self.net.queue.lock().pop_front()
     }
 
-    /// Lets a message arrive.
+    /// Delivers a message.
     pub fn arrive(&self, (from, to, message): OnItsWay) {
         self.hosts[&to].message(&from, message);
     }

@@ -1,10 +1,11 @@
-//! This node's view of the ring and of who is up.
+//! This node's view of the ring and of its members' liveness.
 //!
-//! A snapshot, replaced as a whole when a ring is adopted or a suspicion changes; requests read it without a lock.
+//! A view is an immutable snapshot, replaced when a ring is adopted or a member's liveness changes.
+//! Requests read it without a lock.
 //!
-//! Of another member this node knows that it is up, that it is gone, or nothing yet: after a start, or when a ring lists it for
-//! the first time. A member that was not tried is not taken for dead. Requests are sent to it, and that shows how it is; but
-//! nothing counts on it.
+//! Another member is up, down or unknown. It is unknown after this node boots and when a ring first
+//! lists it. An unknown member is not treated as down: it receives requests, which reveal its
+//! state. But no decision relies on it being up.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -14,34 +15,34 @@ use rkv_ring::preflist::{self, Preflist};
 use rkv_ring::walk::Walk;
 use rkv_ring::{Floors, NodeName, Partition, Ring, RingId, Status};
 
-/// The services of a program: their names by number.
+/// The services that a program runs: their names by ID.
 pub type Offered = BTreeMap<ServiceId, String>;
 
 /// One node's view of the cluster.
 pub struct View {
     me: NodeName,
     by_ring: Arc<ByRing>,
-    /// Which other nodes are up and which are gone, as far as that is known.
+    /// Whether each other node is up. Nodes of unknown liveness are absent.
     known: BTreeMap<NodeName, bool>,
-    /// The latest ring that each member is known to route by.
+    /// The latest ring that each member is known to use.
     seen: BTreeMap<NodeName, RingId>,
-    /// The services of each node's program, as far as they are known.
+    /// The services of each node that has announced them.
     offered: Arc<BTreeMap<NodeName, Offered>>,
-    /// The preference list of each partition, made when first asked for.
+    /// The preference list of each partition, computed on first use.
     preflists: Box<[OnceLock<Arc<Preflist>>]>,
 }
 
-/// What follows from the ring alone, and is asked for with each request.
+/// Data derived from the ring alone and cached because every request needs it.
 struct ByRing {
     ring: Arc<Ring>,
     id: RingId,
     walk: Arc<Walk>,
     floors: Floors,
-    /// Whether this node is a member that may own and coordinate.
+    /// Whether this node may own partitions and coordinate requests.
     serves: bool,
-    /// By partition, whether this node stands in its row.
+    /// Whether this node is an owner, per partition.
     owns: Box<[bool]>,
-    /// Whether the first two places of some row are this node, or its only one.
+    /// Whether this node holds the first two positions, or the only one, of some replica set.
     holds_rows: bool,
 }
 
@@ -66,7 +67,7 @@ impl ByRing {
 }
 
 impl View {
-    /// The view of `me` when nothing is known of anybody else.
+    /// Creates the view of node `me`, with no knowledge of other nodes.
     pub fn new(me: NodeName, ring: Arc<Ring>) -> View {
         let walk = Arc::new(Walk::of(&ring));
         let floors = ring.keyspaces.floors();
@@ -93,7 +94,7 @@ impl View {
         }
     }
 
-    /// The same by a later ring.
+    /// Returns this view with a newer ring.
     pub fn with_ring(&self, ring: Arc<Ring>) -> View {
         let before = &*self.by_ring;
         let walk = match before.walk.is_of(&ring) {
@@ -110,49 +111,54 @@ impl View {
         View::assemble(me, by_ring.into(), known, seen, offered)
     }
 
-    /// The same after `node` came up or is suspected.
+    /// Returns this view with `node` marked as up or down.
     pub fn with_node(&self, node: &NodeName, up: bool) -> View {
         let mut known = self.known.clone();
         known.insert(node.clone(), up);
-        self.as_before(known, self.seen.clone())
+        self.with_peers(known, self.seen.clone())
     }
 
-    /// The same after `node` was heard to route by `ring`.
+    /// Returns this view with `node` known to use the ring `id`.
     pub fn with_seen(&self, node: &NodeName, id: RingId) -> View {
         let mut seen = self.seen.clone();
         seen.insert(node.clone(), id);
-        self.as_before(self.known.clone(), seen)
+        self.with_peers(self.known.clone(), seen)
     }
 
-    /// The same ring, others up or seen.
-    fn as_before(&self, known: BTreeMap<NodeName, bool>, seen: BTreeMap<NodeName, RingId>) -> View {
+    /// Returns this view with the given liveness and ring knowledge.
+    fn with_peers(
+        &self,
+        known: BTreeMap<NodeName, bool>,
+        seen: BTreeMap<NodeName, RingId>,
+    ) -> View {
         let (me, by_ring, offered) = (self.me.clone(), self.by_ring.clone(), self.offered.clone());
         View::assemble(me, by_ring, known, seen, offered)
     }
 
-    /// The same after it was heard which services `node` has.
+    /// Returns this view with the services that `node` has announced.
     pub fn with_offered(&self, node: &NodeName, services: Offered) -> View {
         let mut offered = BTreeMap::clone(&self.offered);
         offered.insert(node.clone(), services);
         View {
             offered: offered.into(),
-            ..self.as_before(self.known.clone(), self.seen.clone())
+            ..self.with_peers(self.known.clone(), self.seen.clone())
         }
     }
 
-    /// The services of `node`, if they are known.
+    /// Returns the services of `node`, if known.
     pub fn offered(&self, node: &NodeName) -> Option<&Offered> {
         self.offered.get(node)
     }
 
-    /// The number of a service that some member has.
+    /// Returns the ID of the service `name`, if any member runs it.
     pub fn service_named(&self, name: &str) -> Option<ServiceId> {
         let all = self.offered.values().flatten();
         let mut named = all.filter(|(_, of)| *of == name);
         named.next().map(|(service, _)| *service)
     }
 
-    /// Whether the program of `node` has this service, under the name that it has here. Who has not said so yet may have it.
+    /// Returns whether `node` runs `service` under the same name as this node. A node that has not
+    /// announced its services is assumed to run it.
     pub fn offers(&self, node: &NodeName, service: ServiceId) -> bool {
         let Some(offered) = self.offered.get(node) else {
             return true;
@@ -170,32 +176,32 @@ impl View {
         offered.is_none_or(|offered| offered.get(&service).is_some_and(|theirs| theirs == name))
     }
 
-    /// The owners of a copy: those of its partition whose programs have the service.
+    /// Returns the owners of the replica's partition that run its service.
     pub fn owners_of(&self, copy: CopyId) -> Vec<NodeName> {
         let mut owners = self.owners(copy.partition);
         owners.retain(|node| self.offers(node, copy.service));
         owners
     }
 
-    /// Its owners other than this node.
+    /// Returns [`View::owners_of`] without this node.
     pub fn others_of(&self, copy: CopyId) -> Vec<NodeName> {
         let mut owners = self.owners_of(copy);
         owners.retain(|node| *node != self.me);
         owners
     }
 
-    /// This node.
+    /// Returns this node's name.
     pub fn me(&self) -> &NodeName {
         &self.me
     }
 
-    /// The ring that it routes by.
+    /// Returns the ring used for routing.
     pub fn ring(&self) -> &Arc<Ring> {
         &self.by_ring.ring
     }
 
-    /// How many partitions copies are numbered by; 0: by as many as ever. What others say of copies is heeded only if they go by the
-    /// same number.
+    /// Returns the partition count that replica IDs refer to, or 0 if the ring was never resized.
+    /// Messages about replicas are accepted only if they carry the same value.
     pub fn numbered(&self) -> u16 {
         let ring = self.ring();
         match ring.resized {
@@ -204,27 +210,27 @@ impl View {
         }
     }
 
-    /// The keyspaces' floors.
+    /// Returns the flush watermarks of all keyspaces.
     pub fn floors(&self) -> &Floors {
         &self.by_ring.floors
     }
 
-    /// What fences its requests.
+    /// Returns the ring's ID, which fences requests.
     pub fn id(&self) -> RingId {
         self.by_ring.id
     }
 
-    /// Whether some rows' first `n` places may be this node alone.
+    /// Returns whether this node may hold all of the first `n` positions of some replica set.
     pub fn may_be_alone(&self, n: u8) -> bool {
         n == 1 || self.by_ring.holds_rows
     }
 
-    /// Whether this node is a member that may own and coordinate.
+    /// Returns whether this node is a member that may own partitions and coordinate requests.
     pub fn serves(&self) -> bool {
         self.by_ring.serves
     }
 
-    /// Whether `node` is up; `None` if that is not known yet.
+    /// Returns whether `node` is up, or `None` if that is not known yet.
     pub fn known(&self, node: &NodeName) -> Option<bool> {
         match *node == self.me {
             true => Some(true),
@@ -232,17 +238,18 @@ impl View {
         }
     }
 
-    /// Whether `node` is known to be up.
+    /// Returns whether `node` is known to be up.
     pub fn is_up(&self, node: &NodeName) -> bool {
         self.known(node) == Some(true)
     }
 
-    /// Other members of which it is not known yet whether they are up.
+    /// Returns the other members whose liveness is unknown.
     pub fn untried(&self) -> impl Iterator<Item = &NodeName> {
         self.peers().filter(|node| !self.known.contains_key(*node))
     }
 
-    /// Whether more than half of the members that hold data are known to be up, this node among them.
+    /// Returns whether a majority of the members that hold data is known to be up, counting this
+    /// node.
     pub fn hears_majority(&self) -> bool {
         let members = self.by_ring.ring.members.iter();
         let holds_data = |status| matches!(status, Status::Valid | Status::Leaving);
@@ -251,7 +258,7 @@ impl View {
         up.len() > others.len()
     }
 
-    /// The latest ring that `node` is known to route by.
+    /// Returns the latest ring that `node` is known to use.
     pub fn seen(&self, node: &NodeName) -> Option<RingId> {
         if *node == self.me {
             Some(self.by_ring.id)
@@ -260,12 +267,12 @@ impl View {
         }
     }
 
-    /// Other members that are known to be up.
+    /// Returns the other members that are known to be up.
     pub fn peers_up(&self) -> impl Iterator<Item = &NodeName> {
         self.peers().filter(|node| self.is_up(node))
     }
 
-    /// Other members, joining ones excepted.
+    /// Returns the other members, except joining ones.
     pub fn peers(&self) -> impl Iterator<Item = &NodeName> {
         let members = self.by_ring.ring.members.iter();
         members
@@ -273,7 +280,7 @@ impl View {
             .map(|(name, _)| name)
     }
 
-    /// Whether every reachable member routes by this ring or a later one.
+    /// Returns whether every reachable member uses this ring or a newer one.
     pub fn all_reachable_agree(&self) -> bool {
         self.peers_up().all(|node| {
             self.seen(node)
@@ -281,12 +288,12 @@ impl View {
         })
     }
 
-    /// Whether this node stands in the row of `partition`.
+    /// Returns whether this node is an owner of `partition`.
     pub fn owns(&self, partition: Partition) -> bool {
         self.by_ring.owns[partition.index()]
     }
 
-    /// The owners of `partition`, each once, in the row's order.
+    /// Returns the distinct owners of `partition` in replica set order.
     pub fn owners(&self, partition: Partition) -> Vec<NodeName> {
         let mut owners: Vec<NodeName> = Vec::with_capacity(usize::from(self.by_ring.ring.replicas));
         for node in self.by_ring.ring.row(partition) {
@@ -297,7 +304,7 @@ impl View {
         owners
     }
 
-    /// Who answers for `partition` now.
+    /// Returns the current preference list of `partition`.
     pub fn preflist(&self, partition: Partition) -> &Arc<Preflist> {
         self.preflists[partition.index()].get_or_init(|| {
             Arc::new(preflist::preflist(
@@ -316,9 +323,9 @@ mod tests {
 
     use super::*;
 
-    fn member(life: u128, status: Status) -> Member {
+    fn member(incarnation: u128, status: Status) -> Member {
         Member {
-            incarnation: Incarnation(life),
+            incarnation: Incarnation(incarnation),
             status,
             addresses: Addresses::default(),
             zone: None,
@@ -326,10 +333,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a node that has seen others join knows no fallback until it is restarted, and writes fail that they would
-    /// keep.
     #[test]
-    fn who_has_joined_stands_in_for_others() {
+    fn newly_joined_member_becomes_a_fallback() {
         let q = PartitionCount::new(8).unwrap();
         let me = member(1, Status::Valid);
         let mut ring = Ring::found(ClusterId(1), "test", q, 3, "a".into(), me);

@@ -1,125 +1,135 @@
-//! The traits that a service implements to run on every node.
+//! The traits that a service implements to run on the ring.
 //!
-//! The framework owns the bytes, the service their meaning. A vnode's entries lie in the node's store under its service's
-//! number, ordered by slot; the framework reads, writes, moves, compares and drops them. The service says what a command
-//! does and how two versions of one entry merge.
+//! The framework stores the bytes, and the service defines their meaning. A vnode's entries are
+//! kept in the node's store under the service's ID, ordered by slot. The framework reads, writes,
+//! hands off, compares and drops them. The service defines what a command does and how two versions
+//! of an entry merge.
 //!
-//! The callbacks follow `riak_core_vnode`: `handle_command`, the handoff item (`merge`, `digest`), `handoff_starting`,
-//! `handoff_finished`, `handoff_cancelled`, `start` and `stop`. What `is_empty`, `delete` and the fold do there the
-//! framework does itself.
+//! Only [`Vnode::handle_command`] and [`Vnode::merge`] are required. The other methods add support
+//! for tombstones, expiry, flushes and collections.
+//!
+//! The callbacks follow `riak_core_vnode`: `handle_command`, the handoff item (`merge`, `digest`),
+//! `handoff_starting`, `handoff_finished`, `handoff_cancelled`, `start` and `stop`. The framework
+//! itself implements the equivalents of `is_empty`, `delete` and the fold.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, ServiceId};
 use rkv_quorum::clock::Stamp;
 use rkv_ring::{Floors, NodeName, Partition};
 
-/// Reads an entry by its store key.
+/// Returns the entry under a store key, or `None` if there is none.
 pub type Held<'a> = &'a dyn Fn(&Bytes) -> Result<Option<Bytes>, rkv_storage::Error>;
 
-/// Shows an entry, by its store key, where it lies: `None`, there is none.
+/// Calls a closure with the borrowed entry under a store key, or with `None` if there is none.
 pub type Look<'a> =
     &'a dyn Fn(&Bytes, &mut dyn FnMut(Option<&[u8]>)) -> Result<(), rkv_storage::Error>;
 
-/// What a vnode sees while it decides one command.
+/// The state available to a vnode while it handles one command.
 pub struct Context<'a> {
-    /// This node.
+    /// This node's name.
     pub node: &'a NodeName,
-    /// The partition it is for.
+    /// The vnode's partition.
     pub partition: Partition,
     /// Unix time in milliseconds.
     pub wall_ms: u64,
-    /// Set while the copy may have lost what it acknowledged: a write stamped at or below this is to be refused with
-    /// [`Answer::Floor`], for a newer one may have been lost.
+    /// Set while the replica may have lost acknowledged writes. The vnode must reject a write at or
+    /// below this timestamp with [`Answer::Floor`], because a newer one may have been lost.
     pub floor: Option<Stamp>,
-    /// The keyspaces' floors: of an entry's keyspace, what was written at or below it is dead, and a write stamped so is to
-    /// be refused with [`Answer::Floor`]. What is held is shown without it.
+    /// The flush watermark of each keyspace. Data written at or below it is deleted and is hidden
+    /// from `held` and `look`. The vnode must reject a write at or below it with [`Answer::Floor`].
     pub floors: &'a Floors,
-    /// Hybrid time: a write stamped at or below it, of a key that is not held, is to be refused with [`Answer::Floor`]: it may
-    /// have been deleted by something that was let go of.
+    /// The highest HLC timestamp of any reaped tombstone. The vnode must reject a write of a
+    /// missing key at or below it with [`Answer::Floor`], because a reaped tombstone may have
+    /// superseded that write.
     pub reaped: u64,
-    /// Reads the entry under a store key, writes on their way to the disk included.
+    /// Reads the entry under a store key, including in-flight writes.
     pub held: Held<'a>,
-    /// The same for who only looks at it: in memory it is not copied.
+    /// Like `held`, but avoids copying an entry that is in memory.
     pub look: Look<'a>,
 }
 
-/// What a vnode decided.
+/// The outcome of [`Vnode::handle_command`].
 #[derive(Debug)]
 pub enum Decision {
-    /// Answer at once; the body goes with it.
+    /// Reply immediately with this answer and body.
     Answer(Answer, Bytes),
-    /// What the command would have held is held already under `key`: answer [`Answer::Stored`] when that is as durable as
-    /// the configuration promises, for it may be on its way still.
+    /// The entry under `key` already includes this write. It may still be in flight, so reply
+    /// [`Answer::Stored`] once it has reached the configured durability.
     Held {
         /// A store key of this service and partition.
         key: Bytes,
     },
-    /// Hold `value` under `key` from now on, and answer when it is as durable as the configuration promises.
+    /// Store `value` under `key`, and reply once it has reached the configured durability.
     Write {
         /// A store key of this service and partition.
         key: Bytes,
-        /// The whole entry.
+        /// The complete new entry.
         value: Bytes,
-        /// Said when it is stored.
+        /// The reply to send once the entry is stored.
         answer: Answer,
-        /// What the service found out of both entries; `None`: they are looked at anew to be counted.
+        /// Metadata of the old and new entry, as an optimisation. If `None`, the framework reads
+        /// both entries again to update its totals.
         known: Option<Known>,
     },
 }
 
-/// An entry and the one in whose place it comes, as far as they count.
+/// Metadata of a new entry and of the entry that it replaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Known {
-    /// What [`Context::held`] gave for the key; `None`: nothing.
+    /// Describes the entry that [`Context::held`] returned. `None` if the key did not exist.
     pub held: Option<Weighed>,
-    /// Of the entry that is to be held.
+    /// Describes the new entry.
     pub nature: Nature,
 }
 
-/// What counts of an entry that is held.
+/// The size and metadata of a stored entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Weighed {
-    /// Bytes of the entry, without its key.
+    /// The entry's size in bytes, without its key.
     pub bytes: usize,
-    /// The rest.
+    /// The entry's metadata.
     pub nature: Nature,
 }
 
-/// What came of a merge.
+/// The result of [`Vnode::merge`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Merged {
-    /// What is held covers what came.
+    /// The stored entry already includes the incoming one.
     Unchanged,
-    /// Hold this from now on.
+    /// Replace the stored entry with this one.
     Changed(Bytes),
 }
 
-/// What the framework goes by of one entry.
+/// Metadata that the framework needs about a stored entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Nature {
     /// See [`Vnode::digest`].
     pub digest: u64,
-    /// The highest hybrid time at which something of it was written; 0 if it bears none.
+    /// The highest HLC timestamp in the entry, or 0 if it has none.
     pub newest: u64,
-    /// Whether it is what people call a key, and no trace of one that was deleted.
+    /// Whether the entry is a user-visible key, as opposed to a tombstone.
     pub is_value: bool,
-    /// When it ends by itself, in unix milliseconds; `None`: never, or it has shrunk already.
+    /// The expiry time as Unix time in milliseconds. `None` if the entry never expires or has
+    /// already been replaced by [`Vnode::shrunk`].
     pub ends_ms: Option<u64>,
-    /// Since when it is but a trace of what was deleted or has ended, in unix milliseconds; `None`: it is more than that.
+    /// Unix time in milliseconds at which the entry became a tombstone, by deletion or expiry.
+    /// `None` if it still holds data.
     pub trace_ms: Option<u64>,
-    /// Up to which hybrid time it says that parts of it are dead: see [`Vnode::fate`]. 0: it never had any that died.
+    /// A collection's delete watermark: the HLC timestamp up to which its elements are deleted. 0
+    /// if none ever were. See [`Vnode::fate`].
     pub buries: u64,
-    /// Whether there is something to read only while a part of it is there.
+    /// Whether the entry is a collection that exists only while it has a live element.
     pub needs_parts: bool,
 }
 
 impl Nature {
-    /// Whether there is something to read at `wall_ms`.
+    /// Returns whether the entry is a value that has not expired at `wall_ms`.
     pub fn is_live(&self, wall_ms: u64) -> bool {
         self.is_value && self.ends_ms.is_none_or(|ends_ms| wall_ms < ends_ms)
     }
 
-    /// Since when it is but a trace, or will have been when it has shrunk; `None`: nothing says that it goes.
+    /// Returns the Unix time in milliseconds at which the entry became a tombstone, or will become
+    /// one by expiry. `None` if it is neither deleted nor expiring.
     pub fn gone_ms(&self) -> Option<u64> {
         let written_ms = Stamp::last_of(self.newest).wall_ms();
         let ended = || self.ends_ms.map(|ends_ms| ends_ms.max(written_ms));
@@ -127,27 +137,31 @@ impl Nature {
     }
 }
 
-/// What a copy is to hold in place of a part.
+/// The action to take on a collection element, returned by [`Vnode::fate`].
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// The part as it is.
+    /// Keep the element.
     Stays,
-    /// This: a trace of the same digest.
+    /// Replace the element with this tombstone, which must have the same digest.
     Becomes(Bytes),
-    /// Nothing, until it comes anew from a copy that has its body.
+    /// Remove the element, so that anti-entropy restores it from a replica that has its value.
     Goes,
 }
 
-/// What is left of an entry above a hybrid time: `None`, nothing.
+/// Returns the part of an entry that was written after an HLC timestamp, or `None` if there is
+/// none.
 pub type Cut = fn(&Bytes, u64) -> Option<Bytes>;
 
-/// One service's vnode for one partition. It has one caller at a time and never blocks.
+/// The vnode of one service and partition. Calls are serialised and must not block.
 pub trait Vnode: Send {
-    /// Decides one command. Commands of one vnode come in order, each seeing the writes decided before it.
+    /// Handles one command. Commands are handled in order, and each sees the writes of earlier
+    /// ones.
     fn handle_command(&mut self, cx: &Context<'_>, command: Command, body: Bytes) -> Decision;
 
-    /// Merges an entry that came from another copy into what is held. Must commute, associate and repeat: entries
-    /// come in any order, late and twice. Bytes that are no entry are `Unchanged`.
+    /// Merges an entry from another replica into the stored one, `held`.
+    ///
+    /// Must be commutative, associative and idempotent, because entries can arrive out of order,
+    /// late or twice. Must return [`Merged::Unchanged`] if `incoming` is malformed.
     fn merge(&self, held: Option<&Bytes>, incoming: &Bytes) -> Merged;
 
     /// Like [`merge`](Vnode::merge), for a write that another owner is waiting to have
@@ -156,12 +170,13 @@ pub trait Vnode: Send {
         Ok(self.merge(held, incoming))
     }
 
-    /// Tells versions of an entry apart: equal for equal versions on every node.
+    /// Returns a hash that identifies the entry's version. Equal versions must have equal digests
+    /// on every node.
     fn digest(&self, entry: &[u8]) -> u64 {
         xxhash_rust::xxh3::xxh3_64(entry)
     }
 
-    /// All that the framework goes by of an entry; at once, for it is asked of each.
+    /// Returns the entry's metadata. Called for every entry, so it must be fast.
     fn nature(&self, entry: &[u8]) -> Nature {
         Nature {
             digest: self.digest(entry),
@@ -174,91 +189,99 @@ pub trait Vnode: Send {
         }
     }
 
-    /// Where the parts of an entry lie, which are entries of the same slot: the first store key, and the first behind the last.
-    /// `None`: it never has any.
+    /// Returns the half-open range of store keys that holds the elements of a collection. The
+    /// elements must be in the same slot. `None` if `entry` is not a collection.
     fn parts(&self, key: &Bytes, entry: &[u8]) -> Option<(Bytes, Bytes)> {
         let _ = (key, entry);
         None
     }
 
-    /// Whether a part of `whole` is there to read at `wall_ms`.
+    /// Returns whether the element `part` is live at `wall_ms`, given its collection's metadata
+    /// record `whole`.
     fn holds(&self, whole: &[u8], part: &[u8], wall_ms: u64) -> bool {
         let _ = (whole, part, wall_ms);
         true
     }
 
-    /// What becomes of a part where `whole` is as it is, and what ended before `wall_ms` has ended for all.
+    /// Returns the action to take on the element `part`, given its collection's metadata record
+    /// `whole`. All nodes agree that expiry times before `wall_ms` have passed.
     fn fate(&self, whole: &[u8], part: &Bytes, wall_ms: u64) -> Fate {
         let _ = (whole, part, wall_ms);
         Fate::Stays
     }
 
-    /// A part without its value, for who only wants to know that it is there; `None`: it is told whole.
+    /// Returns an element without its value, for readers that only need to know that it exists.
+    /// `None` sends the complete element.
     fn bared(&self, part: &Bytes) -> Option<Bytes> {
         let _ = part;
         None
     }
 
-    /// How a keyspace's floor applies to its entries. A service whose entries bear no stamps has no floors.
+    /// Returns the function that applies a flush watermark to an entry. The default keeps every
+    /// entry, which suits services without timestamps.
     fn cut(&self) -> Cut {
         |entry, _| Some(entry.clone())
     }
 
-    /// The entry as if it were written at `stamp`, if it lies at or below `floor`, for data that this floor was not meant
-    /// for; `None`: there is nothing to keep.
+    /// Restamps an entry imported from another cluster, to which the flush watermark `floor` does
+    /// not apply. Returns the entry as if written at `stamp` if it is at or below `floor`, and
+    /// unchanged otherwise. `None` discards it.
     fn lifted(&self, entry: &Bytes, floor: u64, stamp: Stamp) -> Option<Bytes> {
         let _ = (floor, stamp);
         Some(entry.clone())
     }
 
-    /// What is left of an entry that ended before `wall_ms`: of the same digest, and covered by what it was. `None`: it
-    /// stays as it is.
+    /// Returns the marker that replaces an entry that expired before `wall_ms`. The marker must
+    /// have the same digest, and merging it into the original must change nothing. `None` keeps the
+    /// entry.
     fn shrunk(&self, entry: &Bytes, wall_ms: u64) -> Option<Bytes> {
         let _ = (entry, wall_ms);
         None
     }
 
-    /// A transfer of this copy to `to` is about to begin; `Err` puts it off and tells people why.
+    /// Called before a handoff of this replica to `to` starts. An error postpones the handoff and
+    /// is shown to the operator.
     fn handoff_starting(&mut self, to: &NodeName) -> Result<(), String> {
         let _ = to;
         Ok(())
     }
 
-    /// The copy has been handed to `to`.
+    /// Called when the replica has been handed off to `to`.
     fn handoff_finished(&mut self, to: &NodeName) {
         let _ = to;
     }
 
-    /// The transfer was given up; the copy stays.
+    /// Called when a handoff is aborted. The replica stays on this node.
     fn handoff_cancelled(&mut self) {}
 
-    /// The copy begins to answer here.
+    /// Called when a ring change makes this node an owner of the partition.
     fn start(&mut self) {}
 
-    /// The copy no longer answers here; its entries are dropped when the owners cover them.
+    /// Called when this node stops owning the partition. The entries are dropped once the new
+    /// owners have them.
     fn stop(&mut self) {}
 }
 
-/// A service: its number, its name and how its vnodes are made.
+/// A service: its ID, its name and a factory for its vnodes.
 pub trait Service: Send + Sync + 'static {
-    /// First byte of its entries; unique in a node.
+    /// Returns the ID that prefixes the service's store keys. Must be unique within a node.
     fn id(&self) -> ServiceId;
 
-    /// Its name, for people and for routing by name.
+    /// Returns the name used for display and for routing calls.
     fn name(&self) -> &'static str;
 
-    /// Makes the vnode for one partition: when the node starts, and again when the number of partitions changes. So nothing that has to
-    /// last may lie in it alone.
+    /// Creates the vnode for one partition. Called at startup and again when the partition count
+    /// changes, so a vnode must not keep durable state in its own fields.
     fn vnode(&self, partition: Partition) -> Box<dyn Vnode>;
 
-    /// Whether its vnodes hold entries; one that does not is never transferred.
+    /// Returns whether the service stores entries. If not, its vnodes are never handed off.
     fn has_entries(&self) -> bool {
         true
     }
 
-    /// Whether whoever sends its commands brings what they write to the other owners, as the key-value store's coordinators do. If
-    /// not, the framework does: a [`Command::Custom`] is answered when every owner that is up has what it has written, and a
-    /// majority of them at least.
+    /// Returns whether the caller replicates writes to the other owners, as the key-value store's
+    /// coordinators do. If not, the framework replicates them: a [`Command::Custom`] is
+    /// acknowledged once every reachable owner, and at least a majority, has stored its write.
     fn is_coordinated(&self) -> bool {
         false
     }
@@ -268,10 +291,9 @@ pub trait Service: Send + Sync + 'static {
 mod tests {
     use super::*;
 
-    /// Lost without it: a copy that has let go of what ended is given it again by one that holds its body still, or never gets a
-    /// value that has a long life before it.
+    /// Anti-entropy relies on this to avoid restoring reaped values while still sending live ones.
     #[test]
-    fn what_has_ended_goes_as_what_was_deleted_does() {
+    fn expired_entry_counts_as_deleted_from_its_expiry_time() {
         let written_ms = 300;
         let value = Nature {
             digest: 0,
@@ -282,17 +304,17 @@ mod tests {
             buries: 0,
             needs_parts: false,
         };
-        let ending = |ends_ms| Nature {
+        let expiring = |ends_ms| Nature {
             ends_ms: Some(ends_ms),
             ..value
         };
         assert_eq!(value.gone_ms(), None);
-        assert_eq!(ending(500).gone_ms(), Some(500));
-        assert_eq!(ending(200).gone_ms(), Some(written_ms), "ended as written");
-        let trace = Nature {
+        assert_eq!(expiring(500).gone_ms(), Some(500));
+        assert_eq!(expiring(200).gone_ms(), Some(written_ms), "written expired");
+        let tombstone = Nature {
             trace_ms: Some(400),
-            ..ending(500)
+            ..expiring(500)
         };
-        assert_eq!(trace.gone_ms(), Some(400));
+        assert_eq!(tombstone.gone_ms(), Some(400));
     }
 }

@@ -1,25 +1,27 @@
-//! What the framework needs from its surroundings: two clocks and a way to send messages.
+//! The framework's interface to its environment: two clocks and a way to send messages.
 //!
-//! A program brings sockets and the system's clocks, a simulator its own, so both run the same code. Nothing here blocks.
+//! A real node implements it with sockets and the system clocks, and the simulator with its own, so
+//! both run the same code. No method blocks.
 
 use rkv_messages::message::Message;
 use rkv_ring::NodeName;
 
-/// The world as one node sees it.
+/// The clocks and network of one node.
 pub trait World: Send + Sync + 'static {
-    /// Milliseconds since some fixed moment; never goes back. All deadlines are in this time.
+    /// Returns the monotonic time in milliseconds. All deadlines use this clock.
     fn now_ms(&self) -> u64;
 
-    /// The same time in microseconds: what durations are measured by. Nothing is decided by it but how much of its time a
-    /// node gives to moves.
+    /// Returns the monotonic time in microseconds, for measuring durations. The only decision based
+    /// on it is the throttling of handoffs.
     fn now_us(&self) -> u64 {
         self.now_ms().saturating_mul(1_000)
     }
 
-    /// Unix time in milliseconds; may jump. Only stamps and expiries look at it.
+    /// Returns the Unix time in milliseconds, which may jump. Used only for timestamps and expiry.
     fn wall_ms(&self) -> u64;
 
-    /// Sends `message`, stamped with this node's clock. Never blocks, and nothing is promised: it arrives once, late,
-    /// twice or never. Messages to one node on one lane are sent in the order of the calls.
+    /// Sends `message` with this node's clock reading, without blocking. The message may be
+    /// delayed, duplicated or lost. Messages to one node in one traffic class are sent in call
+    /// order.
     fn send(&self, to: &NodeName, message: Message);
 }

@@ -1,31 +1,31 @@
-//! When a failed transfer is tried again.
+//! Retry delays for failed transfers.
 
-/// How long after the first failure; each further one doubles it, up to 32 times this.
-const FIRST_MS: u64 = 100;
-/// How often the other side may say that it is not ready before people are told: right after a commit it may not have
-/// the new ring yet.
-const PATIENT_TRIES: u32 = 3;
+/// The delay after the first failure. It doubles with each further failure, up to 32 times this.
+const INITIAL_DELAY_MS: u64 = 100;
+/// The number of "not ready" replies after which an error is reported. Right after a commit, the
+/// peer may not have the new ring yet.
+const REJECTIONS_BEFORE_ERROR: u32 = 3;
 
-/// How soon a target is asked again that takes others in.
-const FULL_MS: u64 = 200;
+/// The retry delay for a target that is at its transfer limit.
+const AT_LIMIT_DELAY_MS: u64 = 200;
 
-/// Trouble of a transfer and when to try again.
+/// The last error of a transfer and the time of its next attempt.
 #[derive(Debug, Default)]
 pub(crate) struct Backoff {
     not_before_ms: u64,
     tries: u32,
     refusals: u32,
     last_error: Option<String>,
-    /// Why the other side was not ready, since it was last.
+    /// The peer's reason for not being ready. Cleared when it accepts.
     not_ready: Option<String>,
-    /// That the other side takes others in now.
+    /// The peer's message that it is at its transfer limit.
     full: Option<String>,
 }
 
 impl Backoff {
-    /// There is nothing to do for a while.
+    /// Delays the next attempt without recording an error.
     pub(super) fn pause(&mut self, now_ms: u64) {
-        let wait = FIRST_MS << self.tries.min(5);
+        let wait = INITIAL_DELAY_MS << self.tries.min(5);
         self.tries += 1;
         self.not_before_ms = now_ms + wait;
     }
@@ -35,7 +35,7 @@ impl Backoff {
         self.last_error = Some(why);
     }
 
-    /// The other side is not ready; that is no trouble unless it persists.
+    /// Records that the peer is not ready. This counts as an error only if it persists.
     pub(super) fn put_off(&mut self, now_ms: u64, why: String) {
         self.pause(now_ms);
         self.refusals += 1;
@@ -43,14 +43,14 @@ impl Backoff {
         self.full = None;
     }
 
-    /// The other side takes others in: that is no trouble, and soon over.
-    pub(super) fn come_again(&mut self, now_ms: u64, why: String) {
+    /// Records that the peer is at its transfer limit. This is no error and is retried soon.
+    pub(super) fn peer_at_limit(&mut self, now_ms: u64, why: String) {
         self.began();
-        self.not_before_ms = now_ms + FULL_MS;
+        self.not_before_ms = now_ms + AT_LIMIT_DELAY_MS;
         self.full = Some(why);
     }
 
-    /// The other side is ready.
+    /// Records that the peer is ready.
     pub(super) fn began(&mut self) {
         self.refusals = 0;
         self.not_ready = None;
@@ -61,35 +61,35 @@ impl Backoff {
         now_ms >= self.not_before_ms
     }
 
-    /// Something changed that may help: the next try comes within `wait_ms`.
+    /// Schedules the next attempt within `wait_ms`, after a change that may let it succeed.
     pub(super) fn shorten(&mut self, now_ms: u64, wait_ms: u64) {
         self.not_before_ms = self.not_before_ms.min(now_ms + wait_ms);
     }
 
-    /// Everything may be different now.
+    /// Allows an immediate attempt and resets the delay.
     pub(super) fn reset(&mut self) {
         self.not_before_ms = 0;
         self.tries = 0;
     }
 
-    /// It moves on: the next failure is a first one.
+    /// Resets the delay after the transfer made progress.
     pub(super) fn moved(&mut self) {
         self.tries = 0;
     }
 
-    /// Whether the other side was not ready last.
+    /// Returns whether the peer's last reply was "not ready".
     pub(super) fn is_refused(&self) -> bool {
         self.not_ready.is_some()
     }
 
-    /// That the other side takes others in, if that is what is waited for.
+    /// Returns the peer's message if the transfer is waiting for the peer's transfer limit.
     pub(super) fn full(&self) -> Option<&String> {
         self.full.as_ref()
     }
 
-    /// What people should know of what went wrong.
+    /// Returns the error to show to the operator.
     pub(crate) fn trouble(&self) -> Option<&String> {
-        let persists = self.refusals >= PATIENT_TRIES;
+        let persists = self.refusals >= REJECTIONS_BEFORE_ERROR;
         let refused = self.not_ready.as_ref().filter(|_| persists);
         refused.or(self.last_error.as_ref())
     }

@@ -1,7 +1,8 @@
-//! Handles the commands to a copy.
+//! Handles the commands sent to a replica.
 //!
-//! First it checks whether the copy may answer in the role that it is asked in; then the service decides. A write is
-//! answered when it has landed, and during a move when the target has it too.
+//! The actor first checks that the replica may answer in the requested role, then passes the
+//! command to the service. A write is acknowledged once it has completed locally and, during a
+//! handoff, at the target.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Role};
@@ -9,7 +10,7 @@ use rkv_ring::NodeName;
 use rkv_storage::{Error, Store};
 
 use super::forwarding::Gate;
-use super::writes::{Due, Then};
+use super::writes::{Continuation, PendingReply};
 use super::{Actor, Asked, Cx, Effect, ReplyTo};
 use crate::fault::Fault;
 use crate::holding::Write;
@@ -17,17 +18,17 @@ use crate::phase::Phase;
 use crate::view::View;
 use crate::vnode::{Context, Decision};
 
-/// What a service is shown of the world.
+/// The inputs from which a service's [`Context`] is built.
 #[derive(Clone, Copy)]
-pub(crate) struct Looking<'a> {
+pub(crate) struct CommandEnv<'a> {
     pub(crate) view: &'a View,
     pub(crate) store: &'a dyn Store,
     pub(crate) wall_ms: u64,
 }
 
-impl<'a> Looking<'a> {
-    fn of(cx: &Cx<'a>) -> Looking<'a> {
-        Looking {
+impl<'a> CommandEnv<'a> {
+    fn of(cx: &Cx<'a>) -> CommandEnv<'a> {
+        CommandEnv {
             view: cx.view,
             store: cx.store,
             wall_ms: cx.wall_ms,
@@ -37,7 +38,7 @@ impl<'a> Looking<'a> {
 
 impl Actor {
     pub(super) fn command(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
-        if self.absorbing {
+        if self.importing {
             return answer(asked.to, Answer::Busy, effects);
         }
         if let Command::Inspect { key } = &asked.command {
@@ -73,7 +74,7 @@ impl Actor {
         self.decide(cx, asked, effects);
     }
 
-    /// Whether the copy may answer as what it is asked.
+    /// Returns whether the replica may answer in `role`.
     fn may_answer(&self, cx: &Cx<'_>, role: Role) -> bool {
         let owns = cx.view.owns(self.id.partition);
         match role {
@@ -88,7 +89,7 @@ impl Actor {
         }
     }
 
-    /// Has the service decide, and carries the decision out.
+    /// Passes the command to the service and executes its decision.
     fn decide(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
         let until_ms = asked.until_ms(cx);
         let Asked {
@@ -119,44 +120,46 @@ impl Actor {
         if !cx.is_coordinated
             && let Command::Repair { key } = command
         {
-            return self.take_in(cx, key, &body, Due::stored(to, until_ms), effects);
+            return self.take_in(cx, key, &body, PendingReply::stored(to, until_ms), effects);
         }
-        let spreads = !cx.is_coordinated && cx.has_entries && matches!(command, Command::Custom(_));
-        if spreads && matches!(self.phase, Phase::CatchingUp { .. }) {
-            // It may lack what others have acknowledged.
+        let replications =
+            !cx.is_coordinated && cx.has_entries && matches!(command, Command::Custom(_));
+        if replications && matches!(self.phase, Phase::CatchingUp { .. }) {
+            // The replica may be missing writes that other owners acknowledged.
             return answer(to, Answer::Busy, effects);
         }
         let counts = !matches!(self.phase, Phase::CatchingUp { .. })
             || role != Role::Owner
             || cx.settings.fault == Fault::EmptiedCopyVotes;
-        match self.ask_service(Looking::of(cx), command, body) {
+        match self.call_service(CommandEnv::of(cx), command, body) {
             Decision::Write {
                 key,
                 value,
                 answer,
                 known,
             } => {
-                let due = Due {
+                let due = PendingReply {
                     to,
                     answer,
                     until_ms,
-                    spread: None,
+                    replication: None,
                 };
                 let write = Write::put(key, value).knowing(known);
-                match spreads {
+                match replications {
                     true => self.write_everywhere(cx, write, due, effects),
                     false => self.write_and_answer(cx, write, &hint_for, due, effects),
                 }
             }
             Decision::Held { key } => {
-                // Perhaps on its way to the disk or to the target: the answer waits for both.
-                // A forwarding copy holds what its target may lack, also when their session is gone.
-                let at_rest = !self.holding.is_leaving(&key);
-                let alone = self.giving.out.is_none() && self.gate_without_session().is_none();
-                if at_rest && hint_for.is_empty() && alone {
+                // The entry may still be in flight to the disk or the handoff target, and the reply
+                // must wait for both. A forwarding replica may have entries that its target lacks,
+                // even after their session has ended.
+                let is_stored = !self.holding.is_leaving(&key);
+                let alone = self.outgoing.out.is_none() && self.gate_without_session().is_none();
+                if is_stored && hint_for.is_empty() && alone {
                     return answer(to, Answer::Stored, effects);
                 }
-                let due = Due::stored(to, until_ms);
+                let due = PendingReply::stored(to, until_ms);
                 self.answer_when_held(cx, &key, &hint_for, due, effects);
             }
             Decision::Answer(Answer::Found | Answer::NotFound, body) if !counts => {
@@ -167,18 +170,18 @@ impl Actor {
         }
     }
 
-    pub(super) fn ask_service(
+    pub(super) fn call_service(
         &mut self,
-        looking: Looking<'_>,
+        env: CommandEnv<'_>,
         command: Command,
         body: Bytes,
     ) -> Decision {
         self.asked += 1;
-        let Looking {
+        let CommandEnv {
             view,
             store,
             wall_ms,
-        } = looking;
+        } = env;
         let holding = &self.holding;
         let held = |key: &Bytes| holding.get(store, key);
         let look = |key: &Bytes, see: &mut dyn FnMut(Option<&[u8]>)| holding.look(store, key, see);
@@ -195,19 +198,21 @@ impl Actor {
         self.vnode.handle_command(&context, command, body)
     }
 
-    /// Why the store has no room for a value. Said here it costs nothing; a write that has failed has the copy counted anew.
+    /// Returns the error if the store has no capacity for this write. Rejecting it early is cheap,
+    /// whereas a failed write forces a recount of the replica.
     pub(super) fn refusal(&self, store: &dyn Store, write: &Write) -> Option<Error> {
         let refusal = store.refusal()?;
-        write.brings_value(&*self.vnode).then_some(refusal)
+        write.needs_capacity(&*self.vnode).then_some(refusal)
     }
 
-    /// Writes an entry with the hints that came along, and answers when all has landed, and the target of a move has it.
+    /// Writes an entry and a hint for the owners in `hint_for`. Replies once both have completed
+    /// and any handoff target has the entry.
     pub(super) fn write_and_answer(
         &mut self,
         cx: &Cx<'_>,
         write: Write,
         hint_for: &[NodeName],
-        due: Due,
+        due: PendingReply,
         effects: &mut Vec<Effect>,
     ) {
         if let Some(refusal) = self.refusal(cx.store, &write) {
@@ -223,20 +228,20 @@ impl Actor {
         let value = write.value.as_ref();
         let gate = value.and_then(|value| self.forward(&write.key, value, effects));
         let gate = gate.or_else(|| self.gate_without_session());
-        let then = Then::Answer(due, gate);
+        let then = Continuation::Answer(due, gate);
         match hint {
             Some(hint) => self.write(cx, [hint, write], false, then, effects),
             None => self.write(cx, [write], false, then, effects),
         }
     }
 
-    /// The same of an entry that is on its way already.
+    /// Like [`Actor::write_and_answer`], for an entry that is already stored or in flight.
     pub(super) fn answer_when_held(
         &mut self,
         cx: &Cx<'_>,
         key: &Bytes,
         hint_for: &[NodeName],
-        due: Due,
+        due: PendingReply,
         effects: &mut Vec<Effect>,
     ) {
         let mut hint = None;
@@ -246,13 +251,13 @@ impl Actor {
                 Err(error) => return answer(due.to, failed(&error), effects),
             }
         }
-        let out = self.giving.out.as_ref().filter(|out| out.is_open());
+        let out = self.outgoing.out.as_ref().filter(|out| out.is_open());
         let gate = out.map(|out| Gate {
             session: out.session,
             forward: out.forwards_sent(),
         });
         let gate = gate.or_else(|| self.gate_without_session());
-        self.write(cx, hint, false, Then::Answer(due, gate), effects);
+        self.write(cx, hint, false, Continuation::Answer(due, gate), effects);
     }
 }
 
@@ -263,7 +268,7 @@ pub(super) fn answer(to: ReplyTo, answer: Answer, effects: &mut Vec<Effect>) {
 
 pub(super) fn bad_key() -> Answer {
     Answer::Failed {
-        text: "the key is none of this partition".to_owned(),
+        text: "the key does not belong to this partition".to_owned(),
         maybe_applied: false,
     }
 }
@@ -278,7 +283,7 @@ pub(super) fn failed(error: &Error) -> Answer {
     }
 }
 
-/// The same of a write that is somewhere else too.
+/// Returns the error reply for a write that failed locally but was also sent to other nodes.
 pub(super) fn failed_here(error: &Error) -> Answer {
     Answer::Failed {
         text: error.to_string(),

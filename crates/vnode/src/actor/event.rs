@@ -1,4 +1,4 @@
-//! The events and effects of a copy.
+//! The events and effects of a replica's state machine.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, CopyId, Message, RequestId, Role};
@@ -12,145 +12,147 @@ use crate::places::{Place, Places, Turn};
 use crate::settings::{Limits, Settings};
 use crate::view::View;
 
-/// To whom an answer goes.
+/// The destination of a reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ReplyTo {
-    /// A request of this node.
+    /// A request from this node.
     Local(RequestId),
-    /// A request of another.
+    /// A request from another node.
     Remote(NodeName, RequestId),
 }
 
-/// A command to a copy, and whom to answer.
+/// A command for a replica, with its reply address.
 pub struct Asked {
-    /// Whom to answer.
+    /// The destination of the reply.
     pub to: ReplyTo,
-    /// In what capacity it is asked.
+    /// The role in which the replica is addressed.
     pub role: Role,
-    /// What.
+    /// The command.
     pub command: Command,
-    /// The object that goes with it.
+    /// The command's payload.
     pub body: Bytes,
-    /// The answer is void after this.
+    /// The timeout in milliseconds. A later reply is ignored.
     pub within_ms: u32,
 }
 
 impl Asked {
-    /// When the answer is void, as told in the step that takes the command.
+    /// Returns the deadline, measured from the current step.
     pub(super) fn until_ms(&self, cx: &Cx<'_>) -> u64 {
         cx.now_ms + u64::from(self.within_ms)
     }
 }
 
-/// What can happen to a copy.
+/// An input to a replica's state machine.
 pub enum Event {
-    /// Somebody asks something of it.
+    /// A command from a coordinator or client.
     Command(Asked),
-    /// A message about this copy that is no command.
+    /// Any other message about this replica.
     Message {
         /// The sender.
         from: NodeName,
-        /// What it said.
+        /// The message.
         message: Box<Message>,
     },
-    /// A write landed or failed.
+    /// A write completed or failed.
     Landed {
-        /// Its number.
+        /// The write's token.
         token: u64,
-        /// How.
+        /// The result.
         result: Result<(), Error>,
     },
     /// The view changed.
     View,
     /// Time passed.
     Tick,
-    /// Somebody wants the copy compared with its peers.
+    /// An operator requested anti-entropy with all peers.
     Repair,
-    /// Some of its entries cannot be read.
+    /// The store found corrupt entries in this replica.
     Damaged,
-    /// A move that gave way to requests may go on.
+    /// A handoff that yielded to requests may continue.
     MoveOn,
-    /// So may a comparison.
+    /// An exchange that yielded to requests may continue.
     CompareOn,
-    /// The number of partitions changes, and others take over what this copy holds: it ends what it has under way, and takes nothing
-    /// on any more.
+    /// The partition count is changing, and successors will take over this replica's entries. It
+    /// must finish or abort its current work and accept no more.
     Close,
 }
 
-/// What a copy may wish for. Carried out in order.
+/// An action for the host to execute. Effects are executed in order.
 pub enum Effect {
-    /// Apply a batch (also an empty one: it lands after all before it); [`Event::Landed`] comes back.
+    /// Apply a batch, then deliver [`Event::Landed`]. An empty batch completes after all earlier
+    /// ones.
     Write {
-        /// Its number.
+        /// Identifies the write in its completion event.
         token: u64,
-        /// What to write.
+        /// The changes to apply.
         batch: Batch,
-        /// Whether it must survive a power cut before it counts as landed.
+        /// Whether the write must be synced to disk before it completes.
         sync: bool,
     },
-    /// Drop a range; [`Event::Landed`] comes back.
+    /// Delete a key range, then deliver [`Event::Landed`].
     Drop {
-        /// Its number.
+        /// Identifies the deletion in its completion event.
         token: u64,
-        /// First key.
+        /// The first key of the range.
         start: Bytes,
-        /// First key behind it.
+        /// The exclusive end of the range.
         end: Bytes,
     },
-    /// Answer a command.
+    /// Reply to a command.
     Answer {
-        /// Whom.
+        /// The destination.
         to: ReplyTo,
-        /// What.
+        /// The reply.
         answer: Answer,
-        /// The object that goes with it.
+        /// The reply's payload.
         body: Bytes,
     },
     /// Send a message to another node.
     Send {
-        /// Whom.
+        /// The recipient.
         to: NodeName,
-        /// What.
+        /// The message.
         message: Box<Message>,
     },
-    /// Tell the claimant that this copy's move is ready.
+    /// Tell the claimant that this replica's handoff is ready.
     MoveReady {
-        /// The attempt that is.
+        /// The attempt number of the handoff.
         attempt: u32,
         /// The target.
         to: NodeName,
     },
-    /// Tell the claimant that a move that was ready is so no more.
+    /// Tell the claimant that a handoff that was ready has failed.
     MoveBroken {
-        /// The attempt.
+        /// The attempt number of the handoff.
         attempt: u32,
     },
-    /// Fetch a later ring from this node: it told of one.
+    /// Fetch a newer ring from this node.
     Pull(NodeName),
-    /// Tell people.
+    /// Log a warning.
     Warn(String),
 }
 
 impl Effect {
-    /// [`Effect::Send`]: in a box, since the wishes that most requests make are much smaller than messages.
+    /// Creates an [`Effect::Send`]. The message is boxed because the common effects are much
+    /// smaller.
     pub(crate) fn send(to: NodeName, message: Message) -> Effect {
         let message = Box::new(message);
         Effect::Send { to, message }
     }
 }
 
-/// When it was found that nobody holds anything of a copy but its owners.
+/// A time at which no node held a hint or stray replica of a partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QuietAt {
-    /// Monotonic: what came before and what after does not depend on a clock that is set.
+    /// The monotonic time, which orders events even if the wall clock is changed.
     pub now_ms: u64,
-    /// Unix time, while this node's clock agreed with its peers'.
+    /// The Unix time, taken while this node's clock agreed with its peers' clocks.
     pub wall_ms: u64,
 }
 
 impl QuietAt {
-    /// Whether the wall clock has only gone on since. If it was set, nobody knows which time was right: the earlier one may lie ahead
-    /// of what is written now.
+    /// Returns whether the wall clock has advanced normally since. If it jumped, either reading may
+    /// be wrong, and the earlier one may be ahead of the timestamps of current writes.
     pub(crate) fn is_credible(&self, now_ms: u64, wall_ms: u64, max_drift_ms: u64) -> bool {
         let passed_ms = now_ms.saturating_sub(self.now_ms);
         let expected_ms = self.wall_ms.saturating_add(passed_ms);
@@ -158,64 +160,65 @@ impl QuietAt {
     }
 }
 
-/// What a step may look at.
+/// The context of one step.
 pub struct Cx<'a> {
-    /// Now, monotonic.
+    /// The monotonic time in milliseconds.
     pub now_ms: u64,
-    /// Unix time.
+    /// The Unix time in milliseconds.
     pub wall_ms: u64,
-    /// Who owns what and who is up.
+    /// The ring and the liveness of its members.
     pub view: &'a View,
-    /// Reads.
+    /// The store, for reads.
     pub store: &'a dyn Store,
-    /// What the configuration says.
+    /// The configuration.
     pub settings: &'a Settings,
-    /// Where transfers take their places.
+    /// The transfer permits.
     pub places: &'a Places,
-    /// How many copies may be swept at once.
+    /// The permits for sweeping flushed entries.
     pub sweeps: &'a Limits,
-    /// How many bytes transfers may send.
+    /// The bandwidth budget for transfers.
     pub budget: &'a Budget,
-    /// What is counted for whoever watches the node.
+    /// The metrics.
     pub figures: &'a Counters,
-    /// Since when each reachable member has been known to hold no counted hint for this copy; `None`: one does or has
-    /// not told.
+    /// The time since which no reachable member holds a counted hint for this replica. `None` if
+    /// one does or has not reported yet.
     pub hints_clear_since: Option<u64>,
-    /// When nobody held a hint of this copy, nor a copy that is no plain owner's, under the present ring; `None`: not known.
+    /// A time at which, under the current ring, no node held a hint or stray replica of this
+    /// partition. `None` if unknown.
     pub quiet_at: Option<QuietAt>,
-    /// Whether this node's clock agrees with its peers'.
+    /// Whether this node's clock agrees with its peers' clocks.
     pub clock_fits: bool,
-    /// Whether the service holds entries at all.
+    /// Whether the service stores entries.
     pub has_entries: bool,
     /// See [`Service::is_coordinated`](crate::Service::is_coordinated).
     pub is_coordinated: bool,
 }
 
 impl Cx<'_> {
-    /// Whether operators hold transfers.
+    /// Returns whether an operator has paused transfers.
     pub(crate) fn is_paused(&self) -> bool {
         self.view.ring().handoff.paused
     }
 
-    /// How many transfers may run here at once, in and out.
-    pub(super) fn most_transfers(&self) -> usize {
-        let said = self.view.ring().handoff;
-        said.limit_or(self.settings.transfers)
+    /// Returns the limit on concurrent transfers in each direction.
+    pub(super) fn max_transfers(&self) -> usize {
+        let overrides = self.view.ring().handoff;
+        overrides.limit_or(self.settings.transfers)
     }
 
-    /// A place for a transfer of `copy`, if it is its turn.
+    /// Tries to acquire a permit for an outgoing transfer of `copy`.
     pub(super) fn take_out(&self, turn: Turn, copy: CopyId) -> Option<Place> {
-        let most = self.most_transfers();
+        let most = self.max_transfers();
         self.places.take_out(turn, copy, most, self.now_ms)
     }
 
-    /// A place for the move of `copy`, which has little in it, to `to`.
+    /// Tries to acquire a permit for the handoff of the small replica `copy` to `to`.
     pub(super) fn take_small(&self, copy: CopyId, to: &NodeName) -> Option<Place> {
-        let most = self.most_transfers();
+        let most = self.max_transfers();
         self.places.take_small(copy, to, most, self.now_ms)
     }
 
-    /// A page of a transfer leaves.
+    /// Charges a sent page to the budgets and metrics.
     pub(crate) fn spend(&self, urgency: Urgency, bytes: usize) {
         self.budget.spend(self.now_ms, bytes);
         if urgency == Urgency::Move {
@@ -224,13 +227,14 @@ impl Cx<'_> {
         self.figures.sent(urgency, bytes);
     }
 
-    /// Up to which unix time something must have become a trace to be old enough to go at `at_ms`, when nothing contradicts it.
-    pub(crate) fn ripe_ms(&self, at_ms: u64) -> u64 {
+    /// Returns the latest deletion time, as Unix time, of a tombstone that is old enough to be
+    /// reaped at `at_ms`.
+    pub(crate) fn reap_cutoff_ms(&self, at_ms: u64) -> u64 {
         let grace_ms = self.settings.delete_grace_ms + 2 * self.settings.max_drift_ms;
         at_ms.saturating_sub(grace_ms)
     }
 
-    /// The phase of a copy that may lack anything, from now on.
+    /// Returns the phase for a replica that may be missing any write up to now.
     pub(super) fn lossy(&self) -> Phase {
         Phase::CatchingUp {
             lost: true,

@@ -1,63 +1,64 @@
 //! Frees the space of expired values.
 //!
-//! Some time after values have expired, the copy walks through its entries, a page a tick, and writes stubs in their place.
-//! It does not walk while its node's clock disagrees with its peers'. A stub has the digest of the whole entry, so copies
-//! stay equal whichever of them walks first, and nothing is forwarded or repaired for it.
+//! Some time after values expire, the replica scans its entries, one page per tick, and replaces
+//! each expired value with a marker. It does not scan while the node's clock disagrees with its
+//! peers' clocks. A marker has the digest of the original entry, so the replicas stay equal
+//! regardless of which one scans first, and nothing is forwarded or repaired.
 
 use bytes::Bytes;
 use rkv_storage::Space;
 
-use super::writes::{self, Then};
+use super::writes::{self, Continuation};
 use super::{Actor, Cx, Effect};
 use crate::holding::Write;
 use crate::phase::Phase;
 
-/// What one tick looks at, at most.
+/// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 256;
 const PAGE_BYTES: usize = 256 << 10;
-/// How long one copy rests between two walks, and before its first: by then its peers' clocks have been heard.
-const REST_MS: u64 = 5_000;
+/// The delay between two scans. It also precedes the first, so that the peers' clocks are known.
+const PAUSE_MS: u64 = 5_000;
 
-/// The walk of a copy through what has ended.
+/// The state of a replica's scan for expired values.
 #[derive(Debug, Default)]
-pub(super) struct Shrinking {
-    /// Where the walk stands.
+pub(super) struct ExpiryScan {
+    /// The start of the next page. `None` between scans.
     cursor: Option<Bytes>,
-    /// No walk begins before; 0: no time has been seen yet.
-    rests_until_ms: u64,
+    /// The earliest start of the next scan. 0 before the first tick.
+    paused_until_ms: u64,
 }
 
-impl Shrinking {
-    pub(super) fn is_under_way(&self) -> bool {
+impl ExpiryScan {
+    pub(super) fn is_in_progress(&self) -> bool {
         self.cursor.is_some()
     }
 }
 
 impl Actor {
-    /// Walks on by a page, or begins a walk when it is time.
-    pub(super) fn run_shrinking(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if self.shrinking.rests_until_ms == 0 {
-            self.shrinking.rests_until_ms = cx.now_ms + REST_MS;
+    /// Scans the next page, or starts a scan if one is due.
+    pub(super) fn run_expiry_scan(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        if self.expiry_scan.paused_until_ms == 0 {
+            self.expiry_scan.paused_until_ms = cx.now_ms + PAUSE_MS;
         }
-        let may = self.phase == Phase::Serving
-            && self.giving.out.is_none()
+        let can_run = self.phase == Phase::Serving
+            && self.outgoing.out.is_none()
             && cx.clock_fits
             && !self.holding.is_full()
             && !writes::is_writing(effects);
-        if !may {
+        if !can_run {
             return;
         }
-        let ended_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
+        let expired_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
         let (start, end) = self.holding.range(Space::Data);
-        if self.shrinking.cursor.is_none() {
-            let none = self.holding.first_end_ms().is_none_or(|at| at > ended_ms);
-            if none || cx.now_ms < self.shrinking.rests_until_ms {
+        if self.expiry_scan.cursor.is_none() {
+            let none = self.holding.first_end_ms().is_none_or(|at| at > expired_ms);
+            if none || cx.now_ms < self.expiry_scan.paused_until_ms {
                 return;
             }
-            // From here on it is noted what is not ripe yet, by the walk and by every write.
+            // The scan and concurrent writes rebuild the bound from the entries that remain.
             self.holding.forget_ends();
         }
-        let from = self.shrinking.cursor.take().unwrap_or(start);
+        let from = self.expiry_scan.cursor.take().unwrap_or(start);
         let page = self
             .holding
             .page(cx.store, &from, &end, PAGE_ENTRIES, PAGE_BYTES);
@@ -65,26 +66,26 @@ impl Actor {
             Ok(page) => page,
             Err(error) => {
                 self.holding.note_end(Some(0));
-                self.shrinking.rests_until_ms = cx.now_ms + REST_MS;
+                self.expiry_scan.paused_until_ms = cx.now_ms + PAUSE_MS;
                 return effects.push(Effect::Warn(error.to_string()));
             }
         };
         let mut writes = Vec::new();
         for (key, entry) in page.entries {
             match self.vnode.nature(&entry).ends_ms {
-                Some(at) if at <= ended_ms => {
-                    let shrunk = self.vnode.shrunk(&entry, ended_ms);
+                Some(at) if at <= expired_ms => {
+                    let shrunk = self.vnode.shrunk(&entry, expired_ms);
                     writes.extend(shrunk.map(|shrunk| Write::put(key, shrunk)));
                 }
                 ends_ms => self.holding.note_end(ends_ms),
             }
         }
         if !writes.is_empty() {
-            self.write(cx, writes, false, Then::Nothing, effects);
+            self.write(cx, writes, false, Continuation::Nothing, effects);
         }
-        self.shrinking.cursor = page.next;
-        if self.shrinking.cursor.is_none() {
-            self.shrinking.rests_until_ms = cx.now_ms + REST_MS;
+        self.expiry_scan.cursor = page.next;
+        if self.expiry_scan.cursor.is_none() {
+            self.expiry_scan.paused_until_ms = cx.now_ms + PAUSE_MS;
         }
     }
 }

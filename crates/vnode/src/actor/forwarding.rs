@@ -1,7 +1,8 @@
-//! Forwards writes and reads to the target of a move.
+//! Forwards writes and reads to the target of a handoff.
 //!
-//! As soon as the target has begun, each write is sent to it too, and acknowledged when the target has taken it. Once the
-//! target is ready it may be the owner without this node knowing, so reads are relayed to it.
+//! Once the target has accepted the session, every write is also sent to it and is acknowledged
+//! only after the target has confirmed it. Once the target is ready, it may become the owner before
+//! this node learns of it, so reads are relayed to it as well.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, Message, RequestId, Role, SessionId};
@@ -9,40 +10,40 @@ use rkv_ring::Slot;
 use rkv_storage::StoreKey;
 
 use super::commands::{answer, bad_key};
-use super::writes::Due;
+use super::writes::PendingReply;
 use super::{Actor, Asked, Cx, Effect, ReplyTo};
 use crate::fault::Fault;
 use crate::holding::Write;
 use crate::phase::Phase;
 
-/// What an acknowledgement waits for: that the target of a session takes this forward.
+/// The forwarded write that a session's target must confirm before a reply is sent.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Gate {
     pub(super) session: SessionId,
     pub(super) forward: u64,
 }
 
-/// An answer that waits for the target of a move.
+/// A reply that waits for the handoff target.
 pub(super) struct Gated {
     pub(super) gate: Gate,
-    pub(super) due: Due,
+    pub(super) due: PendingReply,
 }
 
-/// A read that was sent on to the target of a move.
+/// A read that was relayed to the handoff target.
 pub(super) struct Relay {
     pub(super) to: ReplyTo,
     pub(super) until_ms: u64,
 }
 
 impl Actor {
-    /// Forwards a write to the target of a session, and tells which acknowledgement to wait for.
+    /// Forwards a write and returns the confirmation to wait for. `None` if no session is open.
     pub(super) fn forward(
         &mut self,
         key: &Bytes,
         value: &Bytes,
         effects: &mut Vec<Effect>,
     ) -> Option<Gate> {
-        let out = self.giving.out.as_mut().filter(|out| out.is_open())?;
+        let out = self.outgoing.out.as_mut().filter(|out| out.is_open())?;
         let forward = out.forward(key, value, effects);
         Some(Gate {
             session: out.session,
@@ -50,7 +51,7 @@ impl Actor {
         })
     }
 
-    /// Forwards what was merged here from a peer.
+    /// Forwards entries that were merged from a peer.
     pub(super) fn forward_all(&mut self, writes: &[Write], effects: &mut Vec<Effect>) {
         for Write { key, value, .. } in writes {
             if let Some(value) = value {
@@ -59,7 +60,8 @@ impl Actor {
         }
     }
 
-    /// A forwarding copy whose session did not survive a restart acks nothing at all: only an epoch helps.
+    /// Returns a gate that never opens if the replica is forwarding. Without a session, for example
+    /// after a restart, it can acknowledge nothing until a new epoch decides the handoff.
     pub(super) fn gate_without_session(&self) -> Option<Gate> {
         match &self.phase {
             Phase::Forwarding { session, .. } => Some(Gate {
@@ -70,34 +72,35 @@ impl Actor {
         }
     }
 
-    /// Whether an answer still waits.
-    pub(super) fn is_shut(&self, cx: &Cx<'_>, gate: Gate) -> bool {
+    /// Returns whether a reply behind `gate` must keep waiting.
+    pub(super) fn is_gate_closed(&self, cx: &Cx<'_>, gate: Gate) -> bool {
         if cx.settings.fault == Fault::AckBeforeForward {
             return false;
         }
-        match (&self.giving.out, &self.phase) {
+        match (&self.outgoing.out, &self.phase) {
             (Some(out), _) => out.session == gate.session && out.forwards_took() < gate.forward,
-            // No session and yet forwarding: nothing is acknowledged.
+            // A forwarding replica without a session acknowledges nothing.
             (None, Phase::Forwarding { session, .. }) => *session == gate.session,
             (None, _) => false,
         }
     }
 
-    /// Whether the copy moved before its target had this: the target owns now and may lack it.
-    pub(super) fn is_lost_on_the_way(&self, gate: Gate) -> bool {
+    /// Returns whether the handoff completed before the target confirmed this write, so that the
+    /// new owner may not have it.
+    pub(super) fn is_unconfirmed_after_handoff(&self, gate: Gate) -> bool {
         let moved = self.handed_over.filter(|m| m.session == gate.session);
         moved.is_some_and(|moved| moved.forward < gate.forward)
     }
 
-    /// Answers what no longer waits; what is void is forgotten.
+    /// Sends the replies whose gates have opened, and drops those whose deadline has passed.
     pub(super) fn release_gates(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         for Gated { gate, due } in std::mem::take(&mut self.gated) {
             if due.until_ms < cx.now_ms {
                 continue;
             }
-            if self.is_lost_on_the_way(gate) {
+            if self.is_unconfirmed_after_handoff(gate) {
                 answer(due.to, Answer::Moved(cx.view.id()), effects);
-            } else if self.is_shut(cx, gate) {
+            } else if self.is_gate_closed(cx, gate) {
                 self.gated.push(Gated { gate, due });
             } else {
                 self.acknowledge(due, effects);
@@ -109,7 +112,7 @@ impl Actor {
         matches!(self.phase, Phase::Forwarding { .. })
     }
 
-    /// Sends a read on to the target of the move: it may have become the owner without this node knowing.
+    /// Relays a read to the handoff target, which may already be the owner.
     pub(super) fn relay(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
         let Phase::Forwarding {
             to: target,
@@ -117,10 +120,10 @@ impl Actor {
             ..
         } = self.phase.clone()
         else {
-            unreachable!("only a forwarding copy relays");
+            unreachable!("only a forwarding replica relays reads");
         };
         let Command::Get { key } = &asked.command else {
-            // Another service's command may write: it waits for the epoch.
+            // Any other command may write, so it has to wait for the next epoch.
             return answer(asked.to, Answer::Busy, effects);
         };
         let Some(slot) = StoreKey::slot_of(key) else {
@@ -143,7 +146,8 @@ impl Actor {
         effects.push(Effect::send(target, message));
     }
 
-    /// The target answered a read. What it refuses is nothing that this node may answer by itself.
+    /// Passes on the target's reply to a relayed read. A rejection is passed on too, because this
+    /// node may not answer the read itself.
     pub(super) fn relay_answered(
         &mut self,
         id: RequestId,

@@ -1,12 +1,14 @@
-//! The target side of a move.
+//! The target of a handoff.
 //!
-//! A move begins with an empty copy. Its later sessions begin with what the earlier ones left, and the source finds what
-//! differs. What any other move or an older stay in the row left is dropped first, since a delete may have been reaped
-//! meanwhile. What arrives is merged in order; when the copy equals the source's at a mark, that is persisted, synced and
-//! reported.
+//! A handoff starts with an empty replica. Later sessions of the same handoff keep the data of
+//! earlier ones, and the source sends only the difference. Data from another handoff or from
+//! earlier ownership is dropped first, because tombstones that superseded it may have been reaped
+//! since. Incoming entries are merged in order. When the replica equals the source's at a mark, the
+//! target persists that fact, syncs and replies.
 //!
-//! In rows with fewer nodes than places an owner may take over one place more. It begins with the copy that it serves from,
-//! which need not equal the source's: it is enough that all of the source's was merged.
+//! If a replica set has fewer nodes than positions, an existing owner may take over another
+//! position. It keeps the replica that it serves, which need not equal the source's: it is enough
+//! that all of the source's entries were merged.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +18,7 @@ use rkv_messages::message::{Message, SessionId, Totals};
 use rkv_ring::{Move, NodeName};
 use rkv_storage::Space;
 
-use super::writes::Then;
+use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::fault::Fault;
 use crate::handoff_in::{HandoffIn, Mark, Stream};
@@ -24,7 +26,7 @@ use crate::holding::Write;
 use crate::phase::Phase;
 use crate::vnode::Merged;
 
-/// A [`Message::HandoffOpen`] taken apart.
+/// The fields of a [`Message::HandoffOpen`].
 struct Opening {
     session: SessionId,
     attempt: u32,
@@ -32,16 +34,16 @@ struct Opening {
     reaped: u64,
 }
 
-/// A message of one of a session's streams.
-struct Piece {
+/// A page or forwarded write of a session.
+struct StreamMessage {
     stream: Stream,
     seq: u64,
     body: Bytes,
 }
 
 impl Actor {
-    /// The source of a move to this copy says something.
-    pub(super) fn source_says(
+    /// Handles a message from the handoff source.
+    pub(super) fn handle_source_message(
         &mut self,
         cx: &Cx<'_>,
         from: NodeName,
@@ -82,20 +84,20 @@ impl Actor {
                 session, seq, body, ..
             } => {
                 let stream = Stream::Items;
-                (session, Piece { stream, seq, body })
+                (session, StreamMessage { stream, seq, body })
             }
             Message::HandoffForward {
                 session, seq, body, ..
             } => {
                 let stream = Stream::Forwards;
-                (session, Piece { stream, seq, body })
+                (session, StreamMessage { stream, seq, body })
             }
             _ => return,
         };
         if self.incoming_session(&from, session).is_some() {
             self.stream_in(cx, from, session, piece, effects);
         } else {
-            self.late_piece(cx, from, session, piece, effects);
+            self.merge_late_message(cx, from, session, piece, effects);
         }
     }
 
@@ -124,21 +126,24 @@ impl Actor {
         } = opening;
         if let Some(incoming) = self.incoming_session(&from, session) {
             let kept = incoming.kept;
-            let opening = |then: &Then| matches!(then, Then::Opened { .. });
+            let opening = |then: &Continuation| matches!(then, Continuation::Opened { .. });
             if !self.then.iter().any(|(_, then)| opening(then)) {
                 self.answer_open(from, session, Ok(kept), effects);
             }
             return;
         }
-        let since = match self.refuses_open(cx, &from, attempt) {
+        let since = match self.check_open(cx, &from, attempt) {
             Ok(since) => since,
             Err(refused) => return self.answer_open(from, session, Err(refused), effects),
         };
-        // An earlier session of this move is over: its source begins another.
+        // A new session replaces any earlier one.
         self.incoming = None;
-        let most = cx.most_transfers();
+        let most = cx.max_transfers();
         let Some(place) = cx.places.take_in(most) else {
-            let full = format!("{} takes {most} at once (transfers.limit)", cx.view.me());
+            let full = format!(
+                "{} to finish a transfer (transfers.limit is {most})",
+                cx.view.me()
+            );
             return effects.push(self.opened(from, session, Err(full), true));
         };
         self.learn_reaped(cx, reaped, effects);
@@ -154,7 +159,7 @@ impl Actor {
         let kept = keeps.then(|| self.holding.totals());
         if kept.is_none() {
             let token = self.holding.drop_all(Space::Data, effects);
-            self.then.push_back((token, Then::Nothing));
+            self.then.push_back((token, Continuation::Nothing));
         }
         self.incoming = Some(incoming(kept));
         let phase = Phase::Receiving {
@@ -164,7 +169,7 @@ impl Actor {
             since,
             complete: false,
         };
-        let then = Then::Opened {
+        let then = Continuation::Opened {
             from,
             session,
             kept,
@@ -172,8 +177,9 @@ impl Actor {
         self.enter(cx, phase, then, effects);
     }
 
-    /// Whether what is here was left by an earlier session of the move that has been listed since that epoch. While a move
-    /// is listed nothing of its partition is reaped, so nothing that was deleted can come back with it.
+    /// Returns whether the local data comes from an earlier session of the handoff listed since
+    /// that epoch. No tombstone of a partition is reaped while its handoff is listed, so this data
+    /// cannot resurrect a deleted key.
     fn is_left_by(&self, source: &NodeName, listed_since: u32) -> bool {
         match &self.phase {
             Phase::Receiving { from, since, .. } => {
@@ -183,19 +189,20 @@ impl Actor {
         }
     }
 
-    /// Since when the move has been listed, or why a session may not begin now.
-    fn refuses_open(&self, cx: &Cx<'_>, from: &NodeName, attempt: u32) -> Result<u32, String> {
+    /// Returns the epoch since which the handoff is listed, or the reason for rejecting the
+    /// session.
+    fn check_open(&self, cx: &Cx<'_>, from: &NodeName, attempt: u32) -> Result<u32, String> {
         let listed = cx.view.ring().moves.get(&self.id.partition);
         let is_it = |m: &&Move| m.to == *cx.view.me() && m.from == *from && m.attempt == attempt;
         let Some(listed) = listed.filter(is_it) else {
-            return Err("it has not adopted the ring that lists this move".to_owned());
+            return Err("it has not adopted the ring that lists this handoff".to_owned());
         };
         if self.phase == Phase::Serving {
             Ok(listed.since)
         } else if self.leaving.dropping || self.holding.in_flight() > 0 {
-            Err("it still drops an old copy of the partition".to_owned())
+            Err("it is still deleting an old replica of the partition".to_owned())
         } else if !matches!(self.phase, Phase::Absent | Phase::Receiving { .. }) {
-            Err(format!("its copy of the partition is {:?}", self.state()))
+            Err(format!("its replica is in state {:?}", self.state()))
         } else {
             Ok(listed.since)
         }
@@ -232,7 +239,7 @@ impl Actor {
         Effect::send(to, message)
     }
 
-    /// Gives the place of a move to this copy back when its source is not heard of.
+    /// Releases the permit of an incoming handoff whose source is down or silent.
     pub(super) fn watch_incoming(&mut self, cx: &Cx<'_>) {
         let Some(incoming) = self.incoming.as_mut() else {
             return;
@@ -246,7 +253,7 @@ impl Actor {
         }
     }
 
-    /// Tells the other side that a session is over.
+    /// Tells the peer that a session is aborted.
     pub(super) fn refuse_session(
         &self,
         to: NodeName,
@@ -262,7 +269,7 @@ impl Actor {
         effects.push(Effect::send(to, message));
     }
 
-    fn refuse_unknown(&self, to: NodeName, session: SessionId, effects: &mut Vec<Effect>) {
+    fn reject_unknown_session(&self, to: NodeName, session: SessionId, effects: &mut Vec<Effect>) {
         let reason = "the target does not know this session".to_owned();
         self.refuse_session(to, session, reason, effects);
     }
@@ -272,7 +279,7 @@ impl Actor {
         cx: &Cx<'_>,
         from: NodeName,
         session: SessionId,
-        piece: Piece,
+        piece: StreamMessage,
         effects: &mut Vec<Effect>,
     ) {
         let stream = piece.stream;
@@ -283,7 +290,7 @@ impl Actor {
         while let Some((seq, body)) = self.incoming.as_mut().and_then(|i| i.next(stream)) {
             match self.merge_items(cx, body) {
                 Ok(writes) => {
-                    let then = Then::Took {
+                    let then = Continuation::Took {
                         session,
                         stream,
                         seq,
@@ -295,36 +302,37 @@ impl Actor {
                     return self.refuse_session(from, session, reason, effects);
                 }
             }
-            self.judge_mark(cx, effects);
+            self.check_mark(cx, effects);
         }
     }
 
-    /// A piece of no session that is known: after the epoch the new owner still takes what the old one forwarded
-    /// before it knew.
-    fn late_piece(
+    /// Handles a message of an unknown session. After the epoch, the new owner still merges writes
+    /// that the old owner forwarded before it learned of the change.
+    fn merge_late_message(
         &mut self,
         cx: &Cx<'_>,
         from: NodeName,
         session: SessionId,
-        piece: Piece,
+        piece: StreamMessage,
         effects: &mut Vec<Effect>,
     ) {
         if !(self.phase.answers() && cx.view.owns(self.id.partition)) {
-            return self.refuse_unknown(from, session, effects);
+            return self.reject_unknown_session(from, session, effects);
         }
         let writes = self.merge_items(cx, piece.body).unwrap_or_default();
         if !writes.is_empty() {
-            self.write(cx, writes, false, Then::Nothing, effects);
+            self.write(cx, writes, false, Continuation::Nothing, effects);
         }
     }
 
-    /// What merging these items would write.
+    /// Returns the writes that merge the encoded entries into this replica. Fails if they are
+    /// malformed or belong to another partition, or if the store cannot be read.
     pub(super) fn merge_items(&self, cx: &Cx<'_>, body: Bytes) -> Result<Vec<Write>, String> {
         let items = read_items(body).map_err(|e| e.to_string())?;
         let mut writes: BTreeMap<Bytes, Bytes> = BTreeMap::new();
         for (key, entry) in items {
             if !self.holding.is_place_of(&key) {
-                return Err("an entry of another partition".to_owned());
+                return Err("received an entry of another partition".to_owned());
             }
             let Some(entry) = self.above(cx, &key, entry) else {
                 continue;
@@ -349,8 +357,8 @@ impl Actor {
         Ok(writes.into_iter().map(|(k, v)| Write::put(k, v)).collect())
     }
 
-    /// What was taken in is stored: the source is told.
-    pub(super) fn took_in(
+    /// Confirms to the source that the messages up to `seq` are stored.
+    pub(super) fn confirm_stored(
         &mut self,
         session: SessionId,
         stream: Stream,
@@ -383,14 +391,14 @@ impl Actor {
             Some(incoming) => {
                 incoming.note_heard(cx.now_ms);
                 incoming.marked(mark);
-                self.judge_mark(cx, effects);
+                self.check_mark(cx, effects);
             }
-            None => self.refuse_unknown(from, session, effects),
+            None => self.reject_unknown_session(from, session, effects),
         }
     }
 
-    /// At the mark the copies are equal, or the session has failed.
-    fn judge_mark(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+    /// If the mark is reached, compares the totals. The session fails if they differ.
+    fn check_mark(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let totals = self.holding.totals();
         let Some(incoming) = self.incoming.as_mut() else {
             return;
@@ -415,9 +423,9 @@ impl Actor {
                 return self.answer_mark(from, session, forwards, false, effects);
             }
         };
-        // Written as complete, but it counts as such only when that is on disk.
+        // The in-memory phase becomes complete only once this record is on disk.
         let writes = vec![self.record(&phase)];
-        let then = Then::Marked { session, forwards };
+        let then = Continuation::Marked { session, forwards };
         self.write(cx, writes, true, then, effects);
     }
 

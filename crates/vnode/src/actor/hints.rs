@@ -1,4 +1,4 @@
-//! Keeps the writes that owners missed, and answers in their place.
+//! Stores the writes that owners missed, and serves commands as their fallback.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command};
@@ -7,7 +7,7 @@ use rkv_storage::{Error, Space, StoreKey};
 
 use super::backoff::Backoff;
 use super::commands::{answer, bad_key, failed};
-use super::writes::{Due, Then};
+use super::writes::{Continuation, PendingReply};
 use super::{Actor, Asked, Cx, Effect};
 use crate::hint::Hint;
 use crate::hint_drain::HintDrain;
@@ -15,24 +15,24 @@ use crate::holding::{Contents, Write};
 use crate::places::{Place, Turn};
 use crate::vnode::{Context, Decision, Merged};
 
-/// The drain of a copy's hints.
+/// The state of a replica's hint delivery.
 #[derive(Debug, Default)]
-pub(crate) struct Hinting {
-    /// The walk under way.
+pub(crate) struct HintDelivery {
+    /// The drain in progress.
     pub(crate) drain: Option<HintDrain>,
-    /// Held while hints flow.
+    /// Held while hints are being sent.
     place: Option<Place>,
     pub(super) backoff: Backoff,
 }
 
-impl Hinting {
-    /// Whether it waits until others are done.
-    pub(crate) fn waits_for_place(&self, now_ms: u64) -> bool {
+impl HintDelivery {
+    /// Returns whether the drain is waiting for a permit.
+    pub(crate) fn waits_for_permit(&self, now_ms: u64) -> bool {
         let drain = self.drain.as_ref();
         self.place.is_none() && drain.is_some_and(|drain| !drain.is_resting(now_ms))
     }
 
-    /// Why its hints do not drain.
+    /// Returns the reason why hints are not being delivered.
     pub(crate) fn trouble(&self) -> Option<&String> {
         let drain = self.drain.as_ref();
         drain
@@ -42,7 +42,7 @@ impl Hinting {
 }
 
 impl Actor {
-    /// A command that this node answers as a fallback: on the hint instead of on the data.
+    /// Executes a command as a fallback, on the key's hint instead of its data.
     pub(super) fn command_on_hint(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
         let until_ms = asked.until_ms(cx);
         let Asked {
@@ -57,11 +57,11 @@ impl Actor {
             return answer(to, bad_key(), effects);
         }
         let hint_key = StoreKey::respace(&key, Space::Hint);
-        let there = match self.hint_at(cx, &hint_key) {
-            Ok(there) => there,
+        let existing = match self.hint_at(cx, &hint_key) {
+            Ok(existing) => existing,
             Err(error) => return answer(to, failed(&error), effects),
         };
-        let entry = there.as_ref().and_then(|hint| hint.entry.clone());
+        let entry = existing.as_ref().and_then(|hint| hint.entry.clone());
         let context = Context {
             node: cx.view.me(),
             partition: self.id.partition,
@@ -78,31 +78,37 @@ impl Actor {
         match self.vnode.handle_command(&context, command, body) {
             Decision::Write { value, answer, .. } => {
                 let ring = Some(cx.view.id());
-                let mut hint = there.unwrap_or_else(|| Hint::under(cx.view.id()));
+                let mut hint = existing.unwrap_or_else(|| Hint::under(cx.view.id()));
                 hint.absorb(ring, &hint_for, true);
                 hint.entry = Some(value);
-                let due = Due {
+                let due = PendingReply {
                     to,
                     answer,
                     until_ms,
-                    spread: None,
+                    replication: None,
                 };
                 let writes = vec![Write::put(hint_key, hint.encode())];
-                self.write(cx, writes, false, Then::Answer(due, None), effects);
+                self.write(cx, writes, false, Continuation::Answer(due, None), effects);
             }
             Decision::Held { .. } => {
-                let due = Due::stored(to, until_ms);
-                self.write(cx, Vec::new(), false, Then::Answer(due, None), effects);
+                let due = PendingReply::stored(to, until_ms);
+                self.write(
+                    cx,
+                    Vec::new(),
+                    false,
+                    Continuation::Answer(due, None),
+                    effects,
+                );
             }
             Decision::Answer(answer, body) => effects.push(Effect::Answer { to, answer, body }),
         }
     }
 
-    /// An owner turned out silent after the fact.
+    /// Stores a hint for owners that turned out not to acknowledge a write.
     pub(super) fn keep_hint(&mut self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
         let until_ms = asked.until_ms(cx);
         let Command::Hint { key, missing } = asked.command else {
-            unreachable!("only hints are kept");
+            unreachable!("expected a hint command");
         };
         if !self.holding.is_place_of(&key) {
             return answer(asked.to, bad_key(), effects);
@@ -117,15 +123,22 @@ impl Actor {
         };
         match write {
             Ok(write) => {
-                let due = Due::stored(asked.to, until_ms);
-                self.write(cx, vec![write], false, Then::Answer(due, None), effects);
+                let due = PendingReply::stored(asked.to, until_ms);
+                self.write(
+                    cx,
+                    vec![write],
+                    false,
+                    Continuation::Answer(due, None),
+                    effects,
+                );
             }
             Err(error) => answer(asked.to, failed(&error), effects),
         }
     }
 
-    /// The hint of the key alone: what this node holds then is what the owners get. A copy that it kept before it was an
-    /// owner goes on, merged with what is written now.
+    /// Returns the write of a key-only hint, which delivers this node's entry at the time of
+    /// delivery. If the hint has an entry from before this node was an owner, that entry is kept
+    /// and merged with the stored and written ones.
     pub(super) fn hint_of_key(
         &self,
         cx: &Cx<'_>,
@@ -134,8 +147,8 @@ impl Actor {
         written: Option<&Bytes>,
     ) -> Result<Write, Error> {
         let hint_key = StoreKey::respace(key, Space::Hint);
-        let there = self.hint_at(cx, &hint_key)?;
-        let mut hint = there.unwrap_or_else(|| Hint::under(cx.view.id()));
+        let existing = self.hint_at(cx, &hint_key)?;
+        let mut hint = existing.unwrap_or_else(|| Hint::under(cx.view.id()));
         hint.absorb(Some(cx.view.id()), missing, false);
         if hint.entry.is_some() {
             let held = self.holding.get(cx.store, key)?;
@@ -156,8 +169,8 @@ impl Actor {
         entry: &Bytes,
     ) -> Result<Write, Error> {
         let hint_key = StoreKey::respace(key, Space::Hint);
-        let there = self.hint_at(cx, &hint_key)?;
-        let mut hint = there.unwrap_or_else(|| Hint::under(cx.view.id()));
+        let existing = self.hint_at(cx, &hint_key)?;
+        let mut hint = existing.unwrap_or_else(|| Hint::under(cx.view.id()));
         hint.absorb(Some(cx.view.id()), missing, false);
         if let Merged::Changed(merged) = self.vnode.merge(hint.entry.as_ref(), entry) {
             hint.entry = Some(merged);
@@ -170,21 +183,21 @@ impl Actor {
         Ok(held.and_then(Hint::decode))
     }
 
-    /// Sends the hints on their way, as far as their owners are there.
+    /// Advances the delivery of hints to reachable owners.
     pub(super) fn pump_hints(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if self.hinting.drain.is_none() {
+        if self.hint_delivery.drain.is_none() {
             let idle = self.holding.hints() == 0
                 || cx.is_paused()
-                || !self.hinting.backoff.is_over(cx.now_ms);
-            if idle || !self.can_hints_leave(cx) {
+                || !self.hint_delivery.backoff.is_over(cx.now_ms);
+            if idle || !self.has_deliverable_hints(cx) {
                 return;
             }
-            self.hinting.drain = Some(HintDrain::new(self.id, &self.holding));
+            self.hint_delivery.drain = Some(HintDrain::new(self.id, &self.holding));
         }
-        if !self.keeps_place_for_hints(cx) {
+        if !self.acquire_hint_permit(cx) {
             return;
         }
-        let Some(mut drain) = self.hinting.drain.take() else {
+        let Some(mut drain) = self.hint_delivery.drain.take() else {
             return;
         };
         let contents = Contents {
@@ -195,50 +208,53 @@ impl Actor {
         match drain.pump(cx, contents, &mut self.ids, effects) {
             Ok(writes) => {
                 if !writes.is_empty() {
-                    self.write(cx, writes, false, Then::Nothing, effects);
+                    self.write(cx, writes, false, Continuation::Nothing, effects);
                 }
                 cx.figures.drained(drain.delivered - delivered);
                 if drain.delivered > delivered {
-                    self.hinting.backoff.moved();
+                    self.hint_delivery.backoff.moved();
                 }
                 if drain.is_finished() {
-                    // What is left waits for owners that are not there.
-                    self.hinting.backoff.pause(cx.now_ms);
+                    // The remaining hints are for unreachable owners.
+                    self.hint_delivery.backoff.pause(cx.now_ms);
                 } else {
-                    self.hinting.drain = Some(drain);
+                    self.hint_delivery.drain = Some(drain);
                 }
             }
-            Err(error) => self.hinting.backoff.failed(cx.now_ms, error.to_string()),
+            Err(error) => self
+                .hint_delivery
+                .backoff
+                .failed(cx.now_ms, error.to_string()),
         }
-        let drain = self.hinting.drain.as_ref();
+        let drain = self.hint_delivery.drain.as_ref();
         if drain.is_none_or(|drain| drain.is_resting(cx.now_ms)) {
-            self.hinting.place = None;
+            self.hint_delivery.place = None;
         }
     }
 
-    /// Whether anybody is there who is to get any of them.
-    fn can_hints_leave(&self, cx: &Cx<'_>) -> bool {
+    /// Returns whether any hint has a reachable recipient or can be dropped.
+    fn has_deliverable_hints(&self, cx: &Cx<'_>) -> bool {
         let owners = cx.view.owners_of(self.id);
         let is_there = |node: &NodeName| cx.view.is_up(node);
         let held = self.holding.addressed();
         held.can_leave(cx.view.id(), &owners, is_there)
     }
 
-    /// Whether the drain may be moved on. While it waits, or is held, it has no place: what was delivered is settled all
-    /// the same.
-    fn keeps_place_for_hints(&mut self, cx: &Cx<'_>) -> bool {
-        let drain = self.hinting.drain.as_ref();
+    /// Returns whether the drain may advance, and acquires its permit if needed. It holds no permit
+    /// while backing off or paused. A paused drain still settles the hints that were delivered.
+    fn acquire_hint_permit(&mut self, cx: &Cx<'_>) -> bool {
+        let drain = self.hint_delivery.drain.as_ref();
         if drain.is_some_and(|drain| drain.is_resting(cx.now_ms)) {
-            self.hinting.place = None;
+            self.hint_delivery.place = None;
             return false;
         }
         if cx.is_paused() {
-            self.hinting.place = None;
+            self.hint_delivery.place = None;
             return true;
         }
-        if self.hinting.place.is_none() {
-            self.hinting.place = cx.take_out(Turn::Hint, self.id);
+        if self.hint_delivery.place.is_none() {
+            self.hint_delivery.place = cx.take_out(Turn::Hint, self.id);
         }
-        self.hinting.place.is_some()
+        self.hint_delivery.place.is_some()
     }
 }

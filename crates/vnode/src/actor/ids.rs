@@ -1,9 +1,10 @@
-//! Numbers the requests of copies, so that each answer finds the copy that asked.
+//! Request IDs that encode the requesting replica, so that replies can be routed back to it.
 
 use rkv_messages::message::{CopyId, RequestId, ServiceId};
 use rkv_ring::Partition;
 
-/// Ids of the requests that one copy makes: the top bit, the copy's name, and a number.
+/// Generates the request IDs of one replica. Each consists of a set top bit, the replica's ID and a
+/// sequence number.
 #[derive(Debug)]
 pub struct Ids {
     copy: CopyId,
@@ -11,26 +12,26 @@ pub struct Ids {
 }
 
 const NUMBER_BITS: u32 = 40;
-const NUMBERS: u64 = (1 << NUMBER_BITS) - 1;
+const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
 
 impl Ids {
     pub(super) fn new(copy: CopyId, seed: u64) -> Ids {
         Ids {
             copy,
-            last: seed & NUMBERS,
+            last: seed & NUMBER_MASK,
         }
     }
 
-    /// The next one.
+    /// Returns the next ID.
     pub fn fresh(&mut self) -> RequestId {
-        self.last = (self.last + 1) & NUMBERS;
+        self.last = (self.last + 1) & NUMBER_MASK;
         let service = u64::from(self.copy.service.0) << 55;
         let partition = u64::from(self.copy.partition.0) << NUMBER_BITS;
         RequestId((1 << 63) | service | partition | self.last)
     }
 }
 
-/// The copy that made a request, if one did.
+/// Returns the replica that issued `id`, or `None` if it did not come from a replica.
 pub fn asking_copy(id: RequestId) -> Option<CopyId> {
     (id.0 >> 63 == 1).then_some(CopyId {
         service: ServiceId(((id.0 >> 55) & 0xff) as u8),
@@ -42,9 +43,8 @@ pub fn asking_copy(id: RequestId) -> Option<CopyId> {
 mod tests {
     use super::*;
 
-    /// Lost without it: an answer that reaches another copy, which then believes a peer that it never asked.
     #[test]
-    fn an_id_names_the_copy_that_made_it() {
+    fn request_id_identifies_its_replica() {
         for (service, partition) in [(0, 0), (1, 16_383), (255, 32_767)] {
             let copy = CopyId {
                 service: ServiceId(service),

@@ -1,13 +1,14 @@
-//! Brings data of a cluster that this node has left into its new cluster.
+//! Imports the data from this node's previous cluster into its new one.
 //!
-//! The data becomes hints for the partition, which drain to the owners and merge there. Nothing else happens to the copy
-//! until that is done.
+//! The data is converted to hints, which are delivered to the owners and merged there. The replica
+//! does nothing else until the conversion is complete.
 //!
-//! What the old cluster had flushed is left behind. The floors of the new cluster were not meant for data that arrives only
-//! now, so a value below them is stamped anew above them, by the one node that has it.
+//! Data that the old cluster had flushed is discarded. The new cluster's flush watermarks were not
+//! meant for data that arrives only now, so the one node that has such a value restamps it above
+//! them.
 //!
-//! Only the keyspace `default` is brought along: the numbers of others mean something else here. A node that has keys in
-//! others is not let in.
+//! Only the keyspace `default` is imported, because other keyspace IDs mean something else in the
+//! new cluster. A node with keys in other keyspaces is not allowed to join.
 
 use bytes::Bytes;
 use rkv_quorum::clock::Stamp;
@@ -15,41 +16,41 @@ use rkv_ring::{DEFAULT_KEYSPACE, Floors};
 use rkv_storage::order::after;
 use rkv_storage::{Batch, Error, Space, Store, StoreKey};
 
-use super::writes::Then;
+use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::hint::{Head, Hint};
 use crate::phase::Phase;
 use crate::vnode::Merged;
 
-/// Entries and bytes turned in one batch.
+/// Limits on the entries and bytes converted per batch.
 const PAGE_ENTRIES: usize = 1024;
 const PAGE_BYTES: usize = 4 << 20;
 
-/// Where data from outside comes in.
+/// The parameters of an import.
 pub struct Lift {
-    /// The floors of the cluster that it comes into.
+    /// The flush watermarks of the destination cluster.
     pub floors: Floors,
-    /// This boot.
+    /// This node's boot ID.
     pub boot: u64,
-    /// Whether the data is another cluster's.
+    /// Whether the data comes from another cluster.
     pub is_foreign: bool,
 }
 
 impl Actor {
-    /// This node is in another cluster now.
-    pub(super) fn begin_absorbing(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        self.absorbing = true;
-        self.giving.take();
+    /// Starts the import after this node has joined another cluster.
+    pub(super) fn begin_import(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        self.importing = true;
+        self.outgoing.take();
         self.incoming = None;
         self.gated.clear();
         self.relays.clear();
         self.absorb(cx, effects);
     }
 
-    /// Turns the copy to hints as soon as nothing is under way. That waits for the store: where this thread must not, the
-    /// next tick does it.
+    /// Converts the replica to hints once no write is in flight. This blocks on the store; if the
+    /// current thread may not block, the next tick retries.
     pub(super) fn absorb(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        if !self.absorbing || self.holding.in_flight() > 0 {
+        if !self.importing || self.holding.in_flight() > 0 {
             return;
         }
         let lift = Lift {
@@ -59,9 +60,9 @@ impl Actor {
         };
         match self.turn_to_hints(cx.store, &lift) {
             Ok(_) => {
-                self.absorbing = false;
+                self.importing = false;
                 self.cluster = cx.view.id().cluster;
-                self.enter(cx, Phase::Absent, Then::Nothing, effects);
+                self.enter(cx, Phase::Absent, Continuation::Nothing, effects);
                 self.view_changed(cx, effects);
             }
             Err(Error::Busy) => {}
@@ -69,9 +70,9 @@ impl Actor {
         }
     }
 
-    /// Turns every entry of this copy into a hint for the partition, page by page, and says how many there were: data
-    /// of a cluster that this node has left, or of a copy that belongs to no current owner. Runs before the first event
-    /// or while nothing is under way.
+    /// Converts every entry of this replica into a hint, page by page, and returns their number.
+    /// Used for data from a previous cluster or from a replica without a record. Call only before
+    /// the first event or while no write is in flight.
     pub fn turn_to_hints(&mut self, store: &dyn Store, lift: &Lift) -> Result<u64, Error> {
         let mut turned = 0;
         let (mut from, to) = self.holding.range(Space::Data);
@@ -108,7 +109,7 @@ impl Actor {
         if floor == 0 {
             return Some(entry);
         }
-        // No restamp of a request has this sequence number.
+        // No restamped request uses this sequence number.
         let stamp = Stamp {
             time: floor.saturating_add(1),
             boot: lift.boot,
@@ -117,7 +118,7 @@ impl Actor {
         self.vnode.lifted(&entry, floor, stamp)
     }
 
-    /// The hint that an entry becomes, merged with one that is there already.
+    /// Returns the hint for an imported entry, merged with any existing hint for its key.
     fn hint_of_foreign(
         &self,
         store: &dyn Store,
@@ -128,12 +129,12 @@ impl Actor {
             head: Head::default(),
             entry: Some(entry),
         };
-        if let Some(there) = store.get(hint_key)?.and_then(Hint::decode) {
+        if let Some(existing) = store.get(hint_key)?.and_then(Hint::decode) {
             hint.head = Head {
                 ring: None,
-                ..there.head
+                ..existing.head
             };
-            let merged = there
+            let merged = existing
                 .entry
                 .map(|other| self.vnode.merge(hint.entry.as_ref(), &other));
             if let Some(Merged::Changed(both)) = merged {

@@ -1,7 +1,7 @@
-//! Lists the live keys of a copy, and the parts of one of them, page by page.
+//! Lists the live keys of a replica, or the elements of a collection, page by page.
 //!
-//! For SCAN, RANDOMKEY and CLUSTER COUNTKEYSINSLOT, and for who reads all of a collection. What comes and goes between two pages
-//! may be missing.
+//! Used by `SCAN`, `RANDOMKEY`, `CLUSTER COUNTKEYSINSLOT` and commands that read a whole
+//! collection. Entries that are added or removed between two pages may be missed.
 
 use std::ops::ControlFlow;
 
@@ -16,11 +16,11 @@ use super::{Actor, Asked, Cx, Effect, ReplyTo};
 use crate::phase::Phase;
 use crate::stretch::FILL_BYTES;
 
-/// Entries looked at for one answer.
-const LISTED_ENTRIES: usize = 4096;
+/// Maximum number of entries scanned for one reply.
+const MAX_SCANNED_ENTRIES: usize = 4096;
 
 impl Actor {
-    /// Answers with the live keys of `from..to`: how many, and the first `most` of them.
+    /// Replies with the number of live keys in a key range, and the first `most` of them.
     pub(super) fn list_keys(
         &self,
         cx: &Cx<'_>,
@@ -54,18 +54,18 @@ impl Actor {
         let (start, end) = self.holding.range(Space::Data);
         let (from, to) = (from.max(start), to.min(end));
         let mut items = ItemsWriter::new();
-        let (mut live, mut next, mut looked) = (0, Some(from), 0);
+        let (mut live, mut next, mut scanned) = (0, Some(from), 0);
         while let Some(from) = next.take()
-            && looked < LISTED_ENTRIES
+            && scanned < MAX_SCANNED_ENTRIES
         {
-            let most_now = LISTED_ENTRIES - looked;
+            let most_now = MAX_SCANNED_ENTRIES - scanned;
             let page = self
                 .holding
                 .page(cx.store, &from, &to, most_now, usize::MAX)?;
-            looked += page.entries.len().max(1);
+            scanned += page.entries.len().max(1);
             next = page.next.filter(|next| *next < to);
             for (key, entry) in &page.entries {
-                if let ControlFlow::Break(behind) = self.pass_parts(key) {
+                if let ControlFlow::Break(behind) = self.skip_elements(key) {
                     next = Some(behind).filter(|next| *next < to);
                     break;
                 }
@@ -84,15 +84,16 @@ impl Actor {
                     return Ok((Answer::Keys { live, next }, items.finish()));
                 }
             }
-            if looked >= LISTED_ENTRIES {
+            if scanned >= MAX_SCANNED_ENTRIES {
                 break;
             }
         }
         Ok((Answer::Keys { live, next }, items.finish()))
     }
 
-    /// Behind the keys of a slot only parts lie: where the next slot begins.
-    fn pass_parts(&self, key: &[u8]) -> ControlFlow<Bytes> {
+    /// If `key` is a collection element, breaks with the start of the next slot. Elements sort
+    /// after all keys of their slot.
+    fn skip_elements(&self, key: &[u8]) -> ControlFlow<Bytes> {
         match StoreKey::slot_of(key) {
             Some(slot) if StoreKey::is_part(key) => {
                 let (_, end) = StoreKey::range(Space::Data, self.id.service.0, slot..=slot);
@@ -102,14 +103,15 @@ impl Actor {
         }
     }
 
-    /// Answers with an entry and a page of its parts, dead ones among them: only who has heard several copies can tell.
+    /// Replies with a collection's metadata record and a page of its elements. Deleted elements are
+    /// included, because liveness is known only after the replies of several replicas are merged.
     pub(super) fn list_parts(&self, cx: &Cx<'_>, asked: Asked, effects: &mut Vec<Effect>) {
         let Asked { to, command, .. } = asked;
         if let Some(refusal) = self.may_not_list(cx) {
             return answer(to, refusal, effects);
         }
         if self.relays_reads() {
-            // The target of a move may know better, and others have the same.
+            // The handoff target may have newer data, and the other owners can serve the request.
             return answer(to, Answer::Busy, effects);
         }
         match self.parts(cx, command) {
@@ -142,9 +144,10 @@ impl Actor {
             items.push(&whole, &entry);
         }
         let to = to.min(self.holding.range(Space::Data).1);
-        let most = (most as usize).clamp(1, LISTED_ENTRIES);
+        let most = (most as usize).clamp(1, MAX_SCANNED_ENTRIES);
         let page = self.holding.page(cx.store, &from, &to, most, FILL_BYTES)?;
-        // Where nothing is hidden or under way, a short page is the last one: nobody need ask for an empty one.
+        // Without masked entries or in-flight writes, a short page is the last one. This saves the
+        // caller a request for an empty page.
         let is_plain = self.holding.in_flight() == 0 && !self.holding.is_masked();
         let bytes = page
             .entries

@@ -1,17 +1,20 @@
-//! Removes tombstones when nothing older can come back any more.
+//! Removes tombstones once no older version of their keys can reappear.
 //!
-//! A tombstone must outlive every older version of its key, wherever one may turn up again: in a hint, in a copy that
-//! moves, on an absent member, in a late message. So a copy removes tombstones by proof, never by age alone:
+//! A tombstone must outlive every older version of its key, which may be in a hint, in a replica
+//! being handed off, on a member that is down, or in a delayed message. A replica therefore never
+//! reaps by age alone. It requires this proof:
 //!
-//! 1. Under one ring all members were there and said, at a time C, that nobody holds a hint of the partition, nor a copy
-//!    of it other than the plain owners (`host::gc_barrier`).
-//! 2. After C it was compared with every other owner. Each then held the same, something newer, or nothing.
-//! 3. Since then so much time has passed that every earlier request is void.
+//! 1. At a time C, under one ring, all members were up and reported that they hold no hint and no
+//!    stray replica of the partition (`host::gc_barrier`).
+//! 2. After C, the replica completed an exchange with every other owner. Each owner then had the
+//!    same version, a newer one, or none.
+//! 3. Since then, every earlier request has timed out.
 //!
-//! A tombstone older than the delete grace at C cannot be contradicted any more. It is removed, and the highest stamp
-//! removed is written down in the same batch: a put at or below that for a key that is not held is refused and stamped
-//! anew. A new ring begins it all afresh, and so does a clock that was set. An owner that still has such a tombstone does not send it in repair, unless the
-//! other holds something older (`crate::stretch`).
+//! A tombstone that was older than the delete grace period at C can no longer be contradicted. It
+//! is removed, and the highest removed timestamp is persisted in the same batch. A put of a missing
+//! key at or below that timestamp is rejected and restamped. A new ring or a clock jump restarts
+//! the proof. An owner that still has such a tombstone sends it in anti-entropy only if the peer
+//! has an older version (`crate::stretch`).
 
 use std::collections::BTreeSet;
 
@@ -20,51 +23,51 @@ use rkv_quorum::clock::Stamp;
 use rkv_ring::{NodeName, RingId};
 use rkv_storage::{Error, Space, StoreKey};
 
-use super::writes::{self, Then};
+use super::writes::{self, Continuation};
 use super::{Actor, Cx, Effect, QuietAt};
 use crate::fault::Fault;
 use crate::holding::Write;
 use crate::phase::Phase;
 use crate::vnode::Nature;
 
-/// What one tick looks at, at most.
+/// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 256;
 const PAGE_BYTES: usize = 256 << 10;
-/// How long a copy rests between two walks.
-const REST_MS: u64 = 2_000;
+/// The delay between two scans.
+const PAUSE_MS: u64 = 2_000;
 
-/// What a copy goes by when it reaps.
+/// The state of a replica's tombstone reaping.
 #[derive(Debug, Default)]
 pub(crate) struct Reaping {
     proof: Option<Proof>,
-    /// Where the walk stands.
+    /// The start of the next page. `None` between scans.
     cursor: Option<Bytes>,
-    rests_until_ms: u64,
+    paused_until_ms: u64,
 }
 
-/// How far it is proven that traces may go.
+/// The progress of the proof that tombstones may be reaped.
 #[derive(Debug)]
 struct Proof {
     ring: RingId,
-    /// When nobody held a hint or another copy than an owner's.
+    /// The time C at which no node held a hint or stray replica.
     quiet: QuietAt,
-    /// The owners that were compared with since.
+    /// The owners with which an exchange has completed since.
     compared: BTreeSet<NodeName>,
-    /// When the last of them was.
+    /// The time at which the last of those exchanges had completed.
     complete_ms: Option<u64>,
 }
 
 impl Reaping {
-    pub(super) fn is_under_way(&self) -> bool {
+    pub(super) fn is_in_progress(&self) -> bool {
         self.cursor.is_some()
     }
 
-    /// Whether proof is being collected.
+    /// Returns whether a proof is in progress.
     pub(super) fn is_proving(&self) -> bool {
         self.proof.is_some()
     }
 
-    /// The copy was compared with all that `with` holds, from `began_ms` on.
+    /// Records a complete exchange with `with` that started at `began_ms`.
     pub(super) fn compared(&mut self, with: &NodeName, began_ms: u64) {
         if let Some(proof) = self.proof.as_mut()
             && began_ms > proof.quiet.now_ms
@@ -79,31 +82,31 @@ impl Reaping {
 }
 
 impl Actor {
-    /// Whether it holds traces that are old enough to go.
+    /// Returns whether the replica has tombstones that are old enough to reap.
     pub(crate) fn wants_to_reap(&self, cx: &Cx<'_>) -> bool {
         let oldest = self.holding.oldest_trace_ms();
-        oldest.is_some_and(|oldest| oldest <= cx.ripe_ms(cx.wall_ms))
+        oldest.is_some_and(|oldest| oldest <= cx.reap_cutoff_ms(cx.wall_ms))
     }
 
-    /// Collects what proves that traces may go, and lets them.
+    /// Advances the proof, and reaps tombstones once it is complete.
     pub(super) fn run_reaping(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let may = self.phase == Phase::Serving
+        let can_run = self.phase == Phase::Serving
             && cx.has_entries
-            && self.giving.out.is_none()
+            && self.outgoing.out.is_none()
             && (self.holding.hints() == 0 || cx.settings.fault == Fault::ReapDespiteHints)
             && cx.clock_fits
             && cx.view.owns(self.id.partition)
-            && (self.reaping.is_under_way() || self.wants_to_reap(cx));
-        if !may || cx.now_ms < self.reaping.rests_until_ms {
+            && (self.reaping.is_in_progress() || self.wants_to_reap(cx));
+        if !can_run || cx.now_ms < self.reaping.paused_until_ms {
             return;
         }
         let Some(quiet_ms) = self.proven_at(cx) else {
             return;
         };
-        self.reap_page(cx, cx.ripe_ms(quiet_ms), effects);
+        self.reap_page(cx, cx.reap_cutoff_ms(quiet_ms), effects);
     }
 
-    /// When nobody held anything that could contradict a trace of then, in unix milliseconds, if that is proven.
+    /// Returns the time C as Unix time in milliseconds, or `None` if the proof is incomplete.
     fn proven_at(&mut self, cx: &Cx<'_>) -> Option<u64> {
         if cx.settings.fault == Fault::ReapByAgeAlone {
             return Some(cx.wall_ms);
@@ -115,8 +118,8 @@ impl Actor {
             proof.ring == ring && quiet.is_credible(cx.now_ms, cx.wall_ms, max_drift_ms)
         };
         if self.reaping.proof.as_ref().is_some_and(|it| !holds(it)) {
-            if self.reaping.is_under_way() {
-                // What the walk has not come to is not noted.
+            if self.reaping.is_in_progress() {
+                // The unfinished scan has not yet rebuilt the time bound.
                 self.holding.note_trace(Some(0));
             }
             self.reaping.forget();
@@ -131,18 +134,19 @@ impl Actor {
         }
         let proof = self.reaping.proof.as_mut()?;
         let mut others = cx.view.others_of(self.id).into_iter();
-        let ignores_away = cx.settings.fault == Fault::ReapDespiteHints;
-        let is_ignored = |owner: &NodeName| ignores_away && !cx.view.is_up(owner);
+        let ignores_down = cx.settings.fault == Fault::ReapDespiteHints;
+        let is_ignored = |owner: &NodeName| ignores_down && !cx.view.is_up(owner);
         if !others.all(|owner| proof.compared.contains(&owner) || is_ignored(&owner)) {
             return None;
         }
         let complete_ms = *proof.complete_ms.get_or_insert(cx.now_ms);
-        let is_void = cx.now_ms.saturating_sub(complete_ms) >= cx.settings.void_after_ms;
-        is_void.then_some(proof.quiet.wall_ms)
+        let requests_expired = cx.now_ms.saturating_sub(complete_ms) >= cx.settings.void_after_ms;
+        requests_expired.then_some(proof.quiet.wall_ms)
     }
 
-    /// Drops the traces of one page that are older than `ripe_ms`; the proof is used up when the walk has ended.
-    fn reap_page(&mut self, cx: &Cx<'_>, ripe_ms: u64, effects: &mut Vec<Effect>) {
+    /// Reaps the tombstones in one page that date from `cutoff_ms` or earlier. A completed scan
+    /// consumes the proof.
+    fn reap_page(&mut self, cx: &Cx<'_>, cutoff_ms: u64, effects: &mut Vec<Effect>) {
         if self.holding.is_full() || writes::is_writing(effects) {
             return;
         }
@@ -150,7 +154,7 @@ impl Actor {
         let from = match self.reaping.cursor.take() {
             Some(cursor) => cursor,
             None => {
-                // From here on it is noted what is not ripe yet, by the walk and by every write.
+                // The scan and concurrent writes rebuild the bound from the tombstones that remain.
                 self.holding.forget_traces();
                 start
             }
@@ -162,18 +166,18 @@ impl Actor {
             Ok(page) => page,
             Err(error) => {
                 self.holding.note_trace(Some(0));
-                self.reaping.rests_until_ms = cx.now_ms + REST_MS;
+                self.reaping.paused_until_ms = cx.now_ms + PAUSE_MS;
                 return effects.push(Effect::Warn(error.to_string()));
             }
         };
         let mut writes = Vec::new();
         for (key, entry) in page.entries {
             let nature = self.vnode.nature(&entry);
-            match self.may_go(cx, (&key, &entry), &nature, ripe_ms) {
+            match self.is_reapable(cx, (&key, &entry), &nature, cutoff_ms) {
                 Ok(true) => {
                     self.reaped = self.reaped.max(nature.newest);
                     if StoreKey::is_part(&key) {
-                        // Perhaps the last one: another walk is to look at what it was a part of.
+                        // This may be the last element, so another scan must check its collection.
                         self.holding.note_trace(nature.trace_ms);
                     }
                     writes.push(Write::delete(key));
@@ -188,35 +192,36 @@ impl Actor {
         if !writes.is_empty() {
             cx.figures.reaped(writes.len() as u64);
             writes.push(self.record(&self.phase));
-            self.write(cx, writes, false, Then::Nothing, effects);
+            self.write(cx, writes, false, Continuation::Nothing, effects);
         }
         self.reaping.cursor = page.next;
         if self.reaping.cursor.is_none() {
             self.reaping.proof = None;
-            self.reaping.rests_until_ms = cx.now_ms + REST_MS;
+            self.reaping.paused_until_ms = cx.now_ms + PAUSE_MS;
         }
     }
 
-    /// Whether an entry may go: it has been gone for long enough, and no parts of it are left here.
-    fn may_go(
+    /// Returns whether an entry may be reaped: it was deleted by `cutoff_ms` and has no elements
+    /// left.
+    fn is_reapable(
         &self,
         cx: &Cx<'_>,
         (key, entry): (&Bytes, &Bytes),
         nature: &Nature,
-        ripe_ms: u64,
+        cutoff_ms: u64,
     ) -> Result<bool, Error> {
         let gone_ms = match nature.trace_ms {
-            // What has ended but lately is to become a trace first.
+            // An expired value must first be replaced by its marker.
             None if nature.ends_ms.is_some() => None,
             None => self.contents().gone_ms(cx.store, key, entry)?,
             trace_ms => trace_ms,
         };
-        Ok(gone_ms.is_some_and(|at_ms| at_ms <= ripe_ms)
+        Ok(gone_ms.is_some_and(|at_ms| at_ms <= cutoff_ms)
             && !self.contents().has_parts(cx.store, key, entry)?)
     }
 
-    /// Another copy of the partition has let go of traces up to `reaped`: what it holds no trace of may be deleted. What lies ahead
-    /// of every clock is no time of a trace that was old enough to go.
+    /// Adopts a peer's reap watermark, because a key that the peer lacks may have been deleted up
+    /// to that time. Ignores a value in the future, which cannot belong to a reaped tombstone.
     pub(super) fn learn_reaped(&mut self, cx: &Cx<'_>, reaped: u64, effects: &mut Vec<Effect>) {
         let is_past = Stamp::last_of(reaped).wall_ms() <= cx.wall_ms + cx.settings.max_drift_ms;
         if reaped > self.reaped && is_past {
@@ -225,7 +230,7 @@ impl Actor {
                 cx,
                 vec![self.record(&self.phase)],
                 false,
-                Then::Nothing,
+                Continuation::Nothing,
                 effects,
             );
         }

@@ -1,50 +1,51 @@
-//! Adapts a copy to a new ring.
+//! Adapts a replica to a new ring.
 
 use rkv_ring::{Move, NodeName, Partition};
 
-use super::writes::Then;
+use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::view::View;
 
-/// What the ring gave a copy last.
+/// This node's assignment for a partition under one ring.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Standing {
-    /// For how many places of the row it answers; none: not known.
+pub(crate) struct Assignment {
+    /// The number of positions that it holds in the replica set. `None` if unknown.
     pub(crate) places: Option<u8>,
-    /// The attempt of the move to it.
+    /// The attempt number of its incoming handoff, if any.
     awaited: Option<u32>,
 }
 
-impl Standing {
-    /// In the ring of `view`.
-    fn of(view: &View, partition: Partition) -> Standing {
+impl Assignment {
+    /// Returns the assignment under the ring of `view`.
+    fn of(view: &View, partition: Partition) -> Assignment {
         let row = view.ring().row(partition);
         let places = row.iter().filter(|node| *node == view.me()).count();
         let listed = view.ring().moves.get(&partition);
         let awaited = listed.filter(|m| m.to == *view.me());
-        Standing {
+        Assignment {
             places: Some(u8::try_from(places).unwrap_or(u8::MAX)),
             awaited: awaited.map(|m| m.attempt),
         }
     }
 
-    /// Whether a copy that stood so and stands as `now` answers for more than it did, and no move of its own made it so:
-    /// what was acknowledged for that place it may lack.
-    fn grew_by_force(&self, now: &Standing, completed: Option<u32>) -> bool {
+    /// Returns whether the node gained a position between `self` and `now` without completing a
+    /// handoff. It may then be missing writes that were acknowledged for that position.
+    fn grew_by_force(&self, now: &Assignment, completed: Option<u32>) -> bool {
         let grew = self.places.is_some_and(|before| Some(before) < now.places);
         grew && (self.awaited.is_none() || self.awaited != completed)
     }
 }
 
 impl Actor {
-    /// Brings the copy in line with the ring.
+    /// Applies the current ring to the replica.
     pub(super) fn view_changed(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        self.in_line_with = Some(cx.view.id());
+        self.applied_ring = Some(cx.view.id());
         let cluster = cx.view.id().cluster;
         if !cx.has_entries {
-            // Nothing to move and nothing to lose: it answers where the ring has it, at once.
+            // Without entries there is nothing to hand off or lose, so ownership applies
+            // immediately.
             self.cluster = cluster;
             self.phase = if cx.view.owns(self.id.partition) {
                 Phase::Serving
@@ -54,51 +55,55 @@ impl Actor {
             return;
         }
         if self.cluster != cluster {
-            return self.begin_absorbing(cx, effects);
+            return self.begin_import(cx, effects);
         }
-        self.hinting.backoff.reset();
+        self.hint_delivery.backoff.reset();
         let listed = cx.view.ring().moves.get(&self.id.partition);
         let mine = listed.filter(|m| self.moves_by(cx, m));
         self.align_session(cx, mine, effects);
-        let before =
-            std::mem::replace(&mut self.standing, Standing::of(cx.view, self.id.partition));
+        let before = std::mem::replace(
+            &mut self.assignment,
+            Assignment::of(cx.view, self.id.partition),
+        );
         if cx.view.owns(self.id.partition) {
-            self.in_the_row(cx, mine, before, effects);
+            self.apply_as_owner(cx, mine, before, effects);
         } else {
-            self.out_of_the_row(cx, listed, effects);
+            self.apply_as_non_owner(cx, listed, effects);
         }
         self.tick(cx, effects);
     }
 
-    fn in_the_row(
+    fn apply_as_owner(
         &mut self,
         cx: &Cx<'_>,
         mine: Option<&Move>,
-        before: Standing,
+        before: Assignment,
         effects: &mut Vec<Effect>,
     ) {
         let completed = cx.view.ring().completed.get(&self.id.partition).copied();
         match &self.phase {
             Phase::Absent | Phase::Draining { .. } => {
-                // Owner by force, or back before the old copy was dropped: it may lack anything.
+                // It became an owner without a handoff, or again before its old replica was
+                // dropped. Any write may be missing.
                 self.vnode.start();
                 self.leaving.begin_proof();
                 let phase = match cx.settings.fault {
                     Fault::ForcedOwnerVotes => Phase::Serving,
                     _ => cx.lossy(),
                 };
-                self.enter(cx, phase, Then::Nothing, effects);
+                self.enter(cx, phase, Continuation::Nothing, effects);
             }
             Phase::Forwarding { to, attempt, .. } => {
                 if !mine.is_some_and(|m| m.attempt == *attempt && m.to == *to) {
-                    self.enter(cx, Phase::Serving, Then::Nothing, effects);
+                    self.enter(cx, Phase::Serving, Continuation::Nothing, effects);
                     self.release_gates(cx, effects);
                 }
             }
             Phase::Receiving {
                 complete, attempt, ..
             } => {
-                // Whole only by its own move: else it got the place by force, and others may have acknowledged alone.
+                // The replica is complete only if its own handoff completed. Otherwise it was
+                // assigned by force, and other nodes may have acknowledged writes without it.
                 let is_whole = match cx.settings.fault {
                     Fault::ActOnOldReady if completed.is_some() => before.awaited == completed,
                     _ => *complete && completed == Some(*attempt),
@@ -106,7 +111,7 @@ impl Actor {
                 let phase = if is_whole { Phase::Serving } else { cx.lossy() };
                 self.incoming = None;
                 self.vnode.start();
-                self.enter(cx, phase, Then::Nothing, effects);
+                self.enter(cx, phase, Continuation::Nothing, effects);
             }
             Phase::Serving | Phase::CatchingUp { .. } => {
                 let listed = cx.view.ring().moves.get(&self.id.partition);
@@ -114,22 +119,27 @@ impl Actor {
                     listed.is_some_and(|m| m.to == *cx.view.me() && m.from == *source)
                 };
                 self.incoming.take_if(|incoming| !goes_on(&incoming.from));
-                if before.grew_by_force(&self.standing, completed) {
+                if before.grew_by_force(&self.assignment, completed) {
                     self.catch_up = None;
-                    self.enter(cx, cx.lossy(), Then::Nothing, effects);
-                } else if before.places != self.standing.places {
-                    self.enter(cx, self.phase.clone(), Then::Nothing, effects);
+                    self.enter(cx, cx.lossy(), Continuation::Nothing, effects);
+                } else if before.places != self.assignment.places {
+                    self.enter(cx, self.phase.clone(), Continuation::Nothing, effects);
                 }
             }
         }
     }
 
-    fn out_of_the_row(&mut self, cx: &Cx<'_>, listed: Option<&Move>, effects: &mut Vec<Effect>) {
+    fn apply_as_non_owner(
+        &mut self,
+        cx: &Cx<'_>,
+        listed: Option<&Move>,
+        effects: &mut Vec<Effect>,
+    ) {
         match &self.phase {
-            Phase::Serving | Phase::CatchingUp { .. } => self.leave_row(cx, None, effects),
+            Phase::Serving | Phase::CatchingUp { .. } => self.start_draining(cx, None, effects),
             Phase::Forwarding { to, .. } => {
                 let to = to.clone();
-                self.leave_row(cx, Some(to), effects);
+                self.start_draining(cx, Some(to), effects);
             }
             Phase::Receiving { .. } => {
                 if listed.is_none_or(|m| m.to != *cx.view.me()) {
@@ -137,7 +147,7 @@ impl Actor {
                     self.drop_copy(cx, effects);
                 }
             }
-            // The owners may be others now.
+            // The owners may have changed.
             Phase::Draining { .. } => self.leaving.begin_proof(),
             Phase::Absent => {}
         }

@@ -1,4 +1,4 @@
-//! The present step of a copy's transfers, for the simulator's checks.
+//! Exposes the current steps of a replica's transfers to the simulator.
 
 use rkv_messages::message::RequestId;
 
@@ -7,41 +7,41 @@ use crate::catch_up::CatchUp;
 use crate::handoff_out::Stage;
 use crate::phase::Phase;
 
-/// A step of a transfer, or of what follows one.
+/// A step of a transfer or other background task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Step {
-    /// The target of a move was asked to begin.
+    /// The open request was sent to the handoff target.
     Opening,
-    /// Entries flow out.
+    /// Pages are being sent.
     Filling,
     /// A mark was sent.
     Marking,
-    /// Equal at the mark: it is being written down that this copy forwards.
+    /// The replicas were equal at the mark, and the `Forwarding` phase is being persisted.
     Equal,
-    /// The move was reported ready, and its session goes on.
+    /// The handoff was reported as ready, and its session is alive.
     Forwarding,
-    /// It was, and the session is gone.
+    /// The handoff was reported as ready, but its session has ended.
     ForwardingAlone,
-    /// Entries flow in.
+    /// Pages are being received.
     TakingIn,
-    /// All of them are there, and synced: an epoch may name this copy.
+    /// All entries are received and synced, so an epoch may make this node an owner.
     TakenIn,
-    /// Out of the row: it is shown to the owners what they lack.
+    /// No longer an owner: sending the owners the entries that they are missing.
     Covering,
-    /// Its entries are on their way out.
+    /// The entries are being deleted.
     Dropping,
-    /// Hints are on their way to owners.
+    /// Hints are being delivered.
     DrainingHints,
-    /// It came back and is compared with its peers before it votes.
+    /// Catching up with peers before counting towards read quorums.
     CatchingUp,
-    /// It is compared with a peer.
+    /// An anti-entropy exchange is in progress.
     Mending,
-    /// Proof is being collected that traces of what was deleted may go.
+    /// The proof for reaping tombstones is in progress.
     Reaping,
 }
 
 impl Step {
-    /// All of them.
+    /// All steps.
     pub const ALL: [Step; 14] = [
         Step::Opening,
         Step::Filling,
@@ -61,9 +61,9 @@ impl Step {
 }
 
 impl Actor {
-    /// The steps that it is in.
+    /// Returns the steps that the replica is currently in.
     pub fn steps(&self) -> Vec<Step> {
-        let out = self.giving.out.as_ref().map(|out| match out.stage {
+        let out = self.outgoing.out.as_ref().map(|out| match out.stage {
             Stage::Opening => Step::Opening,
             Stage::Filling => Step::Filling,
             Stage::Marking => Step::Marking,
@@ -71,7 +71,7 @@ impl Actor {
             Stage::Ready => Step::Forwarding,
         });
         let phase = match &self.phase {
-            Phase::Forwarding { .. } if self.giving.out.is_none() => Some(Step::ForwardingAlone),
+            Phase::Forwarding { .. } if self.outgoing.out.is_none() => Some(Step::ForwardingAlone),
             Phase::Receiving { complete, .. } => Some(match complete {
                 true => Step::TakenIn,
                 false => Step::TakingIn,
@@ -82,7 +82,7 @@ impl Actor {
         };
         let others = [
             (self.leaving.dropping, Step::Dropping),
-            (self.hinting.drain.is_some(), Step::DrainingHints),
+            (self.hint_delivery.drain.is_some(), Step::DrainingHints),
             (self.repair.exchange.is_some(), Step::Mending),
             (self.reaping.is_proving(), Step::Reaping),
         ];
@@ -91,9 +91,9 @@ impl Actor {
         out.into_iter().chain(phase).chain(others).collect()
     }
 
-    /// In which step it asked `id` of another copy, if that is still waited for.
+    /// Returns the step that sent the request `id`, or `None` if no reply to it is awaited.
     pub fn step_of(&self, id: RequestId) -> Option<Step> {
-        let drain = self.hinting.drain.as_ref();
+        let drain = self.hint_delivery.drain.as_ref();
         let catch_up = self.catch_up.as_ref().and_then(CatchUp::comparison);
         let mut proofs = self.leaving.proofs.iter();
         if drain.is_some_and(|drain| drain.is_about(id)) {

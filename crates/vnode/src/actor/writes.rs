@@ -1,4 +1,4 @@
-//! What follows when a write has landed, or has failed.
+//! Submits writes and runs their continuations when they complete or fail.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, CopyId, Message, RequestId, SessionId, Totals};
@@ -12,40 +12,40 @@ use crate::handoff_in::Stream;
 use crate::holding::Write;
 use crate::phase::{Phase, Record};
 
-/// What follows when a write has landed.
-pub(super) enum Then {
+/// The action to take when a write completes.
+pub(super) enum Continuation {
     Nothing,
-    /// To answer; with a gate, not before the target of a move has taken that forward.
-    Answer(Due, Option<Gate>),
-    /// To tell the source of a session that it may begin.
+    /// Send a reply. With a gate, wait until the handoff target has confirmed the forwarded write.
+    Answer(PendingReply, Option<Gate>),
+    /// Accept a handoff session.
     Opened {
         from: NodeName,
         session: SessionId,
-        /// What an earlier session left.
+        /// The totals of the data kept from an earlier session.
         kept: Option<Totals>,
     },
-    /// To tell it what was taken.
+    /// Confirm a page or forwarded write to the handoff source.
     Took {
         session: SessionId,
         stream: Stream,
         seq: u64,
     },
-    /// To tell it that the copies are equal at its mark.
+    /// Tell the handoff source that the replicas are equal at its mark.
     Marked {
         session: SessionId,
         forwards: u64,
     },
-    /// To tell the claimant that the target is ready.
+    /// Tell the claimant that the handoff target is ready.
     Forwarding {
         session: SessionId,
     },
-    /// To tell a peer that what it sent is stored and synced.
+    /// Tell a peer that its entries are stored and synced.
     Filled {
         to: NodeName,
         id: RequestId,
         changed: u32,
     },
-    /// To tell a peer how the copies compare, unless a write failed since.
+    /// Send a comparison result to a peer, unless a write has failed since it was computed.
     Compared {
         to: NodeName,
         message: Box<Message>,
@@ -53,24 +53,24 @@ pub(super) enum Then {
     },
 }
 
-/// An answer that is due when its write has landed.
-pub(super) struct Due {
+/// A reply to send once its write has completed.
+pub(super) struct PendingReply {
     pub(super) to: ReplyTo,
     pub(super) answer: Answer,
-    /// Void after this.
+    /// The request's deadline.
     pub(super) until_ms: u64,
-    /// The other owners must have it too: the number of its spread.
-    pub(super) spread: Option<u64>,
+    /// The number of the replication that must also complete, if any.
+    pub(super) replication: Option<u64>,
 }
 
-impl Due {
-    pub(super) fn stored(to: ReplyTo, until_ms: u64) -> Due {
+impl PendingReply {
+    pub(super) fn stored(to: ReplyTo, until_ms: u64) -> PendingReply {
         let answer = Answer::Stored;
-        Due {
+        PendingReply {
             to,
             answer,
             until_ms,
-            spread: None,
+            replication: None,
         }
     }
 }
@@ -81,7 +81,7 @@ impl Actor {
         cx: &Cx<'_>,
         writes: impl IntoIterator<Item = Write>,
         sync: bool,
-        then: Then,
+        then: Continuation,
         effects: &mut Vec<Effect>,
     ) {
         let token = self
@@ -90,35 +90,35 @@ impl Actor {
         self.then.push_back((token, then));
     }
 
-    /// What is to follow the write of this number, and no longer waits for it.
-    fn take_then(&mut self, token: u64) -> Then {
+    /// Removes and returns the continuation of the write `token`.
+    fn take_continuation(&mut self, token: u64) -> Continuation {
         let at = self.then.binary_search_by_key(&token, |(of, _)| *of);
         let taken = at.ok().and_then(|at| self.then.remove(at));
-        taken.map_or(Then::Nothing, |(_, then)| then)
+        taken.map_or(Continuation::Nothing, |(_, then)| then)
     }
 
-    /// The phase as it is stored.
+    /// Returns the write that persists `phase`.
     pub(super) fn record(&self, phase: &Phase) -> Write {
-        let record = self.noted(phase);
+        let record = self.record_in(phase);
         Write::new(phase_key(self.id), record.map(|record| record.encode()))
     }
 
-    /// What is noted of it in this phase.
-    pub(super) fn noted(&self, phase: &Phase) -> Option<Record> {
+    /// Returns the replica's record in `phase`. `None` for an absent replica.
+    pub(super) fn record_in(&self, phase: &Phase) -> Option<Record> {
         (*phase != Phase::Absent).then(|| Record {
             cluster: self.cluster,
             phase: phase.clone(),
-            places: self.standing.places,
+            places: self.assignment.places,
             reaped: self.reaped,
         })
     }
 
-    /// Changes the phase and writes it down, synced; `then` follows when it is on disk.
+    /// Enters `phase` and persists it with a sync. `then` runs once it is on disk.
     pub(super) fn enter(
         &mut self,
         cx: &Cx<'_>,
         phase: Phase,
-        then: Then,
+        then: Continuation,
         effects: &mut Vec<Effect>,
     ) {
         let record = self.record(&phase);
@@ -126,7 +126,8 @@ impl Actor {
         self.write(cx, [record], true, then, effects);
     }
 
-    /// Writes its phase down before the first event: what a restart decided is what the next one finds.
+    /// Persists the phase chosen at startup before the first event, so that the next restart sees
+    /// it.
     pub(crate) fn write_phase(&self, store: &dyn Store) -> Result<(), Error> {
         let mut batch = Batch {
             without_values: true,
@@ -148,43 +149,45 @@ impl Actor {
         effects: &mut Vec<Effect>,
     ) {
         self.holding.landed(cx.store, &*self.vnode, token, &result);
-        let then = self.take_then(token);
+        let then = self.take_continuation(token);
         match &result {
-            Ok(()) => self.follow(cx, then, effects),
+            Ok(()) => self.run_continuation(cx, then, effects),
             Err(error) => {
                 self.failures += 1;
                 self.write_failed(cx, then, error, effects);
             }
         }
-        // Also of a drop that failed: whoever fills the copy anew drops what is left of it first.
+        // Also cleared after a failed drop: a later handoff first deletes the remaining entries.
         if self.holding.in_flight() == 0 {
             self.leaving.dropping = false;
         }
     }
 
-    fn follow(&mut self, cx: &Cx<'_>, then: Then, effects: &mut Vec<Effect>) {
+    fn run_continuation(&mut self, cx: &Cx<'_>, then: Continuation, effects: &mut Vec<Effect>) {
         match then {
-            Then::Nothing => {}
-            Then::Answer(due, Some(gate)) if self.is_lost_on_the_way(gate) => {
+            Continuation::Nothing => {}
+            Continuation::Answer(due, Some(gate)) if self.is_unconfirmed_after_handoff(gate) => {
                 answer(due.to, Answer::Moved(cx.view.id()), effects);
             }
-            Then::Answer(due, Some(gate)) if self.is_shut(cx, gate) => {
+            Continuation::Answer(due, Some(gate)) if self.is_gate_closed(cx, gate) => {
                 self.gated.push(Gated { gate, due });
             }
-            Then::Answer(due, _) => self.acknowledge(due, effects),
-            Then::Opened {
+            Continuation::Answer(due, _) => self.acknowledge(due, effects),
+            Continuation::Opened {
                 from,
                 session,
                 kept,
             } => self.answer_open(from, session, Ok(kept), effects),
-            Then::Took {
+            Continuation::Took {
                 session,
                 stream,
                 seq,
-            } => self.took_in(session, stream, seq, effects),
-            Then::Marked { session, forwards } => self.equal_and_synced(session, forwards, effects),
-            Then::Forwarding { session } => self.forwarding_written(cx, session, effects),
-            Then::Filled { to, id, changed } => {
+            } => self.confirm_stored(session, stream, seq, effects),
+            Continuation::Marked { session, forwards } => {
+                self.equal_and_synced(session, forwards, effects)
+            }
+            Continuation::Forwarding { session } => self.forwarding_written(cx, session, effects),
+            Continuation::Filled { to, id, changed } => {
                 let message = Message::Filled {
                     id,
                     changed,
@@ -192,7 +195,7 @@ impl Actor {
                 };
                 effects.push(Effect::send(to, message));
             }
-            Then::Compared {
+            Continuation::Compared {
                 to,
                 message,
                 failures,
@@ -204,14 +207,25 @@ impl Actor {
         }
     }
 
-    fn write_failed(&mut self, cx: &Cx<'_>, then: Then, error: &Error, effects: &mut Vec<Effect>) {
+    fn write_failed(
+        &mut self,
+        cx: &Cx<'_>,
+        then: Continuation,
+        error: &Error,
+        effects: &mut Vec<Effect>,
+    ) {
         match then {
-            Then::Answer(due @ Due { spread: None, .. }, None) => {
+            Continuation::Answer(
+                due @ PendingReply {
+                    replication: None, ..
+                },
+                None,
+            ) => {
                 answer(due.to, failed(error), effects);
             }
-            // The target of a move or the other owners were sent it, and may have stored what this disk refused.
-            Then::Answer(due, _) => answer(due.to, failed_here(error), effects),
-            Then::Filled { to, id, .. } => {
+            // The handoff target or other owners received the write and may have stored it.
+            Continuation::Answer(due, _) => answer(due.to, failed_here(error), effects),
+            Continuation::Filled { to, id, .. } => {
                 let message = Message::Filled {
                     id,
                     changed: 0,
@@ -219,29 +233,29 @@ impl Actor {
                 };
                 effects.push(Effect::send(to, message));
             }
-            Then::Took { session, .. }
-            | Then::Marked { session, .. }
-            | Then::Opened { session, .. } => {
+            Continuation::Took { session, .. }
+            | Continuation::Marked { session, .. }
+            | Continuation::Opened { session, .. } => {
                 if let Some(incoming) = self.incoming.take_if(|i| i.session == session) {
                     self.refuse_session(incoming.from, session, error.to_string(), effects);
                 }
             }
-            // It may be on disk all the same, and a restart would go by it: as after any session that was ready, only an
-            // epoch ends this.
-            Then::Forwarding { .. } => self.break_out(cx, error.to_string(), effects),
-            Then::Nothing | Then::Compared { .. } => {}
+            // The phase may be on disk despite the error, and a restart would use it. As with any
+            // session that was ready, only an epoch can end the handoff.
+            Continuation::Forwarding { .. } => self.abort_handoff(cx, error.to_string(), effects),
+            Continuation::Nothing | Continuation::Compared { .. } => {}
         }
     }
 }
 
-/// Whether this step has written already: in memory that is not to be seen before it is carried out, and a walk through what is
-/// held would go by what is there no more.
+/// Returns whether this step has already submitted a write. A volatile store does not show it until
+/// the effect is executed, so a scan in the same step would read stale entries.
 pub(super) fn is_writing(effects: &[Effect]) -> bool {
     let is_write = |effect: &Effect| matches!(effect, Effect::Write { .. });
     effects.iter().any(is_write)
 }
 
-/// Where a copy's phase is stored.
+/// Returns the store key of a replica's record.
 pub fn phase_key(copy: CopyId) -> Bytes {
     let name = format!("copy/{}/{}", copy.service.0, copy.partition);
     StoreKey::meta(name.as_bytes())

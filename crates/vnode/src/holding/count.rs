@@ -1,4 +1,4 @@
-//! The number, size and hash of a copy's entries.
+//! The count, size and hash of a replica's entries.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -18,13 +18,13 @@ const COUNT_PAGE_ENTRIES: usize = 4096;
 const COUNT_PAGE_BYTES: usize = 4 << 20;
 
 impl Holding {
-    /// Counts what the copy amounts to, and finds out whether something dead is still there. Not while a range is on its
-    /// way out, which would be counted too.
+    /// Recomputes the totals from the store and detects whether flushed entries remain. Must not be
+    /// called while a range deletion is in flight, because its entries would be counted.
     pub fn count(&mut self, store: &dyn Store, vnode: &dyn Vnode) -> Result<(), Error> {
-        let (mut tally, mut has_dead) = (self.nothing(), false);
+        let (mut tally, mut has_dead) = (self.empty_tally(), false);
         let (mut first_end_ms, mut oldest_trace_ms) = (None, None);
         let (mut newest, mut has_unstamped) = (BTreeMap::new(), false);
-        self.buried.clear();
+        self.purge_queue.clear();
         let (mut from, to) = self.range(Space::Data);
         loop {
             let page = self.stored(store, &from, &to, COUNT_PAGE_ENTRIES, COUNT_PAGE_BYTES)?;
@@ -38,7 +38,7 @@ impl Holding {
                     oldest_trace_ms = earlier(oldest_trace_ms, nature.trace_ms);
                     has_unstamped |= nature.newest == 0;
                     note_newest(&mut newest, &key, nature.newest);
-                    self.note_buried(&key, None, &nature);
+                    self.queue_purge_if_changed(&key, None, &nature);
                 }
             }
             match page.next {
@@ -58,7 +58,7 @@ impl Holding {
         Ok(())
     }
 
-    /// Counts the hints; whether some are dead.
+    /// Recounts the hints. Returns whether flushed hints remain.
     pub(super) fn count_hints(
         &mut self,
         store: &dyn Store,
@@ -86,20 +86,20 @@ impl Holding {
     }
 }
 
-/// What entries amount to.
+/// Aggregate statistics of a set of entries.
 #[derive(Debug)]
 pub(super) struct Tally {
     pub(super) totals: Totals,
-    /// How many are values, by keyspace: few, and mostly one.
+    /// Value counts per keyspace. There is usually only one keyspace.
     pub(super) keys: SmallVec<[KeyCount; 1]>,
-    /// How many are parts of others, and more than traces.
+    /// The number of collection elements that are not tombstones.
     pub(super) parts: u64,
-    /// The totals by slot.
+    /// The totals per slot.
     pub(super) tree: Tree,
 }
 
 impl Tally {
-    /// Of nothing in these slots.
+    /// Creates an empty tally for `slots`.
     pub(super) fn new(slots: RangeInclusive<u16>) -> Tally {
         Tally {
             totals: Totals::default(),
@@ -109,8 +109,8 @@ impl Tally {
         }
     }
 
-    /// The count of the keyspace in which `key` lies.
-    fn keys_beside(&mut self, key: &[u8]) -> &mut KeyCount {
+    /// Returns the counters of the keyspace that contains `key`.
+    fn keyspace_counts(&mut self, key: &[u8]) -> &mut KeyCount {
         let keyspace = StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE);
         let known = self.keys.iter().position(|keys| keys.keyspace == keyspace);
         let at = known.unwrap_or_else(|| {
@@ -123,11 +123,11 @@ impl Tally {
         &mut self.keys[at]
     }
 
-    /// One more.
+    /// Adds an entry.
     pub(super) fn add(&mut self, key: &[u8], entry: &Weighed) {
-        let keys = self.keys_beside(key);
+        let keys = self.keyspace_counts(key);
         keys.live += u64::from(entry.nature.is_value);
-        keys.ending += u64::from(is_ending(&entry.nature));
+        keys.ending += u64::from(has_expiry(&entry.nature));
         self.parts += u64::from(is_part(key, &entry.nature));
         let totals = &mut self.totals;
         totals.entries += 1;
@@ -137,12 +137,12 @@ impl Tally {
         self.tree.add(key, hash);
     }
 
-    /// One less.
+    /// Removes an entry.
     pub(super) fn remove(&mut self, key: &[u8], entry: &Weighed) {
-        let (is_value, is_ending) = (entry.nature.is_value, is_ending(&entry.nature));
-        let keys = self.keys_beside(key);
+        let (is_value, has_expiry) = (entry.nature.is_value, has_expiry(&entry.nature));
+        let keys = self.keyspace_counts(key);
         keys.live = keys.live.saturating_sub(u64::from(is_value));
-        keys.ending = keys.ending.saturating_sub(u64::from(is_ending));
+        keys.ending = keys.ending.saturating_sub(u64::from(has_expiry));
         let was_part = is_part(key, &entry.nature);
         self.parts = self.parts.saturating_sub(u64::from(was_part));
         let totals = &mut self.totals;
@@ -159,7 +159,7 @@ fn is_part(key: &[u8], nature: &Nature) -> bool {
     nature.trace_ms.is_none() && StoreKey::is_part(key)
 }
 
-fn is_ending(nature: &Nature) -> bool {
+fn has_expiry(nature: &Nature) -> bool {
     nature.is_value && nature.ends_ms.is_some()
 }
 

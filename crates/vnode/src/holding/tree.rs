@@ -1,23 +1,24 @@
-//! A Merkle tree over the slots of one copy.
+//! A Merkle tree over the slots of one replica.
 //!
-//! A leaf is a slot: the number of its entries and the sum of their hashes. Sums add up, so inner nodes are computed when
-//! they are asked for. The tree follows each write as it leaves, and is counted from the data when the copy is opened.
+//! Each leaf is a slot and holds its entry count and the sum of its entries' hashes. Both are
+//! additive, so inner nodes are computed on demand. The tree is updated when a write is submitted,
+//! and rebuilt from the data when the replica is opened.
 
 use std::ops::RangeInclusive;
 
 use rkv_messages::message::{Span, Sum};
 use rkv_storage::{StoreKey, prefetch};
 
-/// The leaves of one copy.
+/// The leaves of one replica.
 #[derive(Debug)]
 pub(super) struct Tree {
     slots: RangeInclusive<u16>,
-    /// One a slot; none at all before the first entry.
+    /// One leaf per slot. Allocated with the first entry.
     leaves: Vec<Sum>,
 }
 
 impl Tree {
-    /// Of nothing.
+    /// Creates an empty tree for `slots`.
     pub(super) fn new(slots: RangeInclusive<u16>) -> Tree {
         Tree {
             slots,
@@ -25,7 +26,7 @@ impl Tree {
         }
     }
 
-    /// One more entry.
+    /// Adds an entry.
     pub(super) fn add(&mut self, key: &[u8], hash: u64) {
         if self.leaves.is_empty() {
             self.leaves = vec![Sum::default(); self.slots.len()];
@@ -36,7 +37,7 @@ impl Tree {
         }
     }
 
-    /// One entry less.
+    /// Removes an entry.
     pub(super) fn remove(&mut self, key: &[u8], hash: u64) {
         if let Some(leaf) = self.leaf(key) {
             leaf.entries = leaf.entries.saturating_sub(1);
@@ -44,7 +45,7 @@ impl Tree {
         }
     }
 
-    /// `key` is written in a moment: its leaf is fetched meanwhile.
+    /// Prefetches the leaf of `key`, which is about to be written.
     pub(super) fn expect(&self, key: &[u8]) {
         if let Some(leaf) = self.at(key).and_then(|at| self.leaves.get(at)) {
             prefetch::fetch(leaf);
@@ -61,7 +62,7 @@ impl Tree {
         Some(usize::from(at))
     }
 
-    /// What the slots of `span` amount to; those of other copies to nothing.
+    /// Returns the entry count and hash of `span`. Slots of other replicas count as empty.
     pub(super) fn sum(&self, span: Span) -> Sum {
         let first = *self.slots.start();
         let end = usize::from(span.last.saturating_add(1).saturating_sub(first));
@@ -75,7 +76,8 @@ impl Tree {
         sum
     }
 
-    /// Takes over the leaves of its slots. Returns how many entries `other` has before them, and what they amount to.
+    /// Copies the leaves of this tree's slots from `other`. Returns the number of entries that
+    /// `other` has in earlier slots, and the sum of the copied leaves.
     pub(super) fn inherit(&mut self, other: &Tree) -> (u64, Sum) {
         let (mut before, mut taken) = (0, Sum::default());
         for (slot, leaf) in other.slots.clone().zip(&other.leaves) {
@@ -102,9 +104,8 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: a span that is summed a slot short or long, and copies that differ for ever or never.
     #[test]
-    fn a_span_is_the_sum_of_its_slots() {
+    fn span_hash_is_the_sum_of_its_slots() {
         let mut tree = Tree::new(100..=199);
         let key = |slot: u16| StoreKey::entry(Space::Data, 1, slot, 0, b"k");
         assert_eq!(

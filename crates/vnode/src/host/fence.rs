@@ -1,7 +1,7 @@
-//! Holds or refuses commands that were sent under another ring.
+//! Parks or rejects commands that were routed by a different ring.
 //!
-//! Sender and receiver must route by the same ring. A command under a later ring waits here until that ring is adopted; the
-//! sender of one under an earlier ring is told to pull.
+//! Sender and receiver must use the same ring. A command from a newer ring waits here until that
+//! ring is adopted. A command from an older ring is rejected, so that its sender fetches the ring.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command, CopyId, Role, ServiceId};
@@ -11,8 +11,8 @@ use super::Host;
 use crate::actor::{Asked, Event, ReplyTo};
 use crate::router::Route;
 
-/// Commands that wait for a later ring, at most.
-const PARKED: usize = 4096;
+/// Maximum number of commands waiting for a newer ring.
+const MAX_PARKED: usize = 4096;
 
 /// A command from another node.
 pub(super) struct Parked {
@@ -24,7 +24,7 @@ pub(super) struct Parked {
 }
 
 impl Host {
-    pub(super) fn command_from_afar(
+    pub(super) fn remote_command(
         &self,
         from: &NodeName,
         route: Route,
@@ -44,18 +44,18 @@ impl Host {
                 });
             }
             let answer = Answer::NotOwner(view.id());
-            return self.answer_afar(from, route.id, answer, Bytes::new());
+            return self.reply_remote(from, route.id, answer, Bytes::new());
         }
         let service = route.service;
         let partition = view.ring().partition_of(route.slot);
         let copy = CopyId { service, partition };
-        let Some(desk) = self.desk_by(&view, copy) else {
+        let Some(mailbox) = self.mailbox_in(&view, copy) else {
             let answer = no_such_service(service);
-            return self.answer_afar(from, route.id, answer, Bytes::new());
+            return self.reply_remote(from, route.id, answer, Bytes::new());
         };
         let fence = (route.ring, route.role);
-        let (command, body) = match self.answer_at_once(desk, fence, (command, body), false) {
-            Ok((answer, body)) => return self.answer_afar(from, route.id, answer, body),
+        let (command, body) = match self.execute_inline(mailbox, fence, (command, body), false) {
+            Ok((answer, body)) => return self.reply_remote(from, route.id, answer, body),
             Err(asked) => asked,
         };
         let asked = Asked {
@@ -65,30 +65,30 @@ impl Host {
             body,
             within_ms: route.within_ms,
         };
-        self.tell(copy, Event::Command(asked));
+        self.notify(copy, Event::Command(asked));
     }
 
-    /// Keeps a command by a later ring until that is adopted.
+    /// Holds a command from a newer ring until that ring is adopted.
     fn park(&self, asked: Parked) {
         let (from, id, ring) = (asked.from.clone(), asked.route.id, asked.route.ring);
         let mut parked = self.parked.lock();
-        if parked.len() < PARKED {
+        if parked.len() < MAX_PARKED {
             parked.push(asked);
             drop(parked);
             if ring.supersedes(&self.view.load().id()) {
                 self.upward().pull(&from);
             } else {
-                // Adopted between the look at the ring and here: nobody else would let it go on.
+                // The ring was adopted after the caller's check, so no other thread would retry it.
                 self.unpark();
             }
         } else {
             drop(parked);
             let answer = Answer::Behind(self.view.load().id());
-            self.answer_afar(&from, id, answer, Bytes::new());
+            self.reply_remote(&from, id, answer, Bytes::new());
         }
     }
 
-    /// A ring was adopted: those who waited for it have their turn.
+    /// Retries the parked commands after a ring was adopted.
     pub(super) fn unpark(&self) {
         let parked = std::mem::take(&mut *self.parked.lock());
         let now_ms = self.world.now_ms();
@@ -96,12 +96,12 @@ impl Host {
             if asked.until_ms > now_ms {
                 let within_ms = asked.until_ms - now_ms;
                 asked.route.within_ms = u32::try_from(within_ms).unwrap_or(u32::MAX);
-                self.command_from_afar(&asked.from, asked.route, asked.command, asked.body);
+                self.remote_command(&asked.from, asked.route, asked.command, asked.body);
             }
         }
     }
 
-    /// Drops those whose answer is void by now.
+    /// Drops parked commands whose deadline has passed.
     pub(super) fn forget_parked(&self) {
         let now_ms = self.world.now_ms();
         self.parked.lock().retain(|asked| asked.until_ms > now_ms);
@@ -110,7 +110,7 @@ impl Host {
 
 pub(super) fn no_such_service(service: ServiceId) -> Answer {
     Answer::Failed {
-        text: format!("no service {} runs here", service.0),
+        text: format!("service {} does not run on this node", service.0),
         maybe_applied: false,
     }
 }

@@ -1,8 +1,9 @@
-//! Finds the partitions that have no hints and no stray copies anywhere, so that tombstones may be removed.
+//! Finds the partitions that have no hints and no stray replicas on any node, so that their
+//! tombstones may be reaped.
 //!
-//! It asks only while some copy of this node has tombstones that are old enough. All members must be there, route by one
-//! ring and answer in one round: an absent member, or one that was removed by force less than the delete grace ago, may
-//! hold something older.
+//! Members are polled only while a local replica has tombstones that are old enough. All members
+//! must be up, use the same ring and reply in the same round. A member that is down, or a node that
+//! was force-removed within the delete grace period, may still hold older versions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
@@ -16,41 +17,40 @@ use crate::fault::Fault;
 use crate::phase::Phase;
 use crate::view::View;
 
-/// How often members are asked.
-const ASK_MS: u64 = 2_000;
+/// The minimum interval between polling rounds.
+const POLL_INTERVAL_MS: u64 = 2_000;
 
-/// What members said in the last rounds.
+/// The state of the current and the last polling round.
 #[derive(Default)]
-pub(super) struct Quiet {
-    /// Whether somebody wants to know.
+pub(super) struct GcBarrier {
+    /// Whether a replica has requested a round.
     pub(super) is_wanted: bool,
     asked_ms: u64,
     round: Option<Round>,
-    last: Option<Heard>,
-    /// What reaping waits for, for people.
+    last: Option<RoundResult>,
+    /// The reason why reaping is blocked, for status reports.
     waits_for: Option<String>,
 }
 
-/// A round of questions.
+/// A polling round in progress.
 struct Round {
     ring: RingId,
-    /// When it began.
     began: QuietAt,
     awaited: BTreeMap<RequestId, NodeName>,
     unsettled: BTreeSet<CopyId>,
 }
 
-/// What came of a round.
-struct Heard {
+/// The result of a completed round.
+struct RoundResult {
     ring: RingId,
     began: QuietAt,
     unsettled: BTreeSet<CopyId>,
 }
 
 impl Host {
-    /// Copies here that are hinted, or are no plain owner's.
+    /// Returns the local replicas that hold hints, or are neither plainly serving nor absent.
     pub(super) fn unsettled(&self) -> Vec<CopyId> {
-        let copies = self.restless_copies();
+        let copies = self.active_replicas();
         let ignores_hints = self.settings.fault == Fault::ReapDespiteHints;
         let is_unsettled = |actor: &Actor| {
             let is_plain =
@@ -59,19 +59,19 @@ impl Host {
             !is_plain || (has_hints && !ignores_hints) || actor.is_moving()
         };
         let is_unsettled = |copy: &CopyId| {
-            let desk = self.desk(*copy);
-            desk.is_some_and(|desk| self.look(desk, is_unsettled))
+            let mailbox = self.mailbox(*copy);
+            mailbox.is_some_and(|mailbox| self.look(mailbox, is_unsettled))
         };
         copies.into_iter().filter(is_unsettled).collect()
     }
 
-    /// Begins a round, when a copy needs one and it is time.
-    pub(super) fn ask_quiet(&self) {
+    /// Starts a round if a replica has requested one and the interval has passed.
+    pub(super) fn poll_gc_barrier(&self) {
         let now_ms = self.world.now_ms();
         let view = self.view.load();
         {
             let mut quiet = self.quiet.lock();
-            if !quiet.is_wanted || now_ms.saturating_sub(quiet.asked_ms) < ASK_MS {
+            if !quiet.is_wanted || now_ms.saturating_sub(quiet.asked_ms) < POLL_INTERVAL_MS {
                 return;
             }
             quiet.is_wanted = false;
@@ -81,12 +81,13 @@ impl Host {
         if !self.clock_fits.load(Ordering::Relaxed) {
             return;
         }
-        // Whoever is with a copy asks here what is quiet: no copy may be looked at while this is locked.
+        // An actor step locks `quiet` while holding its actor, so no actor may be locked while
+        // `quiet` is held.
         let unsettled = self.unsettled().into_iter().collect();
         let wall_ms = self.wall_ms();
         let mut quiet = self.quiet.lock();
-        let ignores_away = self.settings.fault == Fault::ReapDespiteHints;
-        quiet.waits_for = self.in_the_way(&view, wall_ms).filter(|_| !ignores_away);
+        let ignores_down = self.settings.fault == Fault::ReapDespiteHints;
+        quiet.waits_for = self.blocker(&view, wall_ms).filter(|_| !ignores_down);
         if quiet.waits_for.is_some() {
             quiet.last = None;
             return;
@@ -100,7 +101,7 @@ impl Host {
         let members = &view.ring().members;
         let is_joining = |node: &&NodeName| members[*node].status == Status::Joining;
         for node in view.peers().filter(|node| !is_joining(node)) {
-            if ignores_away && !view.is_up(node) {
+            if ignores_down && !view.is_up(node) {
                 continue;
             }
             let id = self.fresh_id();
@@ -111,27 +112,27 @@ impl Host {
         quiet.end_round();
     }
 
-    /// What nobody but an operator can mend, if that is what keeps traces here.
-    fn in_the_way(&self, view: &View, wall_ms: u64) -> Option<String> {
+    /// Returns the reason why no round can succeed: a member is down or was recently force-removed.
+    fn blocker(&self, view: &View, wall_ms: u64) -> Option<String> {
         let ring = view.ring();
         let away = ring.members.iter().find(|(name, member)| {
             let is_away = *name != view.me() && !view.is_up(name);
             member.status == Status::Down || (is_away && member.status != Status::Joining)
         });
         if let Some((name, _)) = away {
-            return Some(format!("{name}, which is away"));
+            return Some(format!("{name}, which is not reachable"));
         }
         let grace_ms = self.settings.delete_grace_ms;
-        let lately = ring.removed.iter().rev();
-        let mut lately = lately.filter(|removed| wall_ms < removed.at_ms.saturating_add(grace_ms));
-        let removed = lately.next()?;
+        let recent = ring.removed.iter().rev();
+        let mut recent = recent.filter(|removed| wall_ms < removed.at_ms.saturating_add(grace_ms));
+        let removed = recent.next()?;
         Some(format!(
-            "what {} may bring back: it was removed by force",
+            "the delete grace period after the forced removal of {}",
             removed.node
         ))
     }
 
-    pub(super) fn unsettled_heard(
+    pub(super) fn record_unsettled(
         &self,
         from: &NodeName,
         id: RequestId,
@@ -154,7 +155,8 @@ impl Host {
         quiet.end_round();
     }
 
-    /// When nobody held a hint or another copy than an owner's of `copy`, under the ring of `view`.
+    /// Returns a time at which, under the ring of `view`, no node held a hint or stray replica of
+    /// `copy`. `None` if no such time is known.
     pub(super) fn quiet_at(&self, view: &View, copy: CopyId) -> Option<QuietAt> {
         let (now_ms, wall_ms) = (self.world.now_ms(), self.wall_ms());
         let max_drift_ms = self.settings.max_drift_ms;
@@ -165,22 +167,22 @@ impl Host {
         began.filter(|began| began.is_credible(now_ms, wall_ms, max_drift_ms))
     }
 
-    /// Somebody has traces that are old enough to go.
-    pub(super) fn want_quiet(&self) {
+    /// Requests a round, because a replica has tombstones that are old enough to reap.
+    pub(super) fn request_gc_barrier(&self) {
         self.quiet.lock().is_wanted = true;
     }
 
-    /// What traces that are old enough to go wait for, if it is more than their turn.
+    /// Returns the reason why reaping is blocked, if it is.
     pub(super) fn reaping_waits_for(&self) -> Option<String> {
         self.quiet.lock().waits_for.clone()
     }
 }
 
-impl Quiet {
+impl GcBarrier {
     fn end_round(&mut self) {
         let round = self.round.take_if(|round| round.awaited.is_empty());
         if let Some(round) = round {
-            self.last = Some(Heard {
+            self.last = Some(RoundResult {
                 ring: round.ring,
                 began: round.began,
                 unsettled: round.unsettled,

@@ -1,8 +1,8 @@
-//! The mailbox of an actor.
+//! An actor's mailbox, and the execution of its effects.
 //!
-//! When nobody else is with the actor, the caller's own thread runs the step, so a read or an in-memory write costs no
-//! queue. Otherwise the event waits in the mailbox, and whoever is with the actor handles it. Answers and reports wait in
-//! an outbox until no lock is held.
+//! If the actor is not locked, the caller's thread runs the step, so a read or an in-memory write
+//! needs no queue. Otherwise the event is queued in the mailbox, and the thread that holds the lock
+//! handles it. Replies and notifications are collected in an outbox until no lock is held.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,41 +16,42 @@ use rkv_storage::{Awaited, Ended, Error, Job, Listener};
 use smallvec::SmallVec;
 
 use super::{Host, Upward};
-use crate::actor::{Actor, Asked, Cx, Effect, Event, Looking, ReplyTo};
+use crate::actor::{Actor, Asked, CommandEnv, Cx, Effect, Event, ReplyTo};
 use crate::holding::MAILBOX;
 use crate::phase::Phase;
 use crate::view::View;
 use crate::vnode::Service;
 
-/// An actor and what waits for it.
+/// An actor and its queued events.
 pub(super) struct Mailbox {
     pub(super) actor: Mutex<Actor>,
-    mailbox: Mutex<VecDeque<Event>>,
-    /// Whether it is among the host's restless copies.
-    pub(super) restless: AtomicBool,
+    queue: Mutex<VecDeque<Event>>,
+    /// Whether the actor is in the host's set of replicas with background work.
+    pub(super) active: AtomicBool,
 }
 
 impl Mailbox {
     pub(super) fn of(actor: Actor) -> Mailbox {
         Mailbox {
             actor: Mutex::new(actor),
-            mailbox: Mutex::new(VecDeque::new()),
-            restless: AtomicBool::new(false),
+            queue: Mutex::new(VecDeque::new()),
+            active: AtomicBool::new(false),
         }
     }
 
-    /// How many events wait.
+    /// Returns the number of queued events.
     pub(super) fn waiting(&self) -> usize {
-        self.mailbox.lock().len()
+        self.queue.lock().len()
     }
 
-    /// Leaves an event for whoever is with the actor; a command that finds the mailbox full is given back.
-    fn leave(&self, event: Event) -> Result<(), ReplyTo> {
-        let mut mailbox = self.mailbox.lock();
+    /// Queues an event for the thread that holds the actor. If the event is a command and the
+    /// mailbox is full, returns its reply address instead.
+    fn enqueue(&self, event: Event) -> Result<(), ReplyTo> {
+        let mut queue = self.queue.lock();
         match event {
-            Event::Command(Asked { to, .. }) if mailbox.len() >= MAILBOX => Err(to),
+            Event::Command(Asked { to, .. }) if queue.len() >= MAILBOX => Err(to),
             event => {
-                mailbox.push_back(event);
+                queue.push_back(event);
                 Ok(())
             }
         }
@@ -58,30 +59,29 @@ impl Mailbox {
 }
 
 impl Mailbox {
-    /// Leaves word of what landed, in order.
-    fn leave_landed(&self, ended: &mut [Ended]) {
+    /// Queues write completions in order.
+    fn enqueue_completions(&self, ended: &mut [Ended]) {
         let events = ended.iter_mut().map(|ended| Event::Landed {
             token: ended.number,
             result: std::mem::replace(&mut ended.result, Ok(())),
         });
-        self.mailbox.lock().extend(events);
+        self.queue.lock().extend(events);
     }
 }
 
 impl Listener for Host {
-    /// One copy after the other: each is locked once for all that landed of it, and answers are handed on when all copies have
-    /// heard.
+    /// Groups completions by replica, so that each is locked once. Replies are sent at the end.
     fn landed(&self, mut ended: Vec<Ended>) {
         ended.sort_by_key(|ended| ended.of);
         let mut outbox = Outbox::default();
         for of_one in ended.chunk_by_mut(|a, b| a.of == b.of) {
-            self.serve_landed(of_one, &mut outbox);
+            self.serve_completions(of_one, &mut outbox);
         }
-        self.hand_on(outbox);
+        self.dispatch(outbox);
     }
 }
 
-/// As the store knows a copy.
+/// Returns the ID by which the store refers to a replica.
 fn number_of(copy: CopyId) -> u64 {
     (u64::from(copy.service.0) << 16) | u64::from(copy.partition.0)
 }
@@ -93,12 +93,12 @@ fn copy_of(number: u64) -> CopyId {
     }
 }
 
-/// A step under way; one that ends in a panic leaves word of it.
-struct UnderWay<'a> {
+/// Guards a step, and marks the host as broken if the step panics.
+struct PanicGuard<'a> {
     is_broken: &'a AtomicBool,
 }
 
-impl Drop for UnderWay<'_> {
+impl Drop for PanicGuard<'_> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.is_broken.store(true, Ordering::Relaxed);
@@ -106,19 +106,19 @@ impl Drop for UnderWay<'_> {
     }
 }
 
-/// A service and its actors, one a partition.
+/// A service and its actors, one per partition.
 pub(super) struct Running {
     pub(super) service: Arc<dyn Service>,
-    /// For each number of partitions that there may be, once there were so many. Actors of others than the present number are
-    /// closed.
-    tables: [OnceLock<Box<[Mailbox]>>; NUMBERS],
+    /// One actor table per partition count, allocated on first use. The actors in all tables but
+    /// the current one are closed.
+    tables: [OnceLock<Box<[Mailbox]>>; PARTITION_COUNTS],
 }
 
-/// How many powers of two there are from the fewest partitions to the most.
-const NUMBERS: usize = 12;
+/// The number of valid partition counts, which are powers of two.
+const PARTITION_COUNTS: usize = 12;
 
 impl Running {
-    /// One that has an actor for each partition.
+    /// Creates a running service from one actor per partition.
     pub(super) fn new(service: Arc<dyn Service>, actors: Vec<Actor>) -> Running {
         let running = Running {
             service,
@@ -128,31 +128,31 @@ impl Running {
         running
     }
 
-    /// From now on these are the actors where there are so many partitions.
+    /// Installs `actors` as the table for their partition count.
     pub(super) fn put(&self, actors: Vec<Actor>) {
-        let table = &self.tables[place_of(actors.len())];
-        let Some(desks) = table.get() else {
+        let table = &self.tables[table_index(actors.len())];
+        let Some(mailboxes) = table.get() else {
             table.get_or_init(|| actors.into_iter().map(Mailbox::of).collect());
             return;
         };
-        for (desk, actor) in desks.iter().zip(actors) {
-            *desk.actor.lock() = actor;
+        for (mailbox, actor) in mailboxes.iter().zip(actors) {
+            *mailbox.actor.lock() = actor;
         }
     }
 
-    /// Its actors where there are so many partitions.
-    pub(super) fn desks(&self, partitions: PartitionCount) -> &[Mailbox] {
-        let table = self.tables[place_of(usize::from(partitions.get()))].get();
-        table.map_or(&[], |desks| desks)
+    /// Returns the actor table for `partitions`.
+    pub(super) fn mailboxes(&self, partitions: PartitionCount) -> &[Mailbox] {
+        let table = self.tables[table_index(usize::from(partitions.get()))].get();
+        table.map_or(&[], |mailboxes| mailboxes)
     }
 }
 
-/// The place of a number of partitions among those that there may be: 8 is the first.
-fn place_of(partitions: usize) -> usize {
+/// Returns the table index for a partition count. The smallest count, 8, has index 0.
+fn table_index(partitions: usize) -> usize {
     (partitions.trailing_zeros() as usize).saturating_sub(3)
 }
 
-/// What came of a step, to be handed on when no lock is held.
+/// The output of actor steps, dispatched once no lock is held.
 #[derive(Default)]
 pub(super) struct Outbox {
     answers: SmallVec<[(ReplyTo, Answer, Bytes); 1]>,
@@ -160,7 +160,7 @@ pub(super) struct Outbox {
     broken: Vec<(Partition, u32)>,
     pulls: Vec<NodeName>,
     warnings: Vec<String>,
-    /// Places of transfers that were given back.
+    /// The number of transfer permits that were released.
     freed: usize,
 }
 
@@ -169,7 +169,6 @@ impl Outbox {
         self.answers.push((to, answer, body));
     }
 
-    /// Whether there is nothing to hand on.
     fn is_empty(&self) -> bool {
         self.answers.is_empty()
             && self.ready.is_empty()
@@ -179,7 +178,7 @@ impl Outbox {
             && self.freed == 0
     }
 
-    /// The answer to a request, if it is there.
+    /// Removes and returns the reply to a request, if there is one.
     pub(super) fn take_answer(&mut self, asked: &ReplyTo) -> Option<(Answer, Bytes)> {
         let at = self.answers.iter().position(|(to, ..)| to == asked)?;
         let (_, answer, body) = self.answers.swap_remove(at);
@@ -188,127 +187,127 @@ impl Outbox {
 }
 
 impl Host {
-    pub(super) fn desk(&self, copy: CopyId) -> Option<&Mailbox> {
-        self.desk_by(&self.view.load(), copy)
+    pub(super) fn mailbox(&self, copy: CopyId) -> Option<&Mailbox> {
+        self.mailbox_in(&self.view.load(), copy)
     }
 
-    /// The actor of a copy as `view` numbers it.
-    pub(super) fn desk_by(&self, view: &View, copy: CopyId) -> Option<&Mailbox> {
+    /// Returns the mailbox of `copy` under the partition count of `view`.
+    pub(super) fn mailbox_in(&self, view: &View, copy: CopyId) -> Option<&Mailbox> {
         let mut running = self.services.iter();
         let running = running.find(|r| r.service.id() == copy.service)?;
-        let desks = running.desks(view.ring().partitions);
-        desks.get(copy.partition.index())
+        let mailboxes = running.mailboxes(view.ring().partitions);
+        mailboxes.get(copy.partition.index())
     }
 
-    /// All actors, service by service.
-    pub(super) fn desks(&self) -> impl Iterator<Item = &Mailbox> {
+    /// Returns all mailboxes, ordered by service.
+    pub(super) fn mailboxes(&self) -> impl Iterator<Item = &Mailbox> {
         let partitions = self.view.load().ring().partitions;
         let running = self.services.iter();
-        running.flat_map(move |running| running.desks(partitions))
+        running.flat_map(move |running| running.mailboxes(partitions))
     }
 
-    /// Delivers an event to one copy, and hands on what came of it.
-    pub(super) fn tell(&self, copy: CopyId, event: Event) {
-        if let Some(desk) = self.desk(copy) {
+    /// Delivers an event to one replica and dispatches the output.
+    pub(super) fn notify(&self, copy: CopyId, event: Event) {
+        if let Some(mailbox) = self.mailbox(copy) {
             let mut outbox = Outbox::default();
-            self.deliver(desk, event, &mut outbox);
-            self.hand_on(outbox);
+            self.deliver(mailbox, event, &mut outbox);
+            self.dispatch(outbox);
         }
     }
 
     pub(super) fn to_copy(&self, copy: CopyId, from: &NodeName, message: Message) {
-        self.figures.came(&message);
+        self.figures.count_incoming(&message);
         let (from, message) = (from.clone(), Box::new(message));
-        self.tell(copy, Event::Message { from, message });
+        self.notify(copy, Event::Message { from, message });
     }
 
-    pub(super) fn tell_all(&self, event: impl Fn() -> Event) {
+    pub(super) fn notify_all(&self, event: impl Fn() -> Event) {
         let mut outbox = Outbox::default();
-        for desk in self.desks() {
-            self.deliver(desk, event(), &mut outbox);
+        for mailbox in self.mailboxes() {
+            self.deliver(mailbox, event(), &mut outbox);
         }
-        self.hand_on(outbox);
+        self.dispatch(outbox);
     }
 
-    /// Copies that want to see time pass, as of now.
-    pub(super) fn restless_copies(&self) -> Vec<CopyId> {
-        self.restless.lock().iter().copied().collect()
+    /// Returns a snapshot of the replicas with background work.
+    pub(super) fn active_replicas(&self) -> Vec<CopyId> {
+        self.active.lock().iter().copied().collect()
     }
 
-    pub(super) fn tell_restless(&self, event: impl Fn() -> Event) {
-        let copies = self.restless_copies();
+    pub(super) fn notify_active(&self, event: impl Fn() -> Event) {
+        let copies = self.active_replicas();
         let mut outbox = Outbox::default();
-        for desk in copies.into_iter().filter_map(|copy| self.desk(copy)) {
-            self.deliver(desk, event(), &mut outbox);
+        for mailbox in copies.into_iter().filter_map(|copy| self.mailbox(copy)) {
+            self.deliver(mailbox, event(), &mut outbox);
         }
-        self.hand_on(outbox);
+        self.dispatch(outbox);
     }
 
-    /// Runs the event if nobody is with the actor; leaves it in the mailbox otherwise. Whoever is with the actor
-    /// looks into the mailbox before and after leaving, so nothing is left behind.
-    pub(super) fn deliver(&self, desk: &Mailbox, event: Event, outbox: &mut Outbox) {
+    /// Handles the event inline if the actor is not locked, and queues it otherwise. The lock
+    /// holder checks the mailbox before and after unlocking, so no event is stranded.
+    pub(super) fn deliver(&self, mailbox: &Mailbox, event: Event, outbox: &mut Outbox) {
         let mut event = Some(event);
         loop {
-            let Some(actor) = desk.actor.try_lock() else {
+            let Some(actor) = mailbox.actor.try_lock() else {
                 let Some(event) = event.take() else {
                     return;
                 };
-                if let Err(to) = desk.leave(event) {
-                    self.figures.turned_away();
+                if let Err(to) = mailbox.enqueue(event) {
+                    self.figures.count_rejection();
                     outbox.answer(to, Answer::Busy, Bytes::new());
                     return;
                 }
                 continue;
             };
-            self.serve(desk, actor, &mut event, outbox);
-            if desk.mailbox.lock().is_empty() {
+            self.serve(mailbox, actor, &mut event, outbox);
+            if mailbox.queue.lock().is_empty() {
                 return;
             }
         }
     }
 
-    /// Looks at a copy. What is left for it meanwhile is served afterwards: whoever left it found somebody there, and
-    /// relies on that.
-    pub(super) fn look<T>(&self, desk: &Mailbox, look: impl FnOnce(&Actor) -> T) -> T {
-        let seen = look(&desk.actor.lock());
-        if !desk.mailbox.lock().is_empty() {
+    /// Calls `look` with the locked actor, then handles the events queued in the meantime. Their
+    /// senders found the actor locked and rely on the lock holder to do so.
+    pub(super) fn look<T>(&self, mailbox: &Mailbox, look: impl FnOnce(&Actor) -> T) -> T {
+        let seen = look(&mailbox.actor.lock());
+        if !mailbox.queue.lock().is_empty() {
             let mut outbox = Outbox::default();
-            self.serve_left(desk, &mut outbox);
-            self.hand_on(outbox);
+            self.drain_mailbox(mailbox, &mut outbox);
+            self.dispatch(outbox);
         }
         seen
     }
 
-    /// Serves what was left for an actor; if somebody is with it now, that one does.
-    fn serve_left(&self, desk: &Mailbox, outbox: &mut Outbox) {
-        while !desk.mailbox.lock().is_empty() {
-            let Some(actor) = desk.actor.try_lock() else {
+    /// Handles an actor's queued events, unless another thread holds the lock and will do so.
+    fn drain_mailbox(&self, mailbox: &Mailbox, outbox: &mut Outbox) {
+        while !mailbox.queue.lock().is_empty() {
+            let Some(actor) = mailbox.actor.try_lock() else {
                 return;
             };
-            self.serve(desk, actor, &mut None, outbox);
+            self.serve(mailbox, actor, &mut None, outbox);
         }
     }
 
-    /// Serves one copy what landed of it.
-    fn serve_landed(&self, ended: &mut [Ended], outbox: &mut Outbox) {
+    /// Delivers write completions that all belong to one replica.
+    fn serve_completions(&self, ended: &mut [Ended], outbox: &mut Outbox) {
         let copy = ended.first().map(|first| copy_of(first.of));
-        let Some(desk) = copy.and_then(|copy| self.desk(copy)) else {
+        let Some(mailbox) = copy.and_then(|copy| self.mailbox(copy)) else {
             return;
         };
-        desk.leave_landed(ended);
-        self.serve_left(desk, outbox);
+        mailbox.enqueue_completions(ended);
+        self.drain_mailbox(mailbox, outbox);
     }
 
-    /// Runs what waits, then the event. Events are large: from here on they are taken where they lie.
+    /// Handles the queued events, then `event`. Events are large, so they are passed by reference.
     fn serve(
         &self,
-        desk: &Mailbox,
+        mailbox: &Mailbox,
         mut actor: MutexGuard<'_, Actor>,
         event: &mut Option<Event>,
         outbox: &mut Outbox,
     ) {
         loop {
-            let mut left = desk.mailbox.lock().pop_front();
+            let mut left = mailbox.queue.lock().pop_front();
             let next = if left.is_some() {
                 &mut left
             } else {
@@ -319,57 +318,57 @@ impl Host {
             }
             self.run(&self.view.load(), &mut actor, next, outbox);
         }
-        self.note_restless(desk, &actor);
+        self.update_active(mailbox, &actor);
     }
 
-    /// The answer to a command that nothing stands in the way of: nobody is with the actor, and the ring is the one that it
-    /// came by. Otherwise the command is given back, and nothing has happened.
-    pub(super) fn answer_at_once(
+    /// Executes a command on the fast path, which requires an idle actor and a matching ring.
+    /// Otherwise returns the command without any effect.
+    pub(super) fn execute_inline(
         &self,
-        desk: &Mailbox,
+        mailbox: &Mailbox,
         (ring, role): (RingId, Role),
         (command, body): (Command, Bytes),
         is_landed_by_caller: bool,
     ) -> Result<(Answer, Bytes), (Command, Bytes)> {
-        let Some(mut actor) = desk.actor.try_lock() else {
+        let Some(mut actor) = mailbox.actor.try_lock() else {
             return Err((command, body));
         };
         let (view, store) = (self.view.load(), &*self.store);
-        let is_at_once = role == Role::Owner
+        let is_inline = role == Role::Owner
             && view.id() == ring
-            && actor.answers_at_once(&view, store, &command, is_landed_by_caller)
-            && desk.mailbox.lock().is_empty()
+            && actor.can_execute_inline(&view, store, &command, is_landed_by_caller)
+            && mailbox.queue.lock().is_empty()
             && !self.is_broken();
-        if !is_at_once {
+        if !is_inline {
             return Err((command, body));
         }
         self.budget.courtesy.asked();
-        let _step = UnderWay {
+        let _step = PanicGuard {
             is_broken: &self.is_broken,
         };
-        let looking = Looking {
+        let env = CommandEnv {
             view: &view,
             store,
             wall_ms: self.wall_ms(),
         };
-        let answered = actor.answer_at_once(looking, command, body);
-        self.note_restless(desk, &actor);
+        let answered = actor.execute_inline(env, command, body);
+        self.update_active(mailbox, &actor);
         drop(actor);
-        if !desk.mailbox.lock().is_empty() {
+        if !mailbox.queue.lock().is_empty() {
             let mut outbox = Outbox::default();
-            self.serve_left(desk, &mut outbox);
-            self.hand_on(outbox);
+            self.drain_mailbox(mailbox, &mut outbox);
+            self.dispatch(outbox);
         }
         Ok(answered)
     }
 
-    pub(super) fn note_restless(&self, desk: &Mailbox, actor: &Actor) {
-        let restless = actor.is_restless();
-        // Only who is with the actor changes it.
-        if desk.restless.load(Ordering::Relaxed) != restless {
-            desk.restless.store(restless, Ordering::Relaxed);
-            let mut all = self.restless.lock();
-            if restless {
+    pub(super) fn update_active(&self, mailbox: &Mailbox, actor: &Actor) {
+        let active = actor.is_restless();
+        // Only the thread that holds the actor changes this flag.
+        if mailbox.active.load(Ordering::Relaxed) != active {
+            mailbox.active.store(active, Ordering::Relaxed);
+            let mut all = self.active.lock();
+            if active {
                 all.insert(actor.id);
             } else {
                 all.remove(&actor.id);
@@ -377,7 +376,7 @@ impl Host {
         }
     }
 
-    /// Takes the event.
+    /// Takes the event out of `waiting`, steps the actor and executes the effects.
     fn run(
         &self,
         view: &View,
@@ -386,11 +385,11 @@ impl Host {
         outbox: &mut Outbox,
     ) {
         let Some(event) = waiting.as_ref().filter(|_| !self.is_broken()) else {
-            // The node ends: what this copy says by now may be half true.
+            // The node is about to exit, and the replica's state may be inconsistent.
             *waiting = None;
             return;
         };
-        let _step = UnderWay {
+        let _step = PanicGuard {
             is_broken: &self.is_broken,
         };
         let now_ms = self.world.now_ms();
@@ -423,7 +422,7 @@ impl Host {
             is_coordinated: running.is_some_and(|running| running.service.is_coordinated()),
         };
         if matches!(event, Event::Tick) && actor.wants_to_reap(&cx) {
-            self.want_quiet();
+            self.request_gc_barrier();
         }
         let is_command = matches!(event, Event::Command(_));
         let began_us = match event {
@@ -442,7 +441,7 @@ impl Host {
         let mut effects = std::mem::take(&mut actor.effects);
         let mut landed: SmallVec<[(u64, Result<(), Error>); 2]> = SmallVec::new();
         loop {
-            // What one step writes the next one sees: so each is carried out before the next.
+            // Each step must see the writes of the previous one, so execute effects in between.
             let next = if !landed.is_empty() {
                 let (token, result) = landed.remove(0);
                 Some(Event::Landed { token, result })
@@ -457,7 +456,7 @@ impl Host {
             };
             actor.step(&cx, next, &mut effects);
             for effect in effects.drain(..) {
-                if let Some(at_once) = self.carry(actor.id, effect, outbox) {
+                if let Some(at_once) = self.execute(actor.id, effect, outbox) {
                     landed.push(at_once);
                 }
             }
@@ -472,8 +471,9 @@ impl Host {
         }
     }
 
-    /// Carries out one wish. What a volatile store writes has landed at once.
-    fn carry(
+    /// Executes one effect. Returns the token and result of a write that completed immediately, as
+    /// writes to a volatile store do.
+    fn execute(
         &self,
         copy: CopyId,
         effect: Effect,
@@ -509,7 +509,7 @@ impl Host {
             }
             Effect::Answer { to, answer, body } => outbox.answer(to, answer, body),
             Effect::Send { to, message } => {
-                self.figures.leaves(&message);
+                self.figures.count_outgoing(&message);
                 self.world.send(&to, *message);
             }
             Effect::MoveReady { attempt, to } => outbox.ready.push((copy.partition, attempt, to)),
@@ -524,34 +524,34 @@ impl Host {
         let host = self.this.clone();
         Box::new(move |result| {
             if let Some(host) = host.upgrade() {
-                host.tell(copy, Event::Landed { token, result });
+                host.notify(copy, Event::Landed { token, result });
             }
         })
     }
 
-    /// Tells those above and those who asked what came of a step; and those who wait for a place of a transfer that one is
-    /// free: the next begins now and not a tick later.
-    pub(super) fn hand_on(&self, outbox: Outbox) {
+    /// Sends the replies and notifications in `outbox`. Also wakes one waiting replica per released
+    /// permit, so that the next transfer starts without waiting for a tick.
+    pub(super) fn dispatch(&self, outbox: Outbox) {
         if outbox.is_empty() {
             return;
         }
         let mut freed = outbox.freed;
-        self.tell_on(outbox);
+        self.send_output(outbox);
         while freed > 0 {
             freed -= 1;
             let Some(next) = self.places.next_waiting(self.world.now_ms()) else {
                 return;
             };
-            if let Some(desk) = self.desk(next) {
+            if let Some(mailbox) = self.mailbox(next) {
                 let mut outbox = Outbox::default();
-                self.deliver(desk, Event::Tick, &mut outbox);
+                self.deliver(mailbox, Event::Tick, &mut outbox);
                 freed += outbox.freed;
-                self.tell_on(outbox);
+                self.send_output(outbox);
             }
         }
     }
 
-    fn tell_on(&self, outbox: Outbox) {
+    fn send_output(&self, outbox: Outbox) {
         let upward = self.upward();
         let mut me = None;
         for (to, answer, body) in outbox.answers {
@@ -560,7 +560,7 @@ impl Host {
                     let me = me.get_or_insert_with(|| self.view.load().me().clone());
                     upward.answered(id, me, answer, body);
                 }
-                ReplyTo::Remote(node, id) => self.answer_afar(&node, id, answer, body),
+                ReplyTo::Remote(node, id) => self.reply_remote(&node, id, answer, body),
             }
         }
         for (partition, attempt, to) in outbox.ready {
@@ -581,19 +581,21 @@ impl Host {
         }
     }
 
-    /// Whether the copies of every service that has entries are ready: an epoch moves them all.
+    /// Returns whether the handoff is ready for every service that stores entries. One epoch moves
+    /// all of them together.
     fn all_ready(&self, partition: Partition, attempt: u32) -> bool {
         let view = self.view.load();
         let listed = view.ring().moves.get(&partition);
-        // Who lacks a service gets no copy of it, and is not waited for.
+        // A target that does not run a service receives no replica of it.
         let is_moved =
             |service: ServiceId| listed.is_none_or(|listed| view.offers(&listed.to, service));
         let with_entries = self.services.iter().filter(|r| r.service.has_entries());
         let with_entries = with_entries.filter(|r| is_moved(r.service.id()));
         let partitions = view.ring().partitions;
-        let mut desks = with_entries.filter_map(|r| r.desks(partitions).get(partition.index()));
-        desks.all(|desk| {
-            self.look(desk, |actor| match &actor.phase {
+        let mut mailboxes =
+            with_entries.filter_map(|r| r.mailboxes(partitions).get(partition.index()));
+        mailboxes.all(|mailbox| {
+            self.look(mailbox, |actor| match &actor.phase {
                 Phase::Forwarding {
                     attempt: current, ..
                 } => *current == attempt,
@@ -602,16 +604,16 @@ impl Host {
         })
     }
 
-    pub(super) fn answer_afar(&self, to: &NodeName, id: RequestId, answer: Answer, body: Bytes) {
+    pub(super) fn reply_remote(&self, to: &NodeName, id: RequestId, answer: Answer, body: Bytes) {
         self.world.send(to, Message::Answer { id, answer, body });
     }
 
     pub(super) fn upward(&self) -> &Arc<dyn Upward> {
         self.upward
             .get()
-            .expect("nothing happens to a host before it is started")
+            .expect("the host is started before it handles events")
     }
 }
 
-/// Called when a write has landed.
+/// Called when a write has completed.
 type Landed = Box<dyn FnOnce(Result<(), Error>) + Send + 'static>;

@@ -1,4 +1,4 @@
-//! Chooses the phase in which a copy begins when its node starts.
+//! Chooses the phase in which each replica starts when its node boots.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use super::mailbox::Running;
 use crate::actor::{Actor, Lift, phase_key};
 use crate::fault::Fault;
 use crate::phase::{Phase, Record};
-use crate::renumber::{self, Records};
+use crate::resize::{self, Records};
 use crate::settings::Settings;
 use crate::view::View;
 use crate::vnode::Service;
 
-/// What a start knows.
+/// The inputs for opening replicas.
 pub(super) struct Opening<'a> {
     pub(super) store: &'a dyn Store,
     pub(super) view: &'a View,
@@ -26,7 +26,7 @@ pub(super) struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// Opens every copy of a service.
+    /// Opens every replica of a service.
     pub(super) fn service(&self, service: Arc<dyn Service>) -> Result<Running, Error> {
         let partitions = self.view.ring().partitions.partitions();
         let actors = partitions.map(|partition| self.copy(&*service, partition));
@@ -34,29 +34,31 @@ impl Opening<'_> {
         Ok(Running::new(service, actors?))
     }
 
-    /// Numbers what the store has noted of copies as the ring does: the last boot may have ended between the two.
+    /// Converts the stored replica records to the ring's partition count. The previous process may
+    /// have exited after saving the ring but before converting them.
     pub(super) fn renumber(&self, services: &[Arc<dyn Service>]) -> Result<(), Error> {
         let to = self.view.ring().partitions;
-        let noted = renumber::noted(self.store)?;
-        if noted == Some(to) {
+        let stored_count = resize::stored_count(self.store)?;
+        if stored_count == Some(to) {
             return Ok(());
         }
-        let from = noted.unwrap_or(to);
-        let (mut before, mut heirs) = (Records::new(), Records::new());
+        let from = stored_count.unwrap_or(to);
+        let (mut before, mut successors) = (Records::new(), Records::new());
         if from != to {
-            before = renumber::stored(self.store)?;
+            before = resize::stored(self.store)?;
             let mut known = before.clone();
             for service in services.iter().filter(|service| service.has_entries()) {
-                self.turn_strangers_to_hints(&**service, from, &mut known)?;
+                self.turn_foreign_data_to_hints(&**service, from, &mut known)?;
             }
-            heirs = renumber::renumbered(&known, (from, to));
+            successors = resize::resized_records(&known, (from, to));
         }
         self.store
-            .apply(&renumber::batch(before.keys(), &heirs, to))
+            .apply(&resize::batch(before.keys(), &successors, to))
     }
 
-    /// Entries that belong to no copy of this cluster do not become part of one.
-    fn turn_strangers_to_hints(
+    /// Converts entries that belong to no replica of this cluster into hints, so that they do not
+    /// become part of a resized replica.
+    fn turn_foreign_data_to_hints(
         &self,
         service: &dyn Service,
         from: PartitionCount,
@@ -121,7 +123,7 @@ impl Opening<'_> {
         if !service.has_entries() {
             return Ok(actor);
         }
-        actor.standing.places = places;
+        actor.assignment.places = places;
         actor.reaped = reaped;
         let floors = self.view.floors();
         if !foreign && self.settings.fault != Fault::FloorNotAppliedAtOpening {
@@ -136,12 +138,12 @@ impl Opening<'_> {
         Ok(actor)
     }
 
-    /// The phase of a copy that was in this one before the restart.
+    /// Returns the phase after a restart, given the persisted phase.
     fn after_restart(&self, before: Phase) -> Phase {
         let alone = self.view.peers().next().is_none();
         match (before, self.beginning) {
             (Phase::Serving | Phase::CatchingUp { .. }, Beginning::Lossy) => self.lost(),
-            // Fallbacks may have voted meanwhile.
+            // Fallbacks may have acknowledged writes while this node was down.
             (Phase::Serving, _) if !alone => Phase::CatchingUp {
                 lost: false,
                 floor: 0,
@@ -167,7 +169,7 @@ impl Opening<'_> {
         }
     }
 
-    /// Of a copy that may lack what it acknowledged.
+    /// Returns the phase of a replica that may have lost acknowledged writes.
     fn lost(&self) -> Phase {
         Phase::CatchingUp {
             lost: true,

@@ -1,4 +1,4 @@
-//! Reports how this node's copies compare with their peers', and starts comparisons on request.
+//! Starts anti-entropy on request, reports its state, and rebuilds corrupt replicas.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -14,27 +14,28 @@ use crate::actor::{Actor, Event};
 use crate::phase::Phase;
 
 impl Host {
-    /// Has the copies that serve, of all partitions or of one, compared with each of their peers that is up. Says how many
-    /// those are: copies that have no peer there, and those that move, leave or catch up, are not among them.
+    /// Starts anti-entropy with every reachable peer for the serving replicas of `partition`, or of
+    /// all partitions. Returns the number of those replicas. Replicas that have no reachable peer,
+    /// or are moving, draining or catching up, are excluded.
     pub fn begin_repair(&self, partition: Option<Partition>) -> u32 {
         let view = self.view();
         let has_peer_up = |copy: CopyId| {
             let mut others = view.others_of(copy).into_iter();
             view.owns(copy.partition) && others.any(|node| view.is_up(&node))
         };
-        let serving = |desk: &Mailbox| {
-            let actor = desk.actor.lock();
+        let serving = |mailbox: &Mailbox| {
+            let actor = mailbox.actor.lock();
             (actor.phase == Phase::Serving && has_peer_up(actor.id)).then_some(actor.id)
         };
         let copies: Vec<CopyId> = self.repairable(partition).filter_map(serving).collect();
         for copy in &copies {
-            self.tell(*copy, Event::Repair);
+            self.notify(*copy, Event::Repair);
         }
         copies.len() as u32
     }
 
-    /// Has copies of which something cannot be read filled again.
-    pub(super) fn mend_damaged(&self) {
+    /// Starts a rebuild of each replica in which the store has found corrupt values.
+    pub(super) fn rebuild_corrupt(&self) {
         let keys = self.store.take_damaged();
         if keys.is_empty() {
             return;
@@ -50,33 +51,33 @@ impl Host {
         };
         let copies: BTreeSet<CopyId> = keys.iter().filter_map(copy_of).collect();
         for copy in copies {
-            self.tell(copy, Event::Damaged);
+            self.notify(copy, Event::Damaged);
         }
     }
 
-    /// People should know this of the node's storage as long as it runs.
+    /// Adds a storage warning to this node's reports until the process exits.
     pub fn note(&self, text: String) {
         self.notes.lock().push(text);
     }
 
-    /// What people should know of this node's storage.
+    /// Returns the storage warnings.
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = self.notes.lock().clone();
         match self.damaged.load(Ordering::Relaxed) {
             0 => {}
             damaged => notes.push(format!(
-                "{damaged} stored values were damaged; their copies are filled again from the other owners"
+                "found {damaged} corrupt values; the affected replicas are rebuilt from the other owners"
             )),
         }
         notes
     }
 
-    /// How the copies that answer for their places compare with their peers'.
+    /// Returns the anti-entropy state of the local replicas of `partition`, or of all partitions.
     pub fn repair_reports(&self, partition: Option<Partition>) -> Vec<RepairReport> {
         let view = self.view();
         let mut reports = Vec::new();
-        for desk in self.repairable(partition) {
-            let actor = desk.actor.lock();
+        for mailbox in self.repairable(partition) {
+            let actor = mailbox.actor.lock();
             if actor.phase == Phase::Absent {
                 continue;
             }
@@ -89,11 +90,11 @@ impl Host {
     fn repairable(&self, partition: Option<Partition>) -> impl Iterator<Item = &Mailbox> {
         let with_entries = self.services.iter().filter(|r| r.service.has_entries());
         let partitions = self.view.load().ring().partitions;
-        let desks =
-            with_entries.flat_map(move |running| running.desks(partitions).iter().enumerate());
-        desks
+        let mailboxes =
+            with_entries.flat_map(move |running| running.mailboxes(partitions).iter().enumerate());
+        mailboxes
             .filter(move |(at, _)| partition.is_none_or(|wanted| wanted.index() == *at))
-            .map(|(_, desk)| desk)
+            .map(|(_, mailbox)| mailbox)
     }
 }
 
@@ -111,7 +112,7 @@ fn report(actor: &Actor, others: &[NodeName]) -> RepairReport {
             .exchange
             .as_ref()
             .map(|exchange| exchange.with.clone()),
-        asked_for: repair.asked_for.iter().cloned().collect(),
+        asked_for: repair.requested.iter().cloned().collect(),
         last_error: repair.trouble.clone(),
     }
 }

@@ -1,4 +1,4 @@
-//! Composes this node's report on its copies and transfers.
+//! Builds this node's report on its replicas and transfers.
 
 use rkv_messages::message::{CopyReport, HintReport, Report, TransferKind, TransferReport};
 use rkv_ring::NodeName;
@@ -12,7 +12,7 @@ use crate::progress::{Amount, Progress};
 use crate::view::View;
 
 impl Host {
-    /// What this node tells people about itself.
+    /// Returns this node's status report.
     pub fn report(&self) -> Report {
         let view = self.view();
         let now_ms = self.world.now_ms();
@@ -28,9 +28,9 @@ impl Host {
             ..Report::default()
         };
         for running in &self.services {
-            for desk in running.desks(view.ring().partitions) {
+            for mailbox in running.mailboxes(view.ring().partitions) {
                 let has_entries = running.service.has_entries();
-                self.look(desk, |actor| {
+                self.look(mailbox, |actor| {
                     let reporter = Reporter {
                         view: &view,
                         actor,
@@ -44,7 +44,7 @@ impl Host {
     }
 }
 
-/// One copy, looked at.
+/// Builds the part of the report that describes one replica.
 struct Reporter<'a> {
     view: &'a View,
     actor: &'a Actor,
@@ -56,19 +56,19 @@ impl Reporter<'_> {
         self.view.ring().handoff.paused
     }
 
-    /// All of it: counts that are kept anyway, so that a copy is looked at for a moment only.
+    /// Adds the replica to `report`. Reads only existing counters, so the actor is locked briefly.
     fn all(&self, has_entries: bool, report: &mut Report) {
-        // Also that up to which a copy that lost something may have held.
+        // Includes the highest timestamp that the replica may have lost.
         report.newest = report.newest.max(self.actor.newest());
         self.copy(report);
-        // What holds no entries is never transferred.
+        // A service without entries is never transferred.
         if has_entries {
             let entries = self.actor.holding.totals().entries;
             report.traces += entries.saturating_sub(self.actor.holding.live());
             self.hints(report);
-            report.transfers.extend(self.move_out());
-            report.transfers.extend(self.old_copy());
-            report.transfers.extend(self.way_back());
+            report.transfers.extend(self.outgoing_handoff());
+            report.transfers.extend(self.draining());
+            report.transfers.extend(self.catch_up());
             report.transfers.extend(self.exchange());
         }
     }
@@ -88,7 +88,7 @@ impl Reporter<'_> {
         }
     }
 
-    /// A transfer of this copy to `to` of which nothing is done.
+    /// Returns a report of a transfer to `to` with no progress.
     fn transfer(&self, kind: TransferKind, to: &NodeName) -> TransferReport {
         let totals = self.actor.holding.totals();
         TransferReport {
@@ -108,7 +108,7 @@ impl Reporter<'_> {
         }
     }
 
-    /// Hints, and one transfer for each owner that they are for.
+    /// Reports the hints, and one transfer per recipient.
     fn hints(&self, report: &mut Report) {
         let holding = &self.actor.holding;
         if holding.hints() == 0 {
@@ -128,7 +128,7 @@ impl Reporter<'_> {
     }
 
     fn hinted(&self, to: &NodeName, left: Amount) -> TransferReport {
-        let drain = self.actor.hinting.drain.as_ref();
+        let drain = self.actor.hint_delivery.drain.as_ref();
         let progress = drain.and_then(|drain| drain.progress(to));
         let done = progress.map(Progress::done).unwrap_or_default();
         let up = self.view.is_up(to);
@@ -136,20 +136,20 @@ impl Reporter<'_> {
             active: drain.is_some()
                 && up
                 && !self.is_paused()
-                && !self.actor.hinting.waits_for_place(self.now_ms),
+                && !self.actor.hint_delivery.waits_for_permit(self.now_ms),
             keys_total: left.entries + done.entries,
             bytes_total: left.bytes + done.bytes,
             waiting_for: match drain {
                 _ if !up => Some(format!("{to}, which is not reachable")),
                 _ if self.is_paused() => Some(PAUSED.to_owned()),
-                _ if self.actor.hinting.waits_for_place(self.now_ms) => {
-                    Some("a free transfer (transfers.limit)".to_owned())
+                _ if self.actor.hint_delivery.waits_for_permit(self.now_ms) => {
+                    Some("a transfer slot (transfers.limit)".to_owned())
                 }
                 None => Some("the next round of hints".to_owned()),
                 Some(_) => None,
             },
-            last_error: self.actor.hinting.trouble().cloned(),
-            ..done_so_far(
+            last_error: self.actor.hint_delivery.trouble().cloned(),
+            ..with_progress(
                 self.transfer(TransferKind::Hinted, to),
                 done,
                 rate(progress, self.now_ms),
@@ -157,15 +157,15 @@ impl Reporter<'_> {
         }
     }
 
-    /// The move that the ring has this copy make.
-    fn move_out(&self) -> Option<TransferReport> {
+    /// Reports the outgoing handoff that the ring lists for this replica.
+    fn outgoing_handoff(&self) -> Option<TransferReport> {
         let listed = self.view.ring().moves.get(&self.actor.id.partition)?;
         let is_offered = self.view.offers(&listed.to, self.actor.id.service);
         if listed.from != *self.view.me() || !is_offered {
             return None;
         }
-        let giving = &self.actor.giving;
-        let waiting_for = match (&giving.out, &self.actor.phase) {
+        let outgoing = &self.actor.outgoing;
+        let waiting_for = match (&outgoing.out, &self.actor.phase) {
             (Some(out), _) if out.stage == Stage::Ready => Some("the next epoch".to_owned()),
             _ if self.is_paused() => Some(PAUSED.to_owned()),
             (Some(_), _) => None,
@@ -173,20 +173,22 @@ impl Reporter<'_> {
             (None, _) if !self.view.is_up(&listed.to) => {
                 Some(format!("{}, which is not reachable", listed.to))
             }
-            (None, _) if giving.full().is_some() => giving.full().cloned(),
-            (None, _) if giving.is_put_off() => Some(format!("{} to be ready", listed.to)),
-            (None, _) => Some("a free transfer (transfers.limit)".to_owned()),
+            (None, _) if outgoing.full().is_some() => outgoing.full().cloned(),
+            (None, _) if outgoing.is_target_not_ready() => {
+                Some(format!("{} to be ready", listed.to))
+            }
+            (None, _) => Some("a transfer slot (transfers.limit)".to_owned()),
         };
         let totals = self.actor.holding.totals();
-        let out = giving.out.as_ref();
+        let out = outgoing.out.as_ref();
         let (done, per_s) = out
             .map(|out| out.progress(totals, self.now_ms))
             .unwrap_or_default();
         Some(TransferReport {
             active: out.is_some_and(|out| out.stage == Stage::Ready || !self.is_paused()),
             waiting_for,
-            last_error: giving.backoff.trouble().cloned(),
-            ..done_so_far(
+            last_error: outgoing.backoff.trouble().cloned(),
+            ..with_progress(
                 self.transfer(TransferKind::Ownership, &listed.to),
                 done,
                 per_s,
@@ -194,8 +196,8 @@ impl Reporter<'_> {
         })
     }
 
-    /// A copy that left the row and is not dropped yet.
-    fn old_copy(&self) -> Option<TransferReport> {
+    /// Reports a replica that this node no longer owns and has not dropped yet.
+    fn draining(&self) -> Option<TransferReport> {
         let Phase::Draining { to } = &self.actor.phase else {
             return None;
         };
@@ -208,9 +210,9 @@ impl Reporter<'_> {
                 entries: transfer.keys_total,
                 bytes: transfer.bytes_total,
             };
-            (all, 0, "its grace to pass (transfers.grace_s)")
+            (all, 0, "the grace period (transfers.grace_s)")
         } else {
-            // The last of those who are to cover it says how far that is.
+            // The slowest exchange determines the progress.
             let last = leaving.proofs.iter().map(|proof| &proof.progress);
             let last = last.min_by_key(|progress| progress.done().entries);
             let done = last.map(Progress::done).unwrap_or_default();
@@ -218,9 +220,9 @@ impl Reporter<'_> {
             let waiting_for = match self.is_paused() {
                 true => PAUSED,
                 false if self.view.others_of(self.actor.id).is_empty() => {
-                    "an owner whose program has this service"
+                    "an owner that runs this service"
                 }
-                false => "the owner to cover the old copy",
+                false => "the new owner to confirm all entries",
             };
             (done, per_s, waiting_for)
         };
@@ -229,12 +231,12 @@ impl Reporter<'_> {
             settled: true,
             waiting_for: Some(waiting_for.to_owned()),
             last_error: leaving.proofs.iter().find_map(|d| d.trouble.clone()),
-            ..done_so_far(transfer, done, per_s)
+            ..with_progress(transfer, done, per_s)
         })
     }
 
-    /// A copy that catches up.
-    fn way_back(&self) -> Option<TransferReport> {
+    /// Reports a replica that is catching up.
+    fn catch_up(&self) -> Option<TransferReport> {
         if !self.actor.needs_catch_up(self.view) {
             return None;
         }
@@ -242,7 +244,7 @@ impl Reporter<'_> {
         let Some(comparison) = self.actor.catching_up_with() else {
             let waiting_for = match self.is_paused() {
                 true => format!("hints that its peers may hold ({PAUSED})"),
-                false => "its peers to answer".to_owned(),
+                false => "its peers to reply".to_owned(),
             };
             return Some(TransferReport {
                 waiting_for: Some(waiting_for),
@@ -255,38 +257,35 @@ impl Reporter<'_> {
             active: true,
             from: comparison.with.clone(),
             last_error: comparison.trouble.clone(),
-            ..done_so_far(transfer, progress.done(), per_s)
+            ..with_progress(transfer, progress.done(), per_s)
         })
     }
 }
 
 impl Reporter<'_> {
-    /// An exchange that somebody asked for, or that has found something to mend; those that find nothing are nothing to look at.
+    /// Reports an exchange that an operator requested or that found differences. Routine exchanges
+    /// between equal replicas are omitted.
     fn exchange(&self) -> Option<TransferReport> {
         let repair = &self.actor.repair;
         let waits = || {
             repair
-                .asked_for
+                .requested
                 .first()
                 .filter(|_| repair.exchange.is_none())
         };
         let transfer = |to: &NodeName| self.transfer(TransferKind::Repair, to);
-        match repair
-            .exchange
-            .as_ref()
-            .filter(|_| repair.is_worth_telling())
-        {
+        match repair.exchange.as_ref().filter(|_| repair.should_report()) {
             Some(exchange) => {
                 let progress = &exchange.progress;
                 let per_s = progress.entries_per_s(self.now_ms);
                 Some(TransferReport {
                     active: true,
                     last_error: exchange.trouble.clone(),
-                    ..done_so_far(transfer(&exchange.with), progress.done(), per_s)
+                    ..with_progress(transfer(&exchange.with), progress.done(), per_s)
                 })
             }
             None => waits().map(|to| TransferReport {
-                waiting_for: Some(format!("{to} to be compared with")),
+                waiting_for: Some(format!("anti-entropy with {to} to start")),
                 last_error: repair.trouble.clone(),
                 ..transfer(to)
             }),
@@ -298,8 +297,8 @@ fn rate(progress: Option<&Progress>, now_ms: u64) -> u64 {
     progress.map_or(0, |progress| progress.entries_per_s(now_ms))
 }
 
-/// The same with so much of it done: never more than all.
-fn done_so_far(transfer: TransferReport, done: Amount, keys_per_s: u64) -> TransferReport {
+/// Sets the progress of `transfer`, and raises its totals if the progress exceeds them.
+fn with_progress(transfer: TransferReport, done: Amount, keys_per_s: u64) -> TransferReport {
     TransferReport {
         keys_done: done.entries,
         keys_total: transfer.keys_total.max(done.entries),

@@ -1,4 +1,4 @@
-//! Notes what is wrong with the store as troubles of this node, and logs each rarely.
+//! Raises alarms for storage problems and rate-limits their log lines.
 
 use std::collections::BTreeMap;
 
@@ -8,78 +8,79 @@ use rkv_storage::ProblemKind;
 
 use super::Host;
 
-/// How often the store is asked.
-const ASK_EVERY_MS: u64 = 500;
-/// How often the store is told what it holds.
-const TIDY_EVERY_MS: u64 = 15_000;
-/// How often a line about one problem is logged at most, also where it comes and goes.
+/// The interval at which the store is polled for problems.
+const POLL_INTERVAL_MS: u64 = 500;
+/// The interval at which the store is given the live data size, so that it can compact.
+const COMPACT_INTERVAL_MS: u64 = 15_000;
+/// The minimum interval between log lines about one problem, even if it flaps.
 const LOG_EVERY_MS: u64 = 60_000;
 
-/// So many different lines are remembered.
-const MOST_SAID: usize = 64;
+/// Maximum number of distinct log lines remembered for rate limiting.
+const MAX_REMEMBERED_LINES: usize = 64;
 
-/// What was asked and logged.
+/// Polling and logging state.
 #[derive(Debug, Default)]
 pub(super) struct StoreWatch {
     watched: Mutex<Watched>,
-    /// When each line was logged.
-    said: Mutex<BTreeMap<String, u64>>,
+    /// The time at which each line was last logged.
+    recent_lines: Mutex<BTreeMap<String, u64>>,
 }
 
 #[derive(Debug, Default)]
 struct Watched {
-    asked_ms: Option<u64>,
-    tidied_ms: u64,
+    polled_ms: Option<u64>,
+    compacted_ms: u64,
     logged: BTreeMap<ProblemKind, Logged>,
 }
 
-/// What the log said last of one problem.
+/// The last logged state of one problem.
 #[derive(Debug, Clone, Copy)]
 struct Logged {
-    is_there: bool,
+    is_active: bool,
     at_ms: u64,
 }
 
 impl Watched {
     fn is_due(&mut self, now_ms: u64) -> bool {
-        let asked_ms = self.asked_ms.replace(now_ms);
-        let is_due = asked_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= ASK_EVERY_MS);
+        let polled_ms = self.polled_ms.replace(now_ms);
+        let is_due = polled_ms.is_none_or(|at_ms| now_ms.saturating_sub(at_ms) >= POLL_INTERVAL_MS);
         if !is_due {
-            self.asked_ms = asked_ms;
+            self.polled_ms = polled_ms;
         }
         is_due
     }
 
-    /// Whether the log is to say that a problem is there, or is over.
-    fn is_news(&mut self, kind: ProblemKind, is_there: bool, now_ms: u64) -> bool {
-        let is_news = match self.logged.get(&kind) {
-            None => is_there,
+    /// Returns whether to log that a problem has started or ended.
+    fn should_log(&mut self, kind: ProblemKind, is_active: bool, now_ms: u64) -> bool {
+        let should_log = match self.logged.get(&kind) {
+            None => is_active,
             Some(last) => {
-                last.is_there != is_there && now_ms.saturating_sub(last.at_ms) >= LOG_EVERY_MS
+                last.is_active != is_active && now_ms.saturating_sub(last.at_ms) >= LOG_EVERY_MS
             }
         };
-        if is_news {
+        if should_log {
             let at_ms = now_ms;
-            self.logged.insert(kind, Logged { is_there, at_ms });
+            self.logged.insert(kind, Logged { is_active, at_ms });
         }
-        is_news
+        should_log
     }
 }
 
 impl Host {
-    /// Whether a line is due that many copies may have at once, for as long as the store fails: once a minute.
+    /// Returns whether `line` may be logged now. While the store fails, many replicas produce the
+    /// same warning; each is logged at most once per minute.
     pub(super) fn is_due(&self, line: &str) -> bool {
         let now_ms = self.world.now_ms();
-        let mut said = self.store_watch.said.lock();
-        said.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < LOG_EVERY_MS);
-        if said.contains_key(line) || said.len() >= MOST_SAID {
+        let mut recent_lines = self.store_watch.recent_lines.lock();
+        recent_lines.retain(|_, at_ms| now_ms.saturating_sub(*at_ms) < LOG_EVERY_MS);
+        if recent_lines.contains_key(line) || recent_lines.len() >= MAX_REMEMBERED_LINES {
             return false;
         }
-        said.insert(line.to_owned(), now_ms);
+        recent_lines.insert(line.to_owned(), now_ms);
         true
     }
 
-    /// Asks the store what is wrong with it, now and then.
+    /// Polls the store for problems, if the interval has passed.
     pub(super) fn watch_store(&self) {
         let now_ms = self.world.now_ms();
         let mut watched = self.store_watch.watched.lock();
@@ -90,28 +91,28 @@ impl Host {
         let mut lines = Vec::new();
         for kind in ProblemKind::ALL {
             let problem = problems.iter().find(|problem| problem.kind == kind);
-            let is_news = watched.is_news(kind, problem.is_some(), now_ms);
+            let should_log = watched.should_log(kind, problem.is_some(), now_ms);
             match problem {
                 Some(problem) => {
                     self.troubled(cause_of(kind), problem.what.clone(), kind.remedy());
-                    if is_news {
+                    if should_log {
                         lines.push(format!("{}; {}", problem.what, kind.remedy()));
                     }
                 }
                 None => {
                     self.recovered(cause_of(kind));
-                    if is_news {
+                    if should_log {
                         lines.push(kind.over().to_owned());
                     }
                 }
             }
         }
-        let is_tidied = now_ms.saturating_sub(watched.tidied_ms) >= TIDY_EVERY_MS;
-        if is_tidied {
-            watched.tidied_ms = now_ms;
+        let should_compact = now_ms.saturating_sub(watched.compacted_ms) >= COMPACT_INTERVAL_MS;
+        if should_compact {
+            watched.compacted_ms = now_ms;
         }
         drop(watched);
-        if is_tidied {
+        if should_compact {
             self.store.tidy(self.live_bytes());
         }
         lines.into_iter().for_each(|line| self.upward().warn(line));
@@ -119,11 +120,11 @@ impl Host {
 }
 
 impl Host {
-    /// What all copies amount to, hints included.
+    /// Returns the total size of all replicas in bytes, including hints.
     fn live_bytes(&self) -> u64 {
         let held = self
-            .desks()
-            .map(|desk| self.look(desk, |actor| actor.holding.live_bytes()));
+            .mailboxes()
+            .map(|mailbox| self.look(mailbox, |actor| actor.holding.live_bytes()));
         held.sum()
     }
 }
@@ -141,20 +142,19 @@ fn cause_of(kind: ProblemKind) -> Cause {
 mod tests {
     use super::*;
 
-    /// Lost without it: a disk that is full every other second fills itself with lines that say so.
     #[test]
-    fn a_problem_that_comes_and_goes_is_logged_once_a_minute() {
+    fn flapping_problem_is_logged_once_per_minute() {
         let mut watched = Watched::default();
         let kind = ProblemKind::DiskFull;
-        assert!(!watched.is_news(kind, false, 0), "it never was");
+        assert!(!watched.should_log(kind, false, 0), "never active");
         let mut lines = 0;
         for second in 1..=180 {
-            lines += u32::from(watched.is_news(kind, second % 2 == 1, second * 1_000));
+            lines += u32::from(watched.should_log(kind, second % 2 == 1, second * 1_000));
         }
         assert!((2..=4).contains(&lines), "{lines}");
-        watched.is_news(kind, false, 300_000);
-        watched.is_news(kind, true, 400_000);
-        assert!(!watched.is_news(kind, false, 401_000));
-        assert!(watched.is_news(kind, false, 460_000), "it is said later");
+        watched.should_log(kind, false, 300_000);
+        watched.should_log(kind, true, 400_000);
+        assert!(!watched.should_log(kind, false, 401_000));
+        assert!(watched.should_log(kind, false, 460_000), "logged later");
     }
 }

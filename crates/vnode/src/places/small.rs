@@ -1,8 +1,8 @@
-//! Limits how many copies with little in them a node sends at once.
+//! Limits the concurrent handoffs of small replicas.
 //!
-//! What their moves take is mostly waiting, for the other node and for both disks. A few at a time, the thousands of a new cluster's
-//! first join would take a quarter of an hour. So they have places of their own: many in all, and to one target no more than it
-//! takes in.
+//! Such a handoff mostly waits for the other node and for both disks. Under the normal limit, the
+//! thousands of handoffs in a new cluster's first join would take a quarter of an hour. Small
+//! replicas therefore have their own pool, with a high total limit and the normal limit per target.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +11,42 @@ use rkv_ring::NodeName;
 
 use super::STALE_MS;
 
-/// Up to so many bytes are little. As many as may be sent at once are half of what two large copies may have on the way.
+/// The maximum size of a small replica in bytes. All concurrent small handoffs together have at
+/// most half as many bytes in flight as two large ones.
 pub const SMALL_BYTES: u64 = 16 << 10;
-/// For each transfer that may run, so many small copies may be sent.
+/// The number of concurrent small handoffs allowed per unit of `transfers.limit`.
 pub const SMALL_AT_ONCE: usize = 64;
 
-/// Who sends, and who waits to.
+/// The running and waiting handoffs of small replicas.
 #[derive(Debug, Default)]
 pub(super) struct Small {
     all: usize,
     by_target: BTreeMap<NodeName, usize>,
-    /// What was given as `most` last.
-    most: usize,
-    /// Who was turned away, by target, and when each asked last.
-    asked: BTreeMap<NodeName, BTreeMap<CopyId, u64>>,
-    /// The target of who was told last.
-    told: Option<NodeName>,
+    /// The per-target limit from the last call of `take`.
+    limit: usize,
+    /// The waiting replicas by target, with the time of their last request.
+    requests: BTreeMap<NodeName, BTreeMap<CopyId, u64>>,
+    /// The target of the replica that was woken last.
+    last_woken: Option<NodeName>,
 }
 
 impl Small {
-    fn has_room(&self, to: &NodeName) -> bool {
-        let there = self.by_target.get(to).copied().unwrap_or(0);
-        self.all < self.most * SMALL_AT_ONCE && there < self.most
+    fn has_capacity(&self, to: &NodeName) -> bool {
+        let running = self.by_target.get(to).copied().unwrap_or(0);
+        self.all < self.limit * SMALL_AT_ONCE && running < self.limit
     }
 
-    /// Whether `copy` may be sent now to a node that takes in `most` at once.
-    pub(super) fn take(&mut self, copy: CopyId, to: &NodeName, most: usize, now_ms: u64) -> bool {
-        self.most = most;
-        if !self.has_room(to) {
-            let asked = self.asked.entry(to.clone()).or_default();
-            asked.insert(copy, now_ms);
+    /// Tries to acquire a permit for sending `copy` to `to`, which accepts `limit` handoffs at a
+    /// time. Queues the replica and returns `false` if there is none.
+    pub(super) fn take(&mut self, copy: CopyId, to: &NodeName, limit: usize, now_ms: u64) -> bool {
+        self.limit = limit;
+        if !self.has_capacity(to) {
+            let requests = self.requests.entry(to.clone()).or_default();
+            requests.insert(copy, now_ms);
             return false;
         }
-        if let Some(asked) = self.asked.get_mut(to) {
-            asked.remove(&copy);
+        if let Some(requests) = self.requests.get_mut(to) {
+            requests.remove(&copy);
         }
         self.all += 1;
         *self.by_target.entry(to.clone()).or_default() += 1;
@@ -53,29 +55,33 @@ impl Small {
 
     pub(super) fn give_back(&mut self, to: &NodeName) {
         self.all -= 1;
-        if let Some(there) = self.by_target.get_mut(to) {
-            *there -= 1;
-            if *there == 0 {
+        if let Some(running) = self.by_target.get_mut(to) {
+            *running -= 1;
+            if *running == 0 {
                 self.by_target.remove(to);
             }
         }
     }
 
-    /// Who was turned away and would not be now. Targets take turns.
+    /// Dequeues a waiting replica that can now get a permit, round-robin by target.
     pub(super) fn next(&mut self, now_ms: u64) -> Option<CopyId> {
-        let told = self.told.take();
-        while self.all < self.most * SMALL_AT_ONCE {
-            let is_behind = |to: &&NodeName| told.as_ref().is_none_or(|told| *to > told);
-            let behind = self.asked.keys().filter(is_behind);
-            let mut targets = behind.chain(self.asked.keys());
-            let to = targets.find(|to| self.has_room(to))?.clone();
-            match self.asked.get_mut(&to)?.pop_first() {
-                Some((copy, asked_ms)) if now_ms.saturating_sub(asked_ms) < STALE_MS => {
-                    self.told = Some(to);
+        let last_woken = self.last_woken.take();
+        while self.all < self.limit * SMALL_AT_ONCE {
+            let is_behind = |to: &&NodeName| {
+                last_woken
+                    .as_ref()
+                    .is_none_or(|last_woken| *to > last_woken)
+            };
+            let behind = self.requests.keys().filter(is_behind);
+            let mut targets = behind.chain(self.requests.keys());
+            let to = targets.find(|to| self.has_capacity(to))?.clone();
+            match self.requests.get_mut(&to)?.pop_first() {
+                Some((copy, requested_ms)) if now_ms.saturating_sub(requested_ms) < STALE_MS => {
+                    self.last_woken = Some(to);
                     return Some(copy);
                 }
                 Some(_) => {}
-                None => drop(self.asked.remove(&to)),
+                None => drop(self.requests.remove(&to)),
             }
         }
         None

@@ -1,11 +1,11 @@
-//! Whole hosts that move and compare copies: each file another promise. One program, since each takes seconds to build.
+//! Tests of complete hosts, one topic per module. They share one binary to save build time.
 
+mod disk_errors;
+mod drop_replica;
 mod exchange;
-mod leaving;
 mod pause;
-mod refused;
+mod removed_nodes;
+mod replicate;
 mod resize;
-mod spread;
-mod strangers;
 mod transfers;
 mod two;

@@ -1,4 +1,4 @@
-//! A vnode that panics ends its host.
+//! Tests that a panic in a vnode marks its host as broken.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use rkv_vnode::{Context, Decision, Merged, Service, Vnode};
 
 const FAULTY: ServiceId = ServiceId(9);
 
-/// Panics at each write.
+/// A service that panics on every write.
 struct Faulty;
 
 impl Service for Faulty {
@@ -32,7 +32,7 @@ impl Service for Faulty {
 impl Vnode for Faulty {
     fn handle_command(&mut self, _: &Context<'_>, command: Command, _: Bytes) -> Decision {
         match command {
-            Command::Put { .. } => panic!("a fault of the service's"),
+            Command::Put { .. } => panic!("deliberate service panic"),
             _ => Decision::Answer(Answer::NotFound, Bytes::new()),
         }
     }
@@ -42,9 +42,8 @@ impl Vnode for Faulty {
     }
 }
 
-/// Lost without it: a copy of which nobody knows what its step has left half done goes on, and is believed.
 #[test]
-fn a_host_knows_that_a_step_has_panicked() {
+fn panic_in_a_step_marks_the_host_as_broken() {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Faulty)] };
     let mut trial = Trial::found("a", 1, SETTINGS, services);
     let place = (FAULTY, Slot(0));
@@ -52,13 +51,13 @@ fn a_host_knows_that_a_step_has_panicked() {
     let get = Command::Get { key: key.clone() };
     let (answer, _) = trial.ask("a", place, get, Bytes::new());
     assert_eq!(answer, Answer::NotFound);
-    assert!(!trial.host("a").is_broken(), "nothing has happened");
+    assert!(!trial.host("a").is_broken(), "no panic yet");
 
     let put = Command::Put {
         key,
         hint_for: Vec::new(),
     };
     let asked = AssertUnwindSafe(|| trial.ask("a", place, put, Bytes::new()));
-    assert!(catch_unwind(asked).is_err(), "the caller hears of it");
+    assert!(catch_unwind(asked).is_err(), "the panic propagates");
     assert!(trial.host("a").is_broken());
 }

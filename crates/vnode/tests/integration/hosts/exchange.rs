@@ -1,4 +1,4 @@
-//! Counts what a comparison of two copies costs, and what a broken move sends again.
+//! Tests anti-entropy and resumed handoffs, including the traffic that they cause.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use rkv_vnode::trial::{SETTINGS, Trial};
 
 use crate::hosts::two::{LARGEST, Largest, Two};
 
-/// The partition that is looked at, and how many slots it has.
+/// The partition under test, and its number of slots.
 const PARTITION: Partition = Partition(0);
 const SLOTS: u16 = 2_048;
 
@@ -36,7 +36,7 @@ impl Pair {
         (Slot(slot), key)
     }
 
-    /// Puts an entry at one of them only.
+    /// Puts an entry on one owner only.
     fn put(&mut self, node: &str, i: usize, value: &[u8]) {
         let (slot, key) = Pair::key(i);
         let command = Command::Put {
@@ -51,15 +51,15 @@ impl Pair {
 
     fn get(&self, node: &str, i: usize) -> Option<Bytes> {
         let store = self.0.host(node).store();
-        store.get(&Pair::key(i).1).expect("a store in memory reads")
+        store.get(&Pair::key(i).1).expect("the store is readable")
     }
 
     fn pass(&self, ms: u64, mut look: impl FnMut(&Message)) {
         for _ in 0..ms / 50 {
             self.0.tick();
-            while let Some(on_its_way) = self.0.next() {
-                look(&on_its_way.2);
-                self.0.arrive(on_its_way);
+            while let Some(in_flight) = self.0.next() {
+                look(&in_flight.2);
+                self.0.arrive(in_flight);
             }
         }
     }
@@ -71,7 +71,7 @@ impl Pair {
         };
         let host = self.0.host(node);
         host.inspect(copy, |_, actor| actor.totals())
-            .expect("a copy")
+            .expect("the replica exists")
     }
 
     fn repairs(&self) -> u64 {
@@ -82,21 +82,21 @@ impl Pair {
     }
 }
 
-/// What passed between two copies.
+/// Counts the traffic between two replicas.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Traffic {
-    /// Messages of comparisons, either way.
+    /// Anti-entropy messages in either direction.
     messages: u64,
-    /// Digests of entries.
+    /// Entry digests sent.
     digests: u64,
-    /// Entries.
+    /// Entries sent.
     entries: u64,
 }
 
 impl Traffic {
     fn note(&mut self, message: &Message) {
         let count = |body: &bytes::Bytes| {
-            let items = read_items(body.clone()).expect("a host sends sound items");
+            let items = read_items(body.clone()).expect("valid items");
             items.len() as u64
         };
         match message {
@@ -117,9 +117,8 @@ impl Traffic {
     }
 }
 
-/// Lost without it: copies that are equal are walked again and again, or a few keys that differ cost as much as all.
 #[test]
-fn copies_exchange_what_differs_and_little_more() {
+fn anti_entropy_traffic_is_proportional_to_the_difference() {
     let mut pair = Pair::new();
     for i in 0..20_000 {
         pair.put("a", i, b"same");
@@ -131,7 +130,7 @@ fn copies_exchange_what_differs_and_little_more() {
         equal.note(message);
         exchanges += u64::from(matches!(message, Message::AskSums { .. }));
     });
-    // Each of eight copies of each of two nodes, every second or two: two at once have a place.
+    // Two nodes with eight replicas each, every second or two, with two permits per node.
     assert!((30..=90).contains(&exchanges), "{exchanges}");
     assert_eq!(equal.messages, 2 * exchanges, "a message each way");
     assert_eq!((equal.digests, equal.entries), (0, 0));
@@ -143,28 +142,31 @@ fn copies_exchange_what_differs_and_little_more() {
     for i in 0..40 {
         pair.put("b", i * 100, b"zz newer");
     }
-    let mut mended = Traffic::default();
-    pair.pass(5_000, |message| mended.note(message));
+    let mut repair_traffic = Traffic::default();
+    pair.pass(5_000, |message| repair_traffic.note(message));
     assert_eq!(pair.totals("a"), pair.totals("b"));
     assert_eq!(pair.totals("a").entries, 20_120);
-    println!("{mended:?}");
-    // Of two versions of an entry each side sends its own.
-    assert_eq!(mended.entries, 60 + 60 + 2 * 40, "{mended:?}");
-    assert!(mended.digests < 20_000 / 10, "{mended:?}");
+    println!("{repair_traffic:?}");
+    // If an entry has two versions, each side sends its own.
+    assert_eq!(
+        repair_traffic.entries,
+        60 + 60 + 2 * 40,
+        "{repair_traffic:?}"
+    );
+    assert!(repair_traffic.digests < 20_000 / 10, "{repair_traffic:?}");
     let repairs = pair.repairs();
     assert_eq!(repairs, 160);
     pair.pass(3_000, |_| ());
-    assert_eq!(pair.repairs(), repairs, "it stands still");
+    assert_eq!(pair.repairs(), repairs, "no further repairs");
 }
 
-/// Lost without it: a copy that is written to all the time is never compared, and keeps what it missed from everybody.
 #[test]
-fn a_copy_under_constant_writes_is_mended_too() {
+fn replica_under_constant_writes_is_repaired() {
     let mut pair = Pair::new();
     pair.put("a", 0, b"missed by the other");
     let mut i = 0;
     while pair.totals("b").entries == 0 || pair.get("b", 0).is_none() {
-        // The other hears of each write a little later.
+        // The other owner receives each write a little later.
         pair.put("a", 10 + i % 50, format!("{i:09}").as_bytes());
         if i > 0 {
             let before = i - 1;
@@ -172,13 +174,12 @@ fn a_copy_under_constant_writes_is_mended_too() {
         }
         pair.pass(50, |_| ());
         i += 1;
-        assert!(i < 1_000, "it is never mended");
+        assert!(i < 1_000, "the entry was never repaired");
     }
 }
 
-/// Lost without it: whoever is killed in the middle of a large move has all of it sent again.
 #[test]
-fn a_broken_move_sends_the_difference() {
+fn resumed_handoff_sends_only_the_difference() {
     for (killed, at_slots) in [("a", 2_048), ("b", 2_048), ("b", 1), ("", 2_048)] {
         let mut two = Two::new();
         for i in 0..20_000 {
@@ -190,7 +191,7 @@ fn a_broken_move_sends_the_difference() {
             two.arrive_with(|message| sent.note(message));
         }
         match killed {
-            // The link is cut: nothing arrives until the session is given up.
+            // Cut the link: drop all messages until the session is aborted.
             "" => {
                 while two.trial.next().is_some() {}
                 for _ in 0..50 {
@@ -200,7 +201,7 @@ fn a_broken_move_sends_the_difference() {
             }
             node => two.trial.restart(node),
         }
-        // Written while nobody forwards.
+        // These writes are not forwarded, because no session is open.
         two.put_at(20_000, 7 % at_slots, 100);
         two.put_at(3, 3 % at_slots, 200);
         while !two.is_ready() {
@@ -217,9 +218,8 @@ fn a_broken_move_sends_the_difference() {
     }
 }
 
-/// Lost without it: a move that was broken off does not end while requests come.
 #[test]
-fn a_broken_move_goes_on_while_requests_come() {
+fn aborted_handoff_completes_under_request_load() {
     let mut two = Two::new();
     for i in 0..2_000 {
         two.put_at(i, i as u16 % SLOTS, 100);
@@ -243,7 +243,7 @@ fn a_broken_move_goes_on_while_requests_come() {
     assert_eq!(two.totals("a"), two.totals("b"));
 }
 
-/// An engine in memory that others hold too.
+/// An in-memory engine to which the test keeps a handle.
 #[derive(Clone, Default)]
 struct Shared(Arc<Memory>);
 
@@ -277,9 +277,8 @@ impl Backend for Shared {
     }
 }
 
-/// Lost without it: an entry that a disk damaged stays away from its copy, which votes as if it had never held it.
 #[test]
-fn a_damaged_entry_is_refilled_as_soon_as_it_is_met() {
+fn corrupt_entry_triggers_a_rebuild_when_read() {
     let engine = Shared::default();
     let mut trial = Trial::found("a", 2, SETTINGS, || vec![Arc::new(Largest)]);
     trial.join_on("b", Arc::new(Checked::new(engine.clone())));
@@ -292,15 +291,15 @@ fn a_damaged_entry_is_refilled_as_soon_as_it_is_met() {
     let mut flip = Batch::default();
     let (_, key) = Pair::key(7);
     flip.put(key, Bytes::from_static(b"\x01nothing that was sealed"));
-    engine.apply(&flip).expect("memory takes it");
-    assert_eq!(pair.totals("b"), pair.totals("a"), "nobody has noticed");
-    assert_eq!(pair.get("b", 7), None, "it is met");
+    engine.apply(&flip).expect("the write succeeds");
+    assert_eq!(pair.totals("b"), pair.totals("a"), "not detected yet");
+    assert_eq!(pair.get("b", 7), None, "the read detects it");
     pair.pass(50, |_| ());
     let state = || pair.0.host("b").report().copies[0].state;
     assert_eq!(
         state(),
         CopyState::CatchingUp,
-        "it does not count meanwhile"
+        "excluded from read quorums during the rebuild"
     );
     pair.pass(1_000, |_| ());
     assert_eq!(pair.get("b", 7), Some(Bytes::from_static(b"value")));
@@ -308,17 +307,16 @@ fn a_damaged_entry_is_refilled_as_soon_as_it_is_met() {
     assert_eq!(
         pair.0.host("b").report().warnings.len(),
         1,
-        "people are told"
+        "a warning is reported"
     );
     pair.pass(5_000, |_| ());
     assert_eq!(pair.totals("b"), pair.totals("a"));
     assert_eq!(pair.0.host("b").report().warnings.len(), 1);
 }
 
-/// Lost without it: what another move, or an older stay in the row, left is merged into a new copy, and a delete that was
-/// reaped meanwhile comes back.
+/// Otherwise it could resurrect a key whose tombstone was reaped in the meantime.
 #[test]
-fn what_another_move_left_is_dropped_first() {
+fn data_from_another_handoff_is_dropped_first() {
     for is_same in [true, false] {
         let mut two = Two::new();
         two.fill(1_000, 100);
@@ -327,8 +325,8 @@ fn what_another_move_left_is_dropped_first() {
             two.arrive_one();
         }
         two.trial.restart("b");
-        let listed = two.joined.moves.values_mut().next().expect("one move");
-        // Given up once more, or dropped and listed again.
+        let listed = two.joined.moves.values_mut().next().expect("one handoff");
+        // Either retry the same handoff, or replace it with a newly listed one.
         listed.attempt += 1;
         if !is_same {
             listed.since += 1;
@@ -344,23 +342,26 @@ fn what_another_move_left_is_dropped_first() {
     }
 }
 
-/// Lost without it: of a write that two have voted for, one in a third one's stead, the one copy goes because the other has it; then
-/// one lost disk is enough.
+/// A write acknowledged by an owner and a fallback must stay on two nodes, even if the fallback
+/// replaces that owner.
 #[test]
-fn who_stands_in_for_an_owner_covers_no_other() {
+fn old_replica_is_kept_while_the_new_owner_holds_fallback_hints() {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Largest)] };
     let mut trial = Trial::found("a", 2, SETTINGS, services);
     trial.join("b");
     trial.start("c");
     let mut joined = trial.joined("c");
-    let (partition, listed) = joined.moves.first_key_value().expect("c gets something");
+    let (partition, listed) = joined
+        .moves
+        .first_key_value()
+        .expect("c receives a partition");
     let (partition, from) = (*partition, listed.from.clone());
     joined.moves.retain(|of, _| *of == partition);
     joined.next.retain(|of, _| *of == partition);
     let mut owners = joined.row(partition).iter();
     let away = owners.find(|owner| **owner != from).expect("two owners");
     let (from, away) = (from.to_string(), away.clone());
-    let hears_of = |trial: &Trial, up| {
+    let set_liveness = |trial: &Trial, up| {
         for node in ["a", "b", "c"]
             .iter()
             .filter(|node| **node != away.as_str())
@@ -368,7 +369,7 @@ fn who_stands_in_for_an_owner_covers_no_other() {
             trial.host(node).suspect(&away, up);
         }
     };
-    hears_of(&trial, false);
+    set_liveness(&trial, false);
     let slot = *joined.partitions.slots(partition).start();
     let key = StoreKey::entry(Space::Data, LARGEST.0, slot, 0, b"key");
     for (role, node, hint_for) in [
@@ -388,7 +389,7 @@ fn who_stands_in_for_an_owner_covers_no_other() {
                 .host(node)
                 .store()
                 .get(&key)
-                .expect("it reads")
+                .expect("the store is readable")
                 .is_some()
         };
         ["a", "b", "c"].iter().filter(|node| holds(node)).count()
@@ -406,10 +407,10 @@ fn who_stands_in_for_an_owner_covers_no_other() {
     pass_without(&trial);
     assert!(trial.complete_ready());
     pass_without(&trial);
-    assert_eq!(holders(&trial), 2, "the one that left, and c");
-    hears_of(&trial, true);
+    assert_eq!(holders(&trial), 2, "the old owner and c");
+    set_liveness(&trial, true);
     trial.pass(5_000);
     assert_eq!(holders(&trial), 2, "both owners");
     let store = trial.host(&from).store();
-    assert_eq!(store.get(&key).expect("it reads"), None);
+    assert_eq!(store.get(&key).expect("the store is readable"), None);
 }

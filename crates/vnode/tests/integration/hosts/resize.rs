@@ -1,4 +1,4 @@
-//! Copies whose number of partitions changes.
+//! Tests changes of the partition count.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,14 +14,14 @@ use rkv_vnode::trial::{SETTINGS, Trial};
 
 use crate::hosts::two::{LARGEST, Largest};
 
-/// Three nodes with two copies of each partition, and an entry in every tenth slot.
+/// Returns three nodes with two replicas per partition and an entry in every tenth slot.
 fn three() -> Trial {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Ping), Arc::new(Largest)] };
     let mut trial = Trial::found("a", 2, SETTINGS, services);
     for node in ["b", "c"] {
         trial.join(node);
     }
-    // What moved is dropped where it was.
+    // Let the old owners drop the replicas that they handed off.
     trial.pass(5_000);
     for slot in (0..SLOTS).step_by(10) {
         put(&mut trial, slot, "1");
@@ -33,7 +33,7 @@ fn key(slot: u16) -> Bytes {
     StoreKey::entry(Space::Data, LARGEST.0, slot, 0, b"key")
 }
 
-/// Writes at all owners.
+/// Writes to all owners.
 fn put(trial: &mut Trial, slot: u16, value: &'static str) {
     let row = trial.ring.row(trial.ring.partition_of(Slot(slot))).clone();
     for owner in row {
@@ -55,7 +55,7 @@ fn resized(ring: &Ring, partitions: u16) -> Ring {
     ring
 }
 
-/// Lets the moves of the ring end, and partitions become one that are to.
+/// Runs until all handoffs and pending partition merges have completed.
 fn settle(trial: &mut Trial) {
     let end_ms = trial.now_ms() + 60_000;
     loop {
@@ -74,7 +74,7 @@ fn settle(trial: &mut Trial) {
     }
 }
 
-/// Each owner shows each entry, and all that is counted is so.
+/// Checks that every owner has all of its entries and correct totals.
 fn check(trial: &Trial, value: &str) {
     let ring = &trial.ring;
     for name in ["a", "b", "c"] {
@@ -113,9 +113,8 @@ fn check(trial: &Trial, value: &str) {
     }
 }
 
-/// Lost without it: the main job. Copies are split where they lie, moved, and made one again, and no entry is missed.
 #[test]
-fn copies_are_split_and_joined() {
+fn replicas_split_and_merge_without_losing_entries() {
     let mut trial = three();
     check(&trial, "1");
     for (partitions, value) in [(32, "2"), (8, "3"), (16, "4"), (8, "5")] {
@@ -129,16 +128,14 @@ fn copies_are_split_and_joined() {
     }
 }
 
-/// Lost without it: a node that dies after it has saved the ring, and before its copies follow, looks for them under wrong numbers
-/// ever after.
 #[test]
-fn a_start_ends_what_a_crash_has_cut_short() {
+fn restart_completes_an_interrupted_resize() {
     let mut trial = three();
     for partitions in [32, 8] {
         let mut next = resized(&trial.ring, partitions);
         if next.shrinks_to.is_some() {
             trial.adopt(next);
-            // Up to where only the epoch is missing that makes them one.
+            // Run until only the epoch that merges the partitions is missing.
             while !resize::join(&mut Ring::clone(&trial.ring)) {
                 trial.pass(50);
                 trial.complete_ready();

@@ -1,4 +1,4 @@
-//! What a node reports about its transfers, and in which order they run.
+//! Tests the reporting and limits of transfers.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,29 +11,28 @@ use rkv_vnode::{Service, Settings};
 
 use crate::hosts::two::{Largest, Two};
 
-/// Lost without it: nobody knows how far a move is, how long it takes, or that what moves nothing is no move.
 #[test]
-fn a_move_says_how_far_it_is() {
+fn handoff_reports_its_progress() {
     let mut two = Two::new();
     two.fill(20_000, 100);
     two.trial.adopt(two.joined.clone());
-    // A few messages arrive and no more: the move is seen under way.
+    // Deliver only a few messages, so that the handoff is still in progress.
     for _ in 0..3 {
         two.arrive_one();
     }
     for _ in 0..20 {
         two.trial.tick();
     }
-    let under_way = two.transfer(TransferKind::Ownership);
-    assert!(under_way.active);
-    assert_eq!(under_way.keys_total, 20_000);
-    assert!(under_way.keys_done > 0 && under_way.keys_done < 20_000);
+    let running = two.transfer(TransferKind::Ownership);
+    assert!(running.active);
+    assert_eq!(running.keys_total, 20_000);
+    assert!(running.keys_done > 0 && running.keys_done < 20_000);
     let of = |done: u64, total: u64| done as f64 / total as f64;
-    let keys = of(under_way.keys_done, under_way.keys_total);
-    let bytes = of(under_way.bytes_done, under_way.bytes_total);
-    assert!((keys - bytes).abs() < 0.01, "{under_way:?}");
-    assert!(under_way.keys_per_s > 0, "{under_way:?}");
-    assert_eq!(under_way.last_error, None);
+    let keys = of(running.keys_done, running.keys_total);
+    let bytes = of(running.bytes_done, running.bytes_total);
+    assert!((keys - bytes).abs() < 0.01, "{running:?}");
+    assert!(running.keys_per_s > 0, "{running:?}");
+    assert_eq!(running.last_error, None);
 
     two.pass(1_000);
     assert!(two.is_ready());
@@ -54,11 +53,11 @@ fn a_move_says_how_far_it_is() {
     assert_eq!(two.report().transfers, []);
 }
 
-/// Lost without it: what comes while the copies are being told of a new ring is answered by what the old one made of them.
-/// Here a move begins in the copy of another cluster, which then goes, and all of it is sent again.
+/// Otherwise the handoff would start in the old cluster's replica, which is then discarded, and all
+/// data would be sent twice.
 #[test]
-fn what_comes_before_a_copy_was_told_is_judged_by_the_new_ring() {
-    let mut two = Two::strangers();
+fn new_ring_is_applied_before_a_message_that_arrives_during_adoption() {
+    let mut two = Two::separate_clusters();
     two.fill(1_000, 100);
     two.trial.half_adopt("b", &two.joined);
     two.trial.host("a").adopt(Arc::new(two.joined.clone()));
@@ -70,9 +69,8 @@ fn what_comes_before_a_copy_was_told_is_judged_by_the_new_ring() {
     assert_eq!(two.totals("b").entries, 1_000);
 }
 
-/// Lost without it: right after a commit each transfer shows an error, though its target has only not heard yet.
 #[test]
-fn a_target_that_is_behind_is_an_error_only_when_it_stays_so() {
+fn target_with_an_old_ring_is_an_error_only_if_it_persists() {
     let mut two = Two::new();
     two.fill(10, 100);
     two.trial.host("a").adopt(Arc::new(two.joined.clone()));
@@ -84,7 +82,7 @@ fn a_target_that_is_behind_is_an_error_only_when_it_stays_so() {
     let late = two.transfer(TransferKind::Ownership).last_error;
     assert_eq!(
         late.as_deref(),
-        Some("b is not ready: it has not adopted the ring that lists this move")
+        Some("b is not ready: it has not adopted the ring that lists this handoff")
     );
     two.trial.host("b").adopt(Arc::new(two.joined.clone()));
     two.pass(2_000);
@@ -92,9 +90,8 @@ fn a_target_that_is_behind_is_an_error_only_when_it_stays_so() {
     assert_eq!(two.transfer(TransferKind::Ownership).last_error, None);
 }
 
-/// Lost without it: hints for a node that is up seem to wait for one that is not, and `wait` returns too early.
 #[test]
-fn hints_name_whom_they_are_for() {
+fn hint_reports_name_their_recipients() {
     let mut two = Two::new();
     two.fill(5, 100);
     two.trial.adopt(two.joined.clone());
@@ -129,9 +126,8 @@ fn hints_name_whom_they_are_for() {
     );
 }
 
-/// Lost without it: `transfers.bytes_per_s` is a word in a file, and a move takes the network from the requests.
 #[test]
-fn a_node_sends_no_more_than_it_may() {
+fn handoff_respects_the_bandwidth_limit() {
     const BYTES_PER_S: u64 = 100_000;
     let mut two = Two::sending(BYTES_PER_S);
     two.fill(5_000, 100);
@@ -147,7 +143,7 @@ fn a_node_sends_no_more_than_it_may() {
         let mut bytes = 0;
         for (at_ms, page) in &two.pages[i..] {
             bytes += *page as u64;
-            // What flows in meanwhile, a full bucket (a quarter of a second), and the message that empties it.
+            // Allow the refill, a full bucket (a quarter of a second) and one overdrawing message.
             let allowed = BYTES_PER_S * (at_ms - from_ms) / 1_000 + BYTES_PER_S * 6 / 10;
             assert!(
                 bytes <= allowed,
@@ -160,14 +156,12 @@ fn a_node_sends_no_more_than_it_may() {
     let least_ms = bytes as u64 * 1_000 / BYTES_PER_S;
     assert!(
         took_ms < least_ms * 5 / 4 + 2_000,
-        "{took_ms} ms for {bytes} bytes: it starves"
+        "{took_ms} ms for {bytes} bytes: the handoff is starved"
     );
 }
 
-/// Lost without it: a node that joins takes a copy in from each of the others at once, or two that are full wait for each
-/// other for ever.
 #[test]
-fn a_target_takes_in_no_more_than_its_limit() {
+fn target_respects_the_incoming_transfer_limit() {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Ping), Arc::new(Largest)] };
     let settings = Settings {
         transfers: 4,
@@ -180,40 +174,40 @@ fn a_target_takes_in_no_more_than_its_limit() {
     assert!(ring.moves.len() > 1, "{:?}", ring.moves);
     ring.handoff = ring.handoff.after(HandoffChange::Limit(Some(1)));
     trial.adopt(ring);
-    let (mut under_way, mut most, mut full) = (BTreeSet::new(), 0, 0);
-    let mut told = BTreeSet::new();
+    let (mut running, mut peak, mut full) = (BTreeSet::new(), 0, 0);
+    let mut reasons = BTreeSet::new();
     let end_ms = trial.now_ms() + 20_000;
     while !trial.ring.moves.is_empty() {
-        assert!(trial.now_ms() < end_ms, "the moves do not end");
+        assert!(trial.now_ms() < end_ms, "the handoffs timed out");
         trial.tick();
-        while let Some(on_its_way) = trial.next() {
-            match &on_its_way.2 {
+        while let Some(in_flight) = trial.next() {
+            match &in_flight.2 {
                 Message::HandoffOpened {
                     copy,
                     refused: None,
                     ..
                 } => {
-                    under_way.insert(*copy);
+                    running.insert(*copy);
                 }
                 Message::HandoffOpened { full: true, .. } => full += 1,
                 Message::HandoffMarked {
                     copy, equal: true, ..
                 } => {
-                    under_way.remove(copy);
+                    running.remove(copy);
                 }
                 _ => {}
             }
-            most = most.max(under_way.len());
-            trial.arrive(on_its_way);
+            peak = peak.max(running.len());
+            trial.arrive(in_flight);
         }
         for node in ["a", "b"] {
             let transfers = trial.host(node).report().transfers;
-            told.extend(transfers.into_iter().filter_map(|t| t.waiting_for));
+            reasons.extend(transfers.into_iter().filter_map(|t| t.waiting_for));
         }
         trial.complete_ready();
     }
-    assert_eq!(most, 1, "one at once");
-    assert!(full > 0, "somebody was put off");
-    let why = "c takes 1 at once (transfers.limit)";
-    assert!(told.contains(why), "{told:?}");
+    assert_eq!(peak, 1, "one at a time");
+    assert!(full > 0, "a source had to wait");
+    let why = "c to finish a transfer (transfers.limit is 1)";
+    assert!(reasons.contains(why), "{reasons:?}");
 }

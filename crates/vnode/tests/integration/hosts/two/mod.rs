@@ -1,6 +1,6 @@
-//! A fixture: two nodes, a service that keeps the largest value, and one move between them.
+//! A fixture: two nodes, a service that keeps the largest value, and one handoff between them.
 
-#![allow(dead_code)] // each file of tests uses a part of it
+#![allow(dead_code)] // each test module uses only part of the fixture
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use rkv_vnode::{Context, Decision, Merged, Phase, Service, Settings, Vnode};
 
 pub(crate) const LARGEST: ServiceId = ServiceId(9);
 
-/// Holds the largest of the values given.
+/// A service that keeps the largest value written to each key.
 pub(crate) struct Largest;
 
 impl Service for Largest {
@@ -39,7 +39,7 @@ impl Vnode for Largest {
         let Command::Put { key, .. } = command else {
             return Decision::Answer(Answer::Busy, Bytes::new());
         };
-        let held = (cx.held)(&key).expect("a memory store reads");
+        let held = (cx.held)(&key).expect("the store is readable");
         match self.merge(held.as_ref(), &body) {
             Merged::Unchanged => Decision::Held { key },
             Merged::Changed(value) => Decision::Write {
@@ -59,27 +59,27 @@ impl Vnode for Largest {
     }
 }
 
-/// `a`, who founded the cluster, and `b`.
+/// A cluster of the bootstrap node `a` and the joining node `b`.
 pub(crate) struct Two {
     pub(crate) trial: Trial,
-    /// The ring in which one move from `a` to `b` is under way.
+    /// The ring that lists one handoff from `a` to `b`.
     pub(crate) joined: Ring,
-    /// Bytes of entries that arrived in transfers, and when.
+    /// The arrival time and size in bytes of each transferred page.
     pub(crate) pages: Vec<(u64, usize)>,
 }
 
 impl Two {
-    /// Both run; `b` has not joined yet.
+    /// Starts both nodes. `b` has not joined yet.
     pub(crate) fn new() -> Two {
         Two::sending(0)
     }
 
-    /// The same where `b` has founded a cluster of its own, as every node does that is not told otherwise.
-    pub(crate) fn strangers() -> Two {
+    /// Like [`Two::new`], but `b` has bootstrapped its own cluster, as a node does by default.
+    pub(crate) fn separate_clusters() -> Two {
         Two::started(0, Trial::start_alone)
     }
 
-    /// The same where each sends at most so many bytes a second in transfers.
+    /// Like [`Two::new`], with a bandwidth limit for transfers.
     pub(crate) fn sending(bytes_per_s: u64) -> Two {
         Two::started(bytes_per_s, Trial::start)
     }
@@ -93,8 +93,8 @@ impl Two {
         let mut trial = Trial::found("a", 1, settings, services);
         start(&mut trial, "b");
         let mut joined = trial.joined("b");
-        // One move is enough, and easier to watch.
-        let first = *joined.moves.keys().next().expect("b gets something");
+        // A single handoff is easier to observe.
+        let first = *joined.moves.keys().next().expect("b receives a partition");
         joined.moves.retain(|partition, _| *partition == first);
         joined.next.retain(|partition, _| *partition == first);
         Two {
@@ -104,12 +104,17 @@ impl Two {
         }
     }
 
-    /// The partition that moves.
+    /// Returns the partition that is handed off.
     pub(crate) fn moving(&self) -> Partition {
-        *self.joined.moves.keys().next().expect("there is one move")
+        *self
+            .joined
+            .moves
+            .keys()
+            .next()
+            .expect("there is one handoff")
     }
 
-    /// Stores `count` entries of `size` bytes in the partition that moves.
+    /// Stores `count` entries of `size` bytes in that partition.
     pub(crate) fn fill(&mut self, count: usize, size: usize) {
         for i in 0..count {
             let answer = self.put(Role::Owner, i, size, Vec::new());
@@ -117,7 +122,7 @@ impl Two {
         }
     }
 
-    /// Puts an entry at `a` in the partition that moves.
+    /// Puts an entry on `a` in the first slot of that partition.
     pub(crate) fn put(
         &mut self,
         role: Role,
@@ -129,7 +134,7 @@ impl Two {
         self.put_in(slot, role, i, size, hint_for)
     }
 
-    /// Puts an entry at `a` in that slot, counted from the first, of the partition that moves.
+    /// Puts an entry on `a` at offset `slot` within that partition.
     pub(crate) fn put_at(&mut self, i: usize, slot: u16, size: usize) {
         let first = *self.joined.partitions.slots(self.moving()).start();
         let answer = self.put_in(first + slot, Role::Owner, i, size, Vec::new());
@@ -153,28 +158,31 @@ impl Two {
         answer
     }
 
-    /// What a node's copy of the partition that moves amounts to.
+    /// Returns the totals of a node's replica of that partition.
     pub(crate) fn totals(&self, node: &str) -> Totals {
         let copy = CopyId {
             service: LARGEST,
             partition: self.moving(),
         };
         let totals = |_: &Phase, actor: &Actor| actor.totals();
-        self.trial.host(node).inspect(copy, totals).expect("a copy")
+        self.trial
+            .host(node)
+            .inspect(copy, totals)
+            .expect("the replica exists")
     }
 
-    /// The same as [`Two::arrive_one`], looked at.
+    /// Like [`Two::arrive_one`], but passes the message to `look` instead of recording it.
     pub(crate) fn arrive_with(&mut self, mut look: impl FnMut(&Message)) -> bool {
-        let on_its_way = self.trial.next();
-        let is_some = on_its_way.is_some();
-        if let Some(on_its_way) = on_its_way {
-            look(&on_its_way.2);
-            self.trial.arrive(on_its_way);
+        let in_flight = self.trial.next();
+        let is_some = in_flight.is_some();
+        if let Some(in_flight) = in_flight {
+            look(&in_flight.2);
+            self.trial.arrive(in_flight);
         }
         is_some
     }
 
-    /// Lets `ms` pass while everything arrives that is sent.
+    /// Advances time by `ms` and delivers all messages.
     pub(crate) fn pass(&mut self, ms: u64) {
         for _ in 0..ms / 50 {
             self.trial.tick();
@@ -182,22 +190,22 @@ impl Two {
         }
     }
 
-    /// Lets the next message arrive, if there is one.
+    /// Delivers the next message. Returns whether there was one.
     pub(crate) fn arrive_one(&mut self) -> bool {
-        let Some(on_its_way) = self.trial.next() else {
+        let Some(in_flight) = self.trial.next() else {
             return false;
         };
         if let Message::HandoffItems { body, .. }
         | Message::Fill { body, .. }
-        | Message::Compared { body, .. } = &on_its_way.2
+        | Message::Compared { body, .. } = &in_flight.2
         {
             self.pages.push((self.trial.now_ms(), body.len()));
         }
-        self.trial.arrive(on_its_way);
+        self.trial.arrive(in_flight);
         true
     }
 
-    /// The move is ready, or soon will be: it is completed.
+    /// Waits until the handoff is ready, then completes it.
     pub(crate) fn complete(&mut self) {
         while !self.is_ready() {
             self.pass(50);
@@ -208,23 +216,23 @@ impl Two {
         self.trial.adopt(ring);
     }
 
-    /// Whether only the next epoch is waited for.
+    /// Returns whether the handoff only waits for the next epoch.
     pub(crate) fn is_ready(&self) -> bool {
         let waiting_for = self.transfer(TransferKind::Ownership).waiting_for;
         waiting_for.as_deref() == Some("the next epoch")
     }
 
-    /// What `a` tells people.
+    /// Returns the status report of `a`.
     pub(crate) fn report(&self) -> Report {
         self.trial.host("a").report()
     }
 
-    /// The one transfer of this kind that `a` reports.
+    /// Returns the only transfer of this kind that `a` reports.
     pub(crate) fn transfer(&self, kind: TransferKind) -> TransferReport {
         let transfers = self.report().transfers;
-        let mut alike = transfers.into_iter().filter(|t| t.kind == kind);
-        let only = alike.next().expect("a transfer is reported");
-        assert_eq!(alike.next(), None, "and no other");
+        let mut matching = transfers.into_iter().filter(|t| t.kind == kind);
+        let only = matching.next().expect("a transfer is reported");
+        assert_eq!(matching.next(), None, "only one transfer is reported");
         only
     }
 }

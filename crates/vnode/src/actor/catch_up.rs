@@ -1,19 +1,20 @@
-//! Brings a copy up to date after a restart or a loss, before it counts for reads again.
+//! Catches a replica up after a restart or data loss, before it counts towards read quorums again.
 
 use rkv_quorum::clock::Stamp;
 
-use super::writes::Then;
+use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::catch_up::CatchUp;
 use crate::compare::Comparison;
 use crate::phase::Phase;
 
 impl Actor {
-    /// Moves its way back on; it serves when its exchanges suffice and nobody holds a hint for it.
+    /// Advances the catch-up. The replica starts serving once enough exchanges have completed and
+    /// no reachable peer holds a hint for it.
     pub(super) fn run_catch_up(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let Phase::CatchingUp { lost, .. } = self.phase else {
             self.catch_up = None;
-            self.catch_up_place = None;
+            self.catch_up_permit = None;
             return;
         };
         let catch_up = self
@@ -31,17 +32,17 @@ impl Actor {
         }
         if lost && self.holding.totals().entries == 0 {
             effects.push(Effect::Warn(format!(
-                "partition {} serves as empty: no owner holds an entry of it",
+                "partition {} is empty after its rebuild: no owner had any entries",
                 self.id.partition
             )));
         }
         self.catch_up = None;
-        self.catch_up_place = None;
-        self.enter(cx, Phase::Serving, Then::Nothing, effects);
+        self.catch_up_permit = None;
+        self.enter(cx, Phase::Serving, Continuation::Nothing, effects);
     }
 
-    /// Entries that cannot be read are missing. The copy may have acknowledged them, so it does not count for reads until its
-    /// peers have filled it again.
+    /// Handles corrupt entries, which count as lost. The replica may have acknowledged them, so it
+    /// is excluded from read quorums until it has been rebuilt from its peers.
     pub(super) fn damaged(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         self.holding.doubt(cx.store, &*self.vnode);
         if !matches!(self.phase, Phase::Serving | Phase::CatchingUp { .. }) {
@@ -49,20 +50,17 @@ impl Actor {
         }
         let partition = self.id.partition;
         effects.push(Effect::Warn(format!(
-            "entries of partition {partition} cannot be read: it is filled again from the other owners"
+            "partition {partition} has corrupt entries; rebuilding it from the other owners"
         )));
-        self.break_out(
-            cx,
-            "entries of the source cannot be read".to_owned(),
-            effects,
-        );
+        self.abort_handoff(cx, "the source has corrupt entries".to_owned(), effects);
         self.repair.forget();
         self.catch_up = None;
-        self.enter(cx, cx.lossy(), Then::Nothing, effects);
+        self.enter(cx, cx.lossy(), Continuation::Nothing, effects);
         self.run_catch_up(cx, effects);
     }
 
-    /// Puts stamped at or below this are refused: a newer one may have been lost.
+    /// Returns the timestamp at or below which puts are rejected, because a newer write may have
+    /// been lost. `None` if nothing was lost.
     pub(super) fn floor(&self) -> Option<Stamp> {
         match self.phase {
             Phase::CatchingUp { lost: true, floor } => Some(Stamp {
@@ -74,7 +72,7 @@ impl Actor {
         }
     }
 
-    /// The exchange that it catches up by.
+    /// Returns the catch-up exchange in progress.
     pub(crate) fn catching_up_with(&self) -> Option<&Comparison> {
         self.catch_up.as_ref().and_then(CatchUp::comparison)
     }

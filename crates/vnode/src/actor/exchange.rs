@@ -1,15 +1,15 @@
-//! Runs comparisons of this copy with others, as the asker and as the answerer.
+//! Runs a replica's anti-entropy exchanges, as initiator and as responder.
 //!
-//! The asker advances its comparisons: those that prove that a copy may be dropped, the one by which it catches up, and a
-//! repair. The answerer says what it lacks and takes what it is given.
+//! A replica initiates exchanges to prove that it may be dropped, to catch up, and for routine
+//! repair. As responder, it reports the entries that it is missing and merges those it receives.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, CopyId, Message, RequestId, SpanSum};
 use rkv_ring::NodeName;
 
-use super::leaving::Leaving;
+use super::drop_replica::Leaving;
 use super::repair::Repair;
-use super::writes::Then;
+use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::budget::Urgency;
 use crate::catch_up::CatchUp;
@@ -21,8 +21,8 @@ use crate::places::{Place, Turn};
 use crate::stretch::{self, FILL_BYTES, Found, Stretch};
 use crate::survey;
 
-/// The comparisons of a copy that are under way for themselves.
-fn own<'a>(
+/// Returns the replica's exchanges, except the one that belongs to a handoff session.
+fn own_exchanges<'a>(
     leaving: &'a mut Leaving,
     catch_up: &'a mut Option<CatchUp>,
     repair: &'a mut Repair,
@@ -35,8 +35,9 @@ fn own<'a>(
         .chain(repair.comparison_mut())
 }
 
-/// The comparison, if it has a place to run in or gets one. None is kept by one that is done, held or waits.
-fn with_place<'a>(
+/// Returns the exchange if it holds a permit or can acquire one. Releases the permit if the
+/// exchange is done, paused or backing off.
+fn with_permit<'a>(
     comparison: Option<&'a mut Comparison>,
     place: &mut Option<Place>,
     cx: &Cx<'_>,
@@ -53,17 +54,16 @@ fn with_place<'a>(
     comparison.filter(|_| place.is_some())
 }
 
-fn stands_in() -> Answer {
+fn fallback_rejection() -> Answer {
     Answer::Failed {
-        text: "it holds hints for an owner that is away, and stands in for no second one"
-            .to_owned(),
+        text: "it must first deliver the hints that it holds for an unreachable owner".to_owned(),
         maybe_applied: false,
     }
 }
 
 impl Actor {
-    /// A peer asks to compare, or answers.
-    pub(super) fn peer_says(
+    /// Handles an anti-entropy message from a peer.
+    pub(super) fn handle_exchange_message(
         &mut self,
         cx: &Cx<'_>,
         from: NodeName,
@@ -96,7 +96,7 @@ impl Actor {
                 ..
             } => {
                 let stretch = Stretch {
-                    spared_ms: spares.then(|| cx.ripe_ms(cx.wall_ms)),
+                    spared_ms: spares.then(|| cx.reap_cutoff_ms(cx.wall_ms)),
                     from: start,
                     to: end,
                     both_ways,
@@ -136,15 +136,17 @@ impl Actor {
         }
     }
 
-    /// Whether `from` may compare its copy with this one: as an owner does, or in the session of a move.
+    /// Returns whether `from` may compare with this replica: either this is an owner, or `from` is
+    /// the source of its incoming handoff.
     fn is_comparable(&self, cx: &Cx<'_>, from: &NodeName) -> bool {
         let answers = self.phase.answers() && cx.view.owns(self.id.partition);
         let incoming = self.incoming.as_ref();
         answers || incoming.is_some_and(|incoming| incoming.from == *from)
     }
 
-    /// Whether another copy may be dropped because this one has what it has. Not while this one stands in for an owner as well:
-    /// of a write on those two alone it would be the only holder, though two have voted for it.
+    /// Returns whether another replica may be dropped because this one has its entries. It may not
+    /// while this node also holds counted hints as a fallback. A write stored only on these two
+    /// nodes would be left with one replica although two acknowledged it.
     fn may_cover(&self) -> bool {
         !self.holding.addressed().has_votes()
     }
@@ -159,42 +161,43 @@ impl Actor {
         let refused = if !self.is_comparable(cx, &to) {
             Some(Answer::NotOwner(cx.view.id()))
         } else if !both_ways && !self.may_cover() {
-            Some(stands_in())
+            Some(fallback_rejection())
         } else {
             None
         };
         if both_ways {
-            self.repair.give_way(cx.view.me(), &to, cx.now_ms);
+            self.repair.defer_to(cx.view.me(), &to, cx.now_ms);
         }
         let differ = match refused {
             None => survey::answer(&self.holding, &sums),
             Some(_) => Vec::new(),
         };
-        let at_once = both_ways || refused.is_some();
+        let immediately = both_ways || refused.is_some();
         let message = Message::SumsAre {
             id,
             refused,
             differ,
             reaped: self.reaped,
         };
-        self.answer_comparison(cx, to, message, at_once, effects);
+        self.answer_comparison(cx, to, message, immediately, effects);
     }
 
-    /// Answers a comparison; at once unless the asker will drop what this says is covered: then it must survive a power cut first.
-    /// A refusal says nothing of the kind, and may be one of many.
+    /// Sends an exchange reply. Unless `immediately` is set, syncs the store first, because the
+    /// initiator will drop the entries that the reply confirms. A rejection confirms nothing and
+    /// may be repeated often, so it needs no sync.
     fn answer_comparison(
         &mut self,
         cx: &Cx<'_>,
         to: NodeName,
         message: Message,
-        at_once: bool,
+        immediately: bool,
         effects: &mut Vec<Effect>,
     ) {
-        if at_once {
+        if immediately {
             return effects.push(Effect::send(to, message));
         }
         let failures = self.failures;
-        let then = Then::Compared {
+        let then = Continuation::Compared {
             to,
             message: Box::new(message),
             failures,
@@ -202,7 +205,7 @@ impl Actor {
         self.write(cx, Vec::new(), true, then, effects);
     }
 
-    /// A peer said what it holds of the spans that it was asked about.
+    /// Handles a peer's range hashes.
     fn surveyed(
         &mut self,
         cx: &Cx<'_>,
@@ -214,8 +217,8 @@ impl Actor {
         if self.is_session_refused(cx, id, refused.as_ref(), effects) {
             return;
         }
-        let resumed = self.giving.resumed_mut();
-        let found = own(&mut self.leaving, &mut self.catch_up, &mut self.repair)
+        let resumed = self.outgoing.resumed_mut();
+        let found = own_exchanges(&mut self.leaving, &mut self.catch_up, &mut self.repair)
             .chain(resumed)
             .find(|comparison| comparison.is_about(id));
         let Some(comparison) = found else {
@@ -225,14 +228,15 @@ impl Actor {
             holding: &self.holding,
             vnode: &*self.vnode,
         };
-        let heard = (refused, differ);
-        match comparison.surveyed(cx, contents, heard, &mut self.ids, effects) {
+        let reply = (refused, differ);
+        match comparison.surveyed(cx, contents, reply, &mut self.ids, effects) {
             Ok(()) => self.comparisons_moved(cx, effects),
             Err(error) => effects.push(Effect::Warn(error.to_string())),
         }
     }
 
-    /// An answer of the target of a move, which knows the session no more: the session is over.
+    /// Aborts the handoff session if this reply shows that the target no longer knows it. Returns
+    /// whether it did.
     fn is_session_refused(
         &mut self,
         cx: &Cx<'_>,
@@ -240,16 +244,16 @@ impl Actor {
         refused: Option<&Answer>,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let is_its = self.giving.resumed_mut().is_some_and(|c| c.is_about(id));
-        let Some(out) = self.giving.out.as_mut().filter(|_| is_its) else {
+        let is_for_session = self.outgoing.resumed_mut().is_some_and(|c| c.is_about(id));
+        let Some(out) = self.outgoing.out.as_mut().filter(|_| is_for_session) else {
             return false;
         };
         out.note_heard(cx.now_ms);
         match refused {
             None | Some(Answer::Busy) => false,
             Some(_) => {
-                let reason = format!("{} refused to compare", out.to);
-                self.break_out(cx, reason, effects);
+                let reason = format!("{} rejected the comparison", out.to);
+                self.abort_handoff(cx, reason, effects);
                 true
             }
         }
@@ -267,7 +271,7 @@ impl Actor {
         let answered = if !self.is_comparable(cx, &to) {
             Err(Answer::NotOwner(cx.view.id()))
         } else if !both_ways && !self.may_cover() {
-            Err(stands_in())
+            Err(fallback_rejection())
         } else if both_ways && !cx.budget.allows(Urgency::Repair, cx.now_ms) {
             Err(Answer::Busy)
         } else {
@@ -278,7 +282,7 @@ impl Actor {
                 maybe_applied: false,
             })
         };
-        let sound = answered.is_ok();
+        let succeeded = answered.is_ok();
         let (found, refused) = match answered {
             Ok(found) => {
                 cx.spend(Urgency::Repair, found.items.len());
@@ -302,10 +306,10 @@ impl Actor {
             upto: found.upto,
             body: found.items,
         };
-        self.answer_comparison(cx, to, message, both_ways || !sound, effects);
+        self.answer_comparison(cx, to, message, both_ways || !succeeded, effects);
     }
 
-    /// A peer sends entries that this copy lacks.
+    /// Merges entries sent by a peer.
     fn fill(
         &mut self,
         cx: &Cx<'_>,
@@ -317,7 +321,8 @@ impl Actor {
         let merged = if !(self.phase.answers() && cx.view.owns(self.id.partition)) {
             Err(Answer::NotOwner(cx.view.id()))
         } else if self.holding.is_full() || matches!(self.phase, Phase::Forwarding { .. }) {
-            // While forwarding nothing is promised without the target: it comes back after the epoch.
+            // Nothing may be confirmed without the handoff target. The peer retries after the
+            // epoch.
             Err(Answer::Busy)
         } else {
             self.merge_items(cx, body).map_err(|text| Answer::Failed {
@@ -329,7 +334,7 @@ impl Actor {
             Ok(writes) => {
                 self.forward_all(&writes, effects);
                 let changed = writes.len() as u32;
-                self.note_mended(if mends { changed } else { 0 });
+                self.count_repairs(if mends { changed } else { 0 });
                 if cx.settings.fault == Fault::HintAckedBeforeSync {
                     let answer = Answer::Stored;
                     let message = Message::Filled {
@@ -338,9 +343,15 @@ impl Actor {
                         answer,
                     };
                     effects.push(Effect::send(to, message));
-                    return self.write(cx, writes, false, Then::Nothing, effects);
+                    return self.write(cx, writes, false, Continuation::Nothing, effects);
                 }
-                self.write(cx, writes, true, Then::Filled { to, id, changed }, effects);
+                self.write(
+                    cx,
+                    writes,
+                    true,
+                    Continuation::Filled { to, id, changed },
+                    effects,
+                );
             }
             Err(answer) => {
                 let changed = 0;
@@ -354,7 +365,7 @@ impl Actor {
         }
     }
 
-    /// A peer compared a stretch.
+    /// Handles a peer's comparison of a key range.
     fn compared(
         &mut self,
         cx: &Cx<'_>,
@@ -371,8 +382,8 @@ impl Actor {
             mended: writes.len() as u64,
             ..compared
         };
-        let resumed = self.giving.resumed_mut();
-        let found = own(&mut self.leaving, &mut self.catch_up, &mut self.repair)
+        let resumed = self.outgoing.resumed_mut();
+        let found = own_exchanges(&mut self.leaving, &mut self.catch_up, &mut self.repair)
             .chain(resumed)
             .find(|comparison| comparison.is_about(compared.id));
         let Some(comparison) = found else {
@@ -385,9 +396,9 @@ impl Actor {
         match comparison.compared(cx, contents, compared, &mut self.ids, effects) {
             Ok(true) => {
                 if !writes.is_empty() {
-                    self.note_mended(writes.len() as u32);
+                    self.count_repairs(writes.len() as u32);
                     self.forward_all(&writes, effects);
-                    self.write(cx, writes, false, Then::Nothing, effects);
+                    self.write(cx, writes, false, Continuation::Nothing, effects);
                 }
                 self.comparisons_moved(cx, effects);
             }
@@ -396,7 +407,7 @@ impl Actor {
         }
     }
 
-    /// A peer stored what it was sent, or refused.
+    /// Handles a peer's reply to sent entries or hints.
     fn filled(
         &mut self,
         cx: &Cx<'_>,
@@ -405,11 +416,11 @@ impl Actor {
         answer: &Answer,
         effects: &mut Vec<Effect>,
     ) {
-        if let Some(drain) = self.hinting.drain.as_mut() {
+        if let Some(drain) = self.hint_delivery.drain.as_mut() {
             drain.filled(cx.now_ms, id, answer);
         }
-        let resumed = self.giving.resumed_mut();
-        let found = own(&mut self.leaving, &mut self.catch_up, &mut self.repair)
+        let resumed = self.outgoing.resumed_mut();
+        let found = own_exchanges(&mut self.leaving, &mut self.catch_up, &mut self.repair)
             .chain(resumed)
             .find(|comparison| comparison.is_about(id));
         let Some(comparison) = found else {
@@ -419,8 +430,8 @@ impl Actor {
             holding: &self.holding,
             vnode: &*self.vnode,
         };
-        let heard = (id, changed, answer);
-        match comparison.filled(cx, contents, heard, &mut self.ids, effects) {
+        let reply = (id, changed, answer);
+        match comparison.filled(cx, contents, reply, &mut self.ids, effects) {
             Ok(()) => {
                 self.comparisons_moved(cx, effects);
             }
@@ -428,8 +439,8 @@ impl Actor {
         }
     }
 
-    /// An exchange has mended entries of this copy. What one lacks that comes back is no repair.
-    fn note_mended(&mut self, entries: u32) {
+    /// Counts repaired entries. Entries received during catch-up do not count as repairs.
+    fn count_repairs(&mut self, entries: u32) {
         if self.phase == Phase::Serving {
             self.repairs += u64::from(entries);
         }
@@ -446,19 +457,19 @@ impl Actor {
             holding: &self.holding,
             vnode: &*self.vnode,
         };
-        // What is held begins no further stretch; a copy that catches up goes on, for reads need it.
-        let is_held = cx.is_paused();
-        let proofs = self.leaving.proofs.iter_mut().filter(|_| !is_held);
+        // A pause stops all exchanges except catch-up, which reads depend on.
+        let is_paused = cx.is_paused();
+        let proofs = self.leaving.proofs.iter_mut().filter(|_| !is_paused);
         let catch_up = self.catch_up.as_mut().and_then(CatchUp::comparison_mut);
-        let catch_up = with_place(
+        let catch_up = with_permit(
             catch_up,
-            &mut self.catch_up_place,
+            &mut self.catch_up_permit,
             cx,
             (Turn::CatchUp, self.id),
         );
-        let turn = self.repair.place_wanted();
-        let repair = self.repair.exchange.as_mut().filter(|_| !is_held);
-        let repair = with_place(repair, &mut self.repair.place, cx, (turn, self.id));
+        let turn = self.repair.permit_kind();
+        let repair = self.repair.exchange.as_mut().filter(|_| !is_paused);
+        let repair = with_permit(repair, &mut self.repair.place, cx, (turn, self.id));
         for comparison in proofs.chain(catch_up).chain(repair) {
             if let Err(error) = comparison.pump(cx, contents, &mut self.ids, effects) {
                 effects.push(Effect::Warn(error.to_string()));

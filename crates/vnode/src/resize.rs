@@ -1,12 +1,12 @@
-//! What becomes of the state of copies when the number of partitions changes.
+//! Converts the stored replica records when the partition count changes.
 //!
-//! Entries lie by slot, so only what is noted of a copy under its number has to follow: its phase, for how many places it answers,
-//! and up to when it let go of traces. All of that changes in one batch with the number itself, so a crash finds the one or the
-//! other.
+//! Entries are keyed by slot and need no conversion. Only the per-partition records do: the phase,
+//! the number of replica positions and the reap watermark. They change in one batch with the stored
+//! partition count, so a crash leaves either the old or the new state.
 //!
-//! A copy that is split passes its state on to each part. Copies that become one are whole together if each of them was; if only
-//! some were there, what there is counts as a copy that left the row: an owner catches up by it, and everybody else shows it to
-//! the owners before it is dropped.
+//! A split replica passes its state to each successor. Merged replicas are complete only if all of
+//! them were. Otherwise the result is treated as a draining replica: an owner catches up starting
+//! from it, and any other node sends its entries to the owners before dropping it.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -19,15 +19,15 @@ use rkv_storage::{Batch, Error, Store, StoreKey};
 use crate::actor::phase_key;
 use crate::phase::{Phase, Record};
 
-/// What is noted of copies. Of one that is not listed nothing is here.
+/// Replica records by ID. A replica without a record is absent.
 pub(crate) type Records = BTreeMap<CopyId, Record>;
 
-/// What the records of a store lie under.
-const COPIES: &str = "copy/";
-/// So many of them are read at once.
+/// The key prefix of the records.
+const RECORD_PREFIX: &str = "copy/";
+/// The number of records read per page.
 const PAGE: usize = 4_096;
 
-/// The partitions of `from` in which the slots of `partition` lie, one of `to`.
+/// Returns the partitions under the count `from` that share slots with `partition` under `to`.
 pub(crate) fn sources(
     (from, to): (PartitionCount, PartitionCount),
     partition: Partition,
@@ -37,30 +37,30 @@ pub(crate) fn sources(
     first..=first + (from / to).max(1) - 1
 }
 
-/// The records of `to` partitions, made of those of `from`.
-pub(crate) fn renumbered(
+/// Converts records from the partition count `from` to `to`.
+pub(crate) fn resized_records(
     records: &Records,
     (from, to): (PartitionCount, PartitionCount),
 ) -> Records {
     let mut services: Vec<ServiceId> = records.keys().map(|copy| copy.service).collect();
     services.dedup();
-    let mut heirs = Records::new();
+    let mut successors = Records::new();
     for service in services {
         for partition in to.partitions() {
             let parts = sources((from, to), partition).map(|part| {
                 let partition = Partition(part as u16);
                 records.get(&CopyId { service, partition })
             });
-            if let Some(record) = together(&parts.collect::<Vec<_>>()) {
-                heirs.insert(CopyId { service, partition }, record);
+            if let Some(record) = merged_record(&parts.collect::<Vec<_>>()) {
+                successors.insert(CopyId { service, partition }, record);
             }
         }
     }
-    heirs
+    successors
 }
 
-/// The record of the copy that `parts` become.
-fn together(parts: &[Option<&Record>]) -> Option<Record> {
+/// Returns the record of the replica that results from merging `parts`.
+fn merged_record(parts: &[Option<&Record>]) -> Option<Record> {
     if let [part] = parts {
         return part.cloned();
     }
@@ -69,7 +69,7 @@ fn together(parts: &[Option<&Record>]) -> Option<Record> {
     let phases: Option<Vec<&Phase>> = parts.iter().map(|it| it.map(|it| &it.phase)).collect();
     let phase = phases.and_then(|phases| {
         let phases = phases.into_iter();
-        phases.map(answering).reduce(|one, other| {
+        phases.map(owner_state).reduce(|one, other| {
             let (lost, floor) = (one?.0 || other?.0, one?.1.max(other?.1));
             Some((lost, floor, one?.2 || other?.2))
         })?
@@ -82,26 +82,29 @@ fn together(parts: &[Option<&Record>]) -> Option<Record> {
     Some(Record {
         cluster: first.cluster,
         phase,
-        // The fewest: for a place that only some answered for the whole may lack something.
+        // Use the minimum: the merged replica may lack writes for a position that only some of its
+        // predecessors held.
         places: known().filter_map(|record| record.places).min(),
         reaped: known().map(|record| record.reaped).max().unwrap_or(0),
     })
 }
 
-/// Of a copy that answers for its places: whether it may have lost something, its floor, and whether it catches up.
-fn answering(phase: &Phase) -> Option<(bool, u64, bool)> {
+/// Returns `(lost, floor, is_catching_up)` for a phase that serves as an owner, otherwise `None`.
+fn owner_state(phase: &Phase) -> Option<(bool, u64, bool)> {
     match phase {
-        // No epoch has completed its move, or it would not be in the row.
+        // A forwarding replica is still an owner: no epoch has completed its handoff.
         Phase::Serving | Phase::Forwarding { .. } => Some((false, 0, false)),
         Phase::CatchingUp { lost, floor } => Some((*lost, *floor, true)),
         Phase::Absent | Phase::Receiving { .. } | Phase::Draining { .. } => None,
     }
 }
 
-/// The number of partitions under which a store has its copies; `None`: it has not noted any, so it never changed.
-pub(crate) fn noted(store: &dyn Store) -> Result<Option<PartitionCount>, Error> {
-    let noted = store.get(&number_key())?;
-    let number = noted.and_then(|bytes| Some(u16::from_be_bytes(bytes.as_ref().try_into().ok()?)));
+/// Returns the partition count of the stored records. `None` if none is stored, which means that it
+/// has never changed.
+pub(crate) fn stored_count(store: &dyn Store) -> Result<Option<PartitionCount>, Error> {
+    let stored_count = store.get(&number_key())?;
+    let number =
+        stored_count.and_then(|bytes| Some(u16::from_be_bytes(bytes.as_ref().try_into().ok()?)));
     Ok(number.and_then(|number| PartitionCount::new(number).ok()))
 }
 
@@ -109,11 +112,11 @@ fn number_key() -> Bytes {
     StoreKey::meta(b"partitions")
 }
 
-/// All records of a store.
+/// Returns all records in the store.
 pub(crate) fn stored(store: &dyn Store) -> Result<Records, Error> {
     let mut records = Records::new();
-    let mut from = StoreKey::meta(COPIES.as_bytes());
-    // The next character.
+    let mut from = StoreKey::meta(RECORD_PREFIX.as_bytes());
+    // `0` is the character after `/`.
     let to = StoreKey::meta(b"copy0");
     loop {
         let page = store.page(&from, &to, PAGE, usize::MAX)?;
@@ -131,17 +134,18 @@ pub(crate) fn stored(store: &dyn Store) -> Result<Records, Error> {
 
 fn copy_of(key: &[u8]) -> Option<CopyId> {
     let name = std::str::from_utf8(key.get(1..)?).ok()?;
-    let (service, partition) = name.strip_prefix(COPIES)?.split_once('/')?;
+    let (service, partition) = name.strip_prefix(RECORD_PREFIX)?.split_once('/')?;
     Some(CopyId {
         service: ServiceId(service.parse().ok()?),
         partition: Partition(partition.parse().ok()?),
     })
 }
 
-/// What makes `heirs`, copies of so many partitions, of what a store has noted under `before`.
+/// Returns the batch that replaces the records of `before` with `successors` and stores the new
+/// partition count.
 pub(crate) fn batch<'a>(
     before: impl IntoIterator<Item = &'a CopyId>,
-    heirs: &Records,
+    successors: &Records,
     partitions: PartitionCount,
 ) -> Batch {
     let mut batch = Batch {
@@ -149,11 +153,11 @@ pub(crate) fn batch<'a>(
         ..Batch::default()
     };
     for copy in before {
-        if !heirs.contains_key(copy) {
+        if !successors.contains_key(copy) {
             batch.delete(phase_key(*copy));
         }
     }
-    for (copy, record) in heirs {
+    for (copy, record) in successors {
         batch.put(phase_key(*copy), record.encode());
     }
     let number = Bytes::copy_from_slice(&partitions.get().to_be_bytes());
@@ -188,9 +192,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a part takes over the state of another partition, or of none.
     #[test]
-    fn each_slot_keeps_its_copy() {
+    fn sources_are_the_partitions_that_share_slots() {
         for (from, to) in [(8, 8), (8, 64), (64, 8), (16, 16_384), (16_384, 16)] {
             let (from, to) = (q(from), q(to));
             for partition in to.partitions() {
@@ -205,9 +208,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a copy of which a half was never here votes in reads of the whole.
     #[test]
-    fn only_copies_that_are_whole_become_one_that_is() {
+    fn merged_replica_is_complete_only_if_all_predecessors_were() {
         let serving = || Some(record(Phase::Serving));
         let behind = |lost, floor| Some(record(Phase::CatchingUp { lost, floor }));
         let session = SessionId { boot: 1, number: 1 };
@@ -247,13 +249,12 @@ mod tests {
             ([None, None], None),
         ] {
             let parts = parts.each_ref().map(Option::as_ref);
-            assert_eq!(together(&parts).map(|it| it.phase), phase, "{parts:?}");
+            assert_eq!(merged_record(&parts).map(|it| it.phase), phase, "{parts:?}");
         }
     }
 
-    /// Lost without it: what a store has noted is read back under other numbers, or stays there beside what follows it.
     #[test]
-    fn what_was_noted_is_replaced_as_a_whole() {
+    fn stored_records_are_replaced_completely() {
         let store = rkv_storage::start(
             std::sync::Arc::new(rkv_storage::memory::Memory::default()),
             rkv_storage::Durability::Os,
@@ -262,7 +263,7 @@ mod tests {
         )
         .unwrap();
         let store = &*store;
-        assert_eq!(noted(store), Ok(None));
+        assert_eq!(stored_count(store), Ok(None));
         let all = q(16).partitions();
         let before: Records = all
             .map(|partition| (copy(partition.0), record(Phase::Serving)))
@@ -270,12 +271,17 @@ mod tests {
         store.apply(&batch([], &before, q(16))).unwrap();
         assert_eq!(stored(store).unwrap(), before);
         for to in [64, 8] {
-            let (from, before) = (noted(store).unwrap().unwrap(), stored(store).unwrap());
-            let heirs = renumbered(&before, (from, q(to)));
-            assert_eq!(heirs.len(), usize::from(to));
-            store.apply(&batch(before.keys(), &heirs, q(to))).unwrap();
-            assert_eq!(noted(store), Ok(Some(q(to))));
-            assert_eq!(stored(store).unwrap(), heirs);
+            let (from, before) = (
+                stored_count(store).unwrap().unwrap(),
+                stored(store).unwrap(),
+            );
+            let successors = resized_records(&before, (from, q(to)));
+            assert_eq!(successors.len(), usize::from(to));
+            store
+                .apply(&batch(before.keys(), &successors, q(to)))
+                .unwrap();
+            assert_eq!(stored_count(store), Ok(Some(q(to))));
+            assert_eq!(stored(store).unwrap(), successors);
         }
     }
 }

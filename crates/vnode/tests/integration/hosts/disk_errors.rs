@@ -1,4 +1,4 @@
-//! A move between two nodes of which one's disk refuses writes.
+//! Tests handoffs in which one node's disk fails writes.
 
 use rkv_messages::message::{Answer, CopyId, Message, Role};
 use rkv_ring::Ring;
@@ -7,9 +7,8 @@ use rkv_vnode::Phase;
 
 use crate::hosts::two::{LARGEST, Two};
 
-/// Lost without it: a write is said not to be applied, its target has stored it, and it turns up when the move is done.
 #[test]
-fn what_went_on_to_the_target_may_have_been_applied() {
+fn failed_write_that_was_forwarded_is_reported_as_maybe_applied() {
     let mut two = Two::new();
     two.trial.faults("a").set(Some(DiskFault::Full));
     let alone = two.put(Role::Owner, 0, 10, Vec::new());
@@ -24,7 +23,7 @@ fn what_went_on_to_the_target_may_have_been_applied() {
         "{alone:?}"
     );
     two.trial.faults("a").set(None);
-    assert_eq!(two.totals("a").entries, 0, "nor is it counted");
+    assert_eq!(two.totals("a").entries, 0, "a failed write is not counted");
 
     two.trial.adopt(two.joined.clone());
     while !two.is_ready() {
@@ -45,21 +44,24 @@ fn what_went_on_to_the_target_may_have_been_applied() {
         "{forwarded:?}"
     );
     two.complete();
-    assert_eq!(two.totals("b").entries, 1, "and it stays");
+    assert_eq!(two.totals("b").entries, 1, "the write survives");
 }
 
-/// The ring after `two.joined` in which the move is another attempt.
-fn attempted_anew(two: &Two) -> Ring {
+/// Returns a successor of `two.joined` that lists a new attempt of the handoff.
+fn next_attempt(two: &Two) -> Ring {
     let mut ring = two.joined.clone();
     ring.epoch.0 += 2;
-    let listed = ring.moves.values_mut().next().expect("there is one move");
+    let listed = ring
+        .moves
+        .values_mut()
+        .next()
+        .expect("there is one handoff");
     listed.attempt += 2;
     ring
 }
 
-/// Lost without it: a copy that could not be dropped takes no move any more until its node starts anew.
 #[test]
-fn a_copy_whose_drop_failed_is_filled_anew() {
+fn replica_accepts_a_handoff_after_a_failed_drop() {
     let mut two = Two::new();
     two.fill(3, 10);
     two.trial.adopt(two.joined.clone());
@@ -73,27 +75,27 @@ fn a_copy_whose_drop_failed_is_filled_anew() {
     two.trial.adopt(cancelled);
     two.pass(100);
     two.trial.faults("b").set(None);
-    two.joined = attempted_anew(&two);
+    two.joined = next_attempt(&two);
     two.trial.adopt(two.joined.clone());
     two.pass(10_000);
     assert!(two.is_ready(), "{:?}", two.report().transfers);
 }
 
-/// Lost without it: the source of a move serves alone when what it wrote down failed and may be on disk all the same; after a
-/// restart it goes by that, and its target lacks what was acknowledged meanwhile.
+/// The phase may be on disk despite the error. If the source served alone, a restart would resume
+/// forwarding to a target that lacks acknowledged writes.
 #[test]
-fn a_source_that_may_have_written_down_that_it_forwards_does() {
+fn source_keeps_forwarding_if_persisting_the_phase_fails() {
     let mut two = Two::new();
     two.fill(3, 10);
     two.trial.adopt(two.joined.clone());
     let mut is_marked = false;
     while !is_marked {
         two.trial.tick();
-        while let Some(on_its_way) = two.trial.next() {
-            is_marked = matches!(on_its_way.2, Message::HandoffMarked { equal: true, .. });
+        while let Some(in_flight) = two.trial.next() {
+            is_marked = matches!(in_flight.2, Message::HandoffMarked { equal: true, .. });
             let fault = is_marked.then_some(DiskFault::Error);
             two.trial.faults("a").set(fault);
-            two.trial.arrive(on_its_way);
+            two.trial.arrive(in_flight);
             two.trial.faults("a").set(None);
             if is_marked {
                 break;
@@ -101,20 +103,20 @@ fn a_source_that_may_have_written_down_that_it_forwards_does() {
         }
     }
     assert!(matches!(phase(&two), Phase::Forwarding { .. }));
-    assert!(!two.is_ready(), "nobody is told that it is ready");
-    two.joined = attempted_anew(&two);
+    assert!(!two.is_ready(), "readiness is not reported");
+    two.joined = next_attempt(&two);
     two.trial.adopt(two.joined.clone());
     assert_eq!(phase(&two), Phase::Serving);
     two.complete();
     assert_eq!(two.totals("b").entries, 3);
 }
 
-/// In which the copy of the source is.
+/// Returns the phase of the source replica.
 fn phase(two: &Two) -> Phase {
     let copy = CopyId {
         service: LARGEST,
         partition: two.moving(),
     };
     let phase = two.trial.host("a").inspect(copy, |phase, _| phase.clone());
-    phase.expect("a copy")
+    phase.expect("the replica exists")
 }

@@ -1,16 +1,21 @@
-//! Drops a copy that has left the row, once that is safe.
+//! Deletes the local replica of a partition that this node no longer owns.
 //!
-//! It is kept until it was compared with the owners entry by entry and what they lacked was sent, every reachable member
-//! routes by the ring or has failed to for long, and the grace has passed. The new owner alone is enough, unless it already
-//! held a place of the row or has voted in another owner's place: a write must have as many holders afterwards as it had
-//! votes.
+//! The replica is kept until all of the following hold:
+//!
+//! 1. Anti-entropy has sent the current owners every entry that they were missing.
+//! 2. Every reachable member has adopted the new ring, or the wait for that has timed out.
+//! 3. `transfers.grace_s` has elapsed.
+//!
+//! An exchange with the new owner alone is enough, unless that node already held a position in the
+//! replica set or has acknowledged writes as a fallback. Afterwards, every write must be on as many
+//! nodes as acknowledged it.
 
 use rkv_messages::message::Answer;
 use rkv_ring::NodeName;
 use rkv_storage::{Error, Space, StoreKey};
 
 use super::commands::answer;
-use super::writes::Then;
+use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::compare::{Aim, Comparison};
 use crate::fault::Fault;
@@ -18,27 +23,29 @@ use crate::hint::Hint;
 use crate::holding::Write;
 use crate::phase::Phase;
 
-/// For how many rounds of comparisons a copy waits for members that do not follow the ring. One whose disk is full cannot, and
-/// it is then as if it could not be reached: nobody takes its requests by an older ring, whether or not the copy is there.
-const ROUNDS: u64 = 3;
+/// How many anti-entropy intervals to wait for members that do not adopt the ring. A member with a
+/// full disk cannot, and is then treated as unreachable: its requests under the old ring are
+/// rejected whether or not this replica exists.
+const MAX_WAIT_ROUNDS: u64 = 3;
 
-/// How soon a disk that refused to let a dropped copy go is asked again.
-const AGAIN_MS: u64 = 1_000;
+/// The delay before a failed deletion is retried.
+const RETRY_DELAY_MS: u64 = 1_000;
 
-/// The end of a copy.
+/// The state of a replica that is being dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Leaving {
-    /// Comparisons under way with those who must cover it.
+    /// The exchanges with the owners that must have all of its entries.
     pub(crate) proofs: Vec<Comparison>,
-    /// Whether they all came to their end.
+    /// Whether all of those exchanges have completed.
     pub(crate) proven: bool,
     since_ms: u64,
-    /// Its entries are on their way out.
+    /// Whether the deletion of its entries is in flight.
     pub(super) dropping: bool,
 }
 
 impl Leaving {
-    /// Of a copy that takes over what others held: what they had waited for is not known.
+    /// Returns the state for a successor replica. Its grace period restarts, because the time that
+    /// its predecessors waited is unknown.
     pub(super) fn since(now_ms: u64) -> Leaving {
         Leaving {
             since_ms: now_ms,
@@ -46,7 +53,7 @@ impl Leaving {
         }
     }
 
-    /// What was proven no longer counts: the owners may be others.
+    /// Discards the proof, because the owners may have changed.
     pub(super) fn begin_proof(&mut self) {
         self.proofs.clear();
         self.proven = false;
@@ -54,8 +61,8 @@ impl Leaving {
 }
 
 impl Actor {
-    /// The ring no longer names this node for the partition; `to`: who took its place, if it is known.
-    pub(super) fn leave_row(
+    /// Starts draining, because this node is no longer an owner. `to` is its replacement, if known.
+    pub(super) fn start_draining(
         &mut self,
         cx: &Cx<'_>,
         to: Option<NodeName>,
@@ -63,17 +70,17 @@ impl Actor {
     ) {
         self.vnode.stop();
         self.catch_up = None;
-        self.catch_up_place = None;
+        self.catch_up_permit = None;
         self.repair.forget();
         self.leaving.begin_proof();
         self.leaving.since_ms = cx.now_ms;
-        self.enter(cx, Phase::Draining { to }, Then::Nothing, effects);
+        self.enter(cx, Phase::Draining { to }, Continuation::Nothing, effects);
         for (_, relay) in std::mem::take(&mut self.relays) {
             answer(relay.to, Answer::NotOwner(cx.view.id()), effects);
         }
     }
 
-    /// Proves that the owners cover the copy, and drops it when they do.
+    /// Verifies that the owners have all entries, then drops the replica.
     pub(super) fn run_drain(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let Phase::Draining { to } = &self.phase else {
             return self.drop_leftovers(cx, effects);
@@ -86,7 +93,7 @@ impl Actor {
         }
         if self.leaving.proofs.is_empty() && !self.leaving.proven {
             self.leaving.proofs = self.proofs(cx, to.as_ref());
-            // Where no other program has the service, nobody could cover what is held. An empty copy needs nobody.
+            // If no other owner runs the service, only an empty replica can be dropped.
             let is_empty = self.holding.totals().entries == 0 && self.holding.hints() == 0;
             self.leaving.proven = self.leaving.proofs.is_empty() && is_empty;
         }
@@ -96,21 +103,22 @@ impl Actor {
             self.leaving.proofs.clear();
             self.leaving.proven = true;
         }
-        // A node that leaves the cluster has nothing left to answer: it need not wait.
+        // A node that has left the cluster serves no requests and needs no grace period.
         let grace_ms = if cx.view.serves() {
             cx.settings.grace_ms
         } else {
             0
         };
         let waited_ms = cx.now_ms.saturating_sub(self.leaving.since_ms);
-        let is_all = cx.view.all_reachable_agree()
-            || waited_ms >= grace_ms + ROUNDS * cx.settings.anti_entropy_ms;
-        if self.leaving.proven && waited_ms >= grace_ms && is_all {
+        let is_ring_adopted = cx.view.all_reachable_agree()
+            || waited_ms >= grace_ms + MAX_WAIT_ROUNDS * cx.settings.anti_entropy_ms;
+        if self.leaving.proven && waited_ms >= grace_ms && is_ring_adopted {
             self.drop_copy(cx, effects);
         }
     }
 
-    /// Comparisons with who took its place or, when that is no owner any more or had a place already, with all owners.
+    /// Creates an exchange with the replacement node. If that is no longer an owner or already held
+    /// a position, creates one with every owner.
     fn proofs(&self, cx: &Cx<'_>, to: Option<&NodeName>) -> Vec<Comparison> {
         let row = cx.view.ring().row(self.id.partition);
         let places = |of: &NodeName| row.iter().filter(|node| *node == of).count();
@@ -129,25 +137,26 @@ impl Actor {
             return;
         };
         if !writes.is_empty() {
-            self.write(cx, writes, true, Then::Nothing, effects);
+            self.write(cx, writes, true, Continuation::Nothing, effects);
         }
         self.leaving.dropping = true;
         self.leaving.begin_proof();
         if cx.settings.fault != Fault::MergeIntoLeftover {
             self.drop_entries(effects);
         }
-        self.enter(cx, Phase::Absent, Then::Nothing, effects);
+        self.enter(cx, Phase::Absent, Continuation::Nothing, effects);
     }
 
-    /// Whether a disk refused to let go of what a dropped copy held.
+    /// Returns whether entries remain because the deletion of a dropped replica failed.
     pub(crate) fn is_left_over(&self) -> bool {
         self.phase == Phase::Absent && self.holding.totals().entries > 0
     }
 
-    /// Drops what is left over: it takes space, and a restart would offer it to the owners, who may have deleted it since.
+    /// Retries a failed deletion. The entries waste space, and a restart would send them to the
+    /// owners, which may have deleted them since.
     fn drop_leftovers(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         let is_busy = self.holding.in_flight() > 0 || self.leaving.dropping;
-        let is_due = cx.now_ms >= self.leaving.since_ms + AGAIN_MS;
+        let is_due = cx.now_ms >= self.leaving.since_ms + RETRY_DELAY_MS;
         let is_kept = cx.settings.fault == Fault::MergeIntoLeftover;
         if self.is_left_over() && is_due && !is_busy && !is_kept {
             self.leaving.since_ms = cx.now_ms;
@@ -158,10 +167,11 @@ impl Actor {
     fn drop_entries(&mut self, effects: &mut Vec<Effect>) {
         self.leaving.dropping = true;
         let token = self.holding.drop_all(Space::Data, effects);
-        self.then.push_back((token, Then::Nothing));
+        self.then.push_back((token, Continuation::Nothing));
     }
 
-    /// A hint of a key alone says "what this node holds": it takes the entry along before that goes.
+    /// Returns the writes that copy entries into their key-only hints, which would otherwise refer
+    /// to dropped data.
     fn hints_with_entries(&self, cx: &Cx<'_>) -> Result<Vec<Write>, Error> {
         let mut writes = Vec::new();
         if self.holding.hints() == 0 {

@@ -1,4 +1,4 @@
-//! The keyspace floors of a copy, and what remains to be swept.
+//! A replica's flush watermarks, and the flushed entries that remain to be swept.
 
 use bytes::Bytes;
 use rkv_ring::Floors;
@@ -9,26 +9,27 @@ use crate::hint::Hint;
 use crate::vnode::Vnode;
 
 impl Holding {
-    /// The floors that it goes by.
+    /// Returns the current flush watermarks.
     pub fn floors(&self) -> &Floors {
         self.mask.floors()
     }
 
-    /// Goes by floors that are the same as before, so that the next look is a quick one.
+    /// Replaces the watermarks without a recount. Passing an equal value makes the next identity
+    /// check cheap.
     pub fn rename_floors(&mut self, floors: &Floors) {
         self.mask.set_floors(floors.clone());
     }
 
-    /// Goes by these floors from now on: what lies at or below them is not seen and not counted any more. Quick when all
-    /// of it does; otherwise it is counted.
+    /// Applies new watermarks: entries at or below them are hidden and no longer counted. Recounts
+    /// the replica unless all of its entries are flushed.
     pub fn keep_to(&mut self, floors: &Floors, store: &dyn Store, vnode: &dyn Vnode) {
         self.mask.set_floors(floors.clone());
         self.mask.set(true);
         let mut newest = self.newest.iter();
         let all_dead = newest.all(|(keyspace, newest)| *newest <= floors.of(*keyspace));
         let counted = if all_dead && !self.has_unstamped {
-            self.tally = self.nothing();
-            self.buried.clear();
+            self.tally = self.empty_tally();
+            self.purge_queue.clear();
             self.first_end_ms = None;
             match self.hints.count() {
                 0 => Ok(()),
@@ -43,23 +44,23 @@ impl Holding {
         self.miscounted |= counted.is_err();
     }
 
-    /// What is left above its floor of an entry that comes to be held under `key`.
+    /// Returns the part of an incoming `entry` that is above the watermark of `key`, if any.
     pub fn above(&self, key: &[u8], entry: Bytes) -> Option<Bytes> {
         self.mask.above(key, entry)
     }
 
-    /// Whether something dead may be in the store.
+    /// Returns whether the store may contain flushed entries.
     pub fn is_masked(&self) -> bool {
         self.mask.is_on()
     }
 
-    /// Nothing dead is there any more, or the rest is on its way out.
+    /// Stops masking reads. Call once all flushed entries are deleted or being deleted.
     pub fn unmask(&mut self) {
         self.mask.set(false);
     }
 
-    /// What to write so that nothing dead is left in a page of `space`, and where to go on. The hint of a key of which
-    /// nothing is held says nothing either.
+    /// Returns the writes that remove the flushed data from one page of `space`, and the start of
+    /// the next page. Also removes key-only hints whose key no longer exists.
     pub fn dead(
         &self,
         store: &dyn Store,
@@ -73,12 +74,12 @@ impl Holding {
         let mut writes = Vec::new();
         for (key, stored) in page.entries {
             let seen = self.mask.above(&key, stored.clone());
-            let says_nothing = space == Space::Hint
+            let is_orphan_hint = space == Space::Hint
                 && Hint::decode(stored.clone()).is_some_and(|hint| hint.entry.is_none())
                 && self
                     .get(store, &StoreKey::respace(&key, Space::Data))?
                     .is_none();
-            if says_nothing {
+            if is_orphan_hint {
                 writes.push(Write::delete(key));
             } else if seen.as_ref() != Some(&stored) {
                 writes.push(Write::new(key, seen));

@@ -1,23 +1,25 @@
-//! The fast path of a command: no effects, no waiting.
+//! The fast path for commands, without effects or waiting.
 //!
-//! A copy that serves and does not move decides, carries out and counts a get here, and a put if the store
-//! takes it without waiting for a disk, and whoever asks has it land. Any other command takes the usual way through `commands`.
+//! A serving replica with no outgoing handoff executes a get inline. It also executes a put inline
+//! if the store accepts it without waiting for the disk and the caller persists it afterwards. All
+//! other commands take the normal path through `commands`.
 //!
-//! Such a put overtakes queued puts of other keys. If it queued behind them instead, a busy copy would never come back to this path.
+//! An inline put overtakes queued puts of other keys. If it queued behind them, a busy replica
+//! would never return to the fast path.
 
 use bytes::Bytes;
 use rkv_messages::message::{Answer, Command};
 use rkv_storage::{Error, Store};
 
 use super::Actor;
-use super::commands::{Looking, failed};
+use super::commands::{CommandEnv, failed};
 use crate::holding::Write;
 use crate::view::View;
 use crate::vnode::Decision;
 
 impl Actor {
-    /// Whether that is so of this command to an owner.
-    pub(crate) fn answers_at_once(
+    /// Returns whether this command, addressed to an owner, can take the fast path.
+    pub(crate) fn can_execute_inline(
         &self,
         view: &View,
         store: &dyn Store,
@@ -42,23 +44,23 @@ impl Actor {
             && self.holding.is_place_of(key)
     }
 
-    /// What was written at once has not landed.
+    /// Records that inline writes failed to persist.
     pub(crate) fn has_lost(&mut self) {
         self.failures += 1;
         self.holding.has_lost();
     }
 
-    /// What it answers then.
-    pub(crate) fn answer_at_once(
+    /// Executes a command for which [`Actor::can_execute_inline`] holds, and returns the reply.
+    pub(crate) fn execute_inline(
         &mut self,
-        looking: Looking<'_>,
+        env: CommandEnv<'_>,
         command: Command,
         body: Bytes,
     ) -> (Answer, Bytes) {
         if let Command::Put { key, .. } = &command {
             self.holding.expect(key);
         }
-        match self.ask_service(looking, command, body) {
+        match self.call_service(env, command, body) {
             Decision::Write {
                 key,
                 value,
@@ -66,13 +68,13 @@ impl Actor {
                 known,
             } => {
                 let write = Write::put(key, value).knowing(known);
-                let Looking { store, .. } = looking;
+                let CommandEnv { store, .. } = env;
                 if let Some(refusal) = self.refusal(store, &write) {
                     return (failed(&refusal), Bytes::new());
                 }
                 let answer = match self.holding.write_at_once(store, &*self.vnode, write) {
                     Some(Ok(())) => answer,
-                    // The usual way takes it.
+                    // The retry takes the normal path.
                     None => failed(&Error::Busy),
                     Some(Err(error)) => {
                         self.failures += 1;

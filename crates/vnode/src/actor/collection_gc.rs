@@ -1,30 +1,31 @@
-//! Lets the bodies of parts go whose whole was deleted, replaced or has ended.
+//! Purges the element values of collections that were deleted, overwritten or have expired.
 //!
-//! A part that is dead keeps its digest and becomes a trace, which is reaped as others are: so copies stay equal, whichever of them
-//! comes to it first, and nothing is sent for it. Where the whole turns out to live on, since its deadline was lifted by a write
-//! that was late here, what was let go of is forgotten, and comparisons bring it back from those who have it.
+//! A deleted element becomes a tombstone with the same digest and is reaped like any other. The
+//! replicas therefore stay equal regardless of which one purges first, and no messages are needed.
+//! A late write may turn out to have removed the collection's TTL. The purged elements are then
+//! removed locally, and anti-entropy restores them from replicas that still have them.
 
 use bytes::Bytes;
 
-use super::writes::{self, Then};
+use super::writes::{self, Continuation};
 use super::{Actor, Cx, Effect};
 use crate::holding::Write;
 use crate::phase::Phase;
 use crate::vnode::Fate;
 
-/// What one tick looks at, at most.
+/// Limits on the work per tick.
 const PAGE_ENTRIES: usize = 512;
 const PAGE_BYTES: usize = 1 << 20;
 
 impl Actor {
-    /// Looks at the next parts that may be dead.
-    pub(super) fn run_burying(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
-        let may = self.phase == Phase::Serving
-            && self.giving.out.is_none()
+    /// Purges the next page of elements that may be deleted.
+    pub(super) fn run_collection_gc(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        let can_run = self.phase == Phase::Serving
+            && self.outgoing.out.is_none()
             && cx.clock_fits
             && !self.holding.is_full()
             && !writes::is_writing(effects);
-        if !may {
+        if !can_run {
             return;
         }
         let (mut left, mut writes) = (PAGE_ENTRIES, Vec::new());
@@ -32,8 +33,8 @@ impl Actor {
             && let Some(key) = self.holding.next_buried().cloned()
         {
             left -= 1;
-            match self.bury(cx, &key, left.max(1), &mut writes) {
-                Ok(looked) => left = left.saturating_sub(looked),
+            match self.purge_elements(cx, &key, left.max(1), &mut writes) {
+                Ok(checked) => left = left.saturating_sub(checked),
                 Err(error) => {
                     effects.push(Effect::Warn(error.to_string()));
                     break;
@@ -41,16 +42,16 @@ impl Actor {
             }
         }
         if !writes.is_empty() {
-            self.write(cx, writes, false, Then::Nothing, effects);
+            self.write(cx, writes, false, Continuation::Nothing, effects);
         }
     }
 
-    /// Looks at up to `most` parts of one entry, and says at how many it did.
-    fn bury(
+    /// Checks up to `max` elements of one collection. Returns the number checked.
+    fn purge_elements(
         &mut self,
         cx: &Cx<'_>,
         key: &Bytes,
-        most: usize,
+        max: usize,
         writes: &mut Vec<Write>,
     ) -> Result<usize, rkv_storage::Error> {
         let whole = self.holding.get(cx.store, key)?;
@@ -59,26 +60,29 @@ impl Actor {
             .and_then(|whole| self.vnode.parts(key, whole));
         let (Some(whole), Some((start, end))) = (whole, range) else {
             self.holding.has_buried(key);
-            self.buried_to = None;
+            self.purge_cursor = None;
             return Ok(0);
         };
-        let from = self.buried_to.take().filter(|at| start <= *at && *at < end);
+        let from = self
+            .purge_cursor
+            .take()
+            .filter(|at| start <= *at && *at < end);
         let page = self
             .holding
-            .page(cx.store, &from.unwrap_or(start), &end, most, PAGE_BYTES)?;
+            .page(cx.store, &from.unwrap_or(start), &end, max, PAGE_BYTES)?;
         let ended_ms = cx.wall_ms.saturating_sub(2 * cx.settings.max_drift_ms);
-        let looked = page.entries.len();
+        let checked = page.entries.len();
         for (key, part) in page.entries {
             match self.vnode.fate(&whole, &part, ended_ms) {
                 Fate::Stays => {}
-                Fate::Becomes(trace) => writes.push(Write::put(key, trace)),
+                Fate::Becomes(tombstone) => writes.push(Write::put(key, tombstone)),
                 Fate::Goes => writes.push(Write::delete(key)),
             }
         }
         match page.next {
-            Some(next) => self.buried_to = Some(next),
+            Some(next) => self.purge_cursor = Some(next),
             None => self.holding.has_buried(key),
         }
-        Ok(looked)
+        Ok(checked)
     }
 }

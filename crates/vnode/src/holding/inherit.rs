@@ -1,7 +1,8 @@
-//! The contents of a copy that takes over the slots of others, when the number of partitions changes.
+//! Builds a replica's contents from its predecessors when the partition count changes.
 //!
-//! The sums that copies are compared by are kept by slot, so they are exact at once. The rest is shared out by the number of entries
-//! where a copy is split, so that all parts amount to the whole; it is counted later, one copy after the other.
+//! Range hashes are kept per slot, so they are exact immediately. When a replica is split, the
+//! other totals are divided in proportion to the entry counts, so that the shares add up to the
+//! original. These estimates are recounted later, one replica at a time.
 
 use rkv_messages::message::KeyCount;
 use rkv_storage::Store;
@@ -9,11 +10,11 @@ use rkv_storage::Store;
 use super::count::{Tally, earlier};
 use super::{Holding, Vnode};
 
-/// A copy of up to so many entries is counted at once.
-const AT_ONCE: u64 = 1_024;
+/// A replica with at most this many entries is recounted immediately.
+const MAX_INLINE_RECOUNT: u64 = 1_024;
 
 impl Holding {
-    /// Takes over what `parts` hold of its slots. All their writes have landed.
+    /// Takes over this replica's slots from `parts`, which must have no writes in flight.
     pub(crate) fn inherit(&mut self, parts: &[&Holding], store: &dyn Store, vnode: &dyn Vnode) {
         for part in parts {
             self.is_estimate |= self.tally.inherit(&part.tally) || part.is_estimate;
@@ -25,24 +26,25 @@ impl Holding {
                 let known = self.newest.entry(*keyspace).or_default();
                 *known = (*known).max(*newest);
             }
-            let buried = part.buried.iter().filter(|key| self.is_place_of(key));
-            let buried: Vec<_> = buried.cloned().collect();
-            self.buried.extend(buried);
+            let purge_queue = part.purge_queue.iter().filter(|key| self.is_place_of(key));
+            let purge_queue: Vec<_> = purge_queue.cloned().collect();
+            self.purge_queue.extend(purge_queue);
             self.mask.set_floors(part.mask.floors().clone());
         }
         self.mask.set(parts.iter().any(|part| part.mask.is_on()));
-        let counted =
-            if self.miscounted || (self.is_estimate && self.tally.totals.entries <= AT_ONCE) {
-                self.count(store, vnode)
-            } else if parts.iter().any(|part| part.hints.count() > 0) {
-                self.count_hints(store, vnode).map(drop)
-            } else {
-                Ok(())
-            };
+        let counted = if self.miscounted
+            || (self.is_estimate && self.tally.totals.entries <= MAX_INLINE_RECOUNT)
+        {
+            self.count(store, vnode)
+        } else if parts.iter().any(|part| part.hints.count() > 0) {
+            self.count_hints(store, vnode).map(drop)
+        } else {
+            Ok(())
+        };
         self.miscounted |= counted.is_err();
     }
 
-    /// Counts what was estimated.
+    /// Recounts the replica if its totals are estimates.
     pub(crate) fn count_estimate(&mut self, store: &dyn Store, vnode: &dyn Vnode) {
         let may_count = self.is_estimate && self.drops.is_empty();
         if may_count && self.count(store, vnode).is_err() {
@@ -50,14 +52,15 @@ impl Holding {
         }
     }
 
-    /// Whether some of what it tells of its entries is an estimate.
+    /// Returns whether some totals are estimates.
     pub(crate) fn is_estimate(&self) -> bool {
         self.is_estimate
     }
 }
 
 impl Tally {
-    /// Adds what `other` has in these slots. Says whether some of that is an estimate.
+    /// Adds the share of `other` that falls in this tally's slots. Returns whether it is an
+    /// estimate.
     fn inherit(&mut self, other: &Tally) -> bool {
         let all = other.totals.entries;
         let (before, taken) = self.tree.inherit(&other.tree);

@@ -1,4 +1,4 @@
-//! When a copy that has left its row is dropped.
+//! Tests when a replica is dropped after its node has stopped owning the partition.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::hosts::two::{LARGEST, Largest};
 
 const ENTRIES: usize = 20;
 
-/// Three members, of which `a` has just handed a partition over to `c`. `b` follows that ring only if it does not `lag`.
+/// Returns a cluster of three in which `a` has just handed a partition off to `c`. If `lag` is set,
+/// `b` has not adopted that ring.
 fn handed_over(lag: bool) -> (Trial, Partition) {
     let services = || -> Vec<Arc<dyn Service>> { vec![Arc::new(Ping), Arc::new(Largest)] };
     let mut trial = Trial::found("a", 1, SETTINGS, services);
@@ -23,7 +24,7 @@ fn handed_over(lag: bool) -> (Trial, Partition) {
     let mut ring = trial.joined("c");
     let mut moves = ring.moves.iter();
     let from_a = moves.find(|(_, it)| it.from.as_str() == "a");
-    let moving = *from_a.expect("c gets something of a").0;
+    let moving = *from_a.expect("c receives a partition from a").0;
     ring.moves.retain(|partition, _| *partition == moving);
     ring.next.retain(|partition, _| *partition == moving);
     for i in 0..ENTRIES {
@@ -60,9 +61,8 @@ fn entries(trial: &Trial, node: &str, partition: Partition) -> u64 {
     trial.host(node).inspect(copy, held).unwrap_or(0)
 }
 
-/// Lost without it: a request by the older ring finds no copy where that ring sends it, though nobody waits for long.
 #[test]
-fn an_old_copy_goes_when_all_follow_the_ring() {
+fn old_replica_is_dropped_after_grace_once_all_adopt_the_ring() {
     let (trial, moving) = handed_over(false);
     trial.pass(SETTINGS.grace_ms - 100);
     assert_eq!(entries(&trial, "a", moving), ENTRIES as u64);
@@ -71,22 +71,20 @@ fn an_old_copy_goes_when_all_follow_the_ring() {
     assert_eq!(entries(&trial, "c", moving), ENTRIES as u64);
 }
 
-/// Lost without it: one member whose disk is full, and which cannot save a ring for that, keeps every old copy of the cluster
-/// where it is; or old copies go while a member that is a moment late still asks for them.
+/// A slightly late member may still need the replica, but one that cannot save the ring must not
+/// keep it forever.
 #[test]
-fn an_old_copy_goes_though_a_member_lags() {
+fn old_replica_waits_a_bounded_time_for_a_lagging_member() {
     let (trial, moving) = handed_over(true);
     trial.pass(SETTINGS.grace_ms + 2 * SETTINGS.anti_entropy_ms);
-    assert_eq!(entries(&trial, "a", moving), ENTRIES as u64, "it waits");
+    assert_eq!(entries(&trial, "a", moving), ENTRIES as u64, "still kept");
     trial.pass(2 * SETTINGS.anti_entropy_ms);
-    assert_eq!(entries(&trial, "a", moving), 0, "not for ever");
+    assert_eq!(entries(&trial, "a", moving), 0, "dropped after the timeout");
     assert_eq!(entries(&trial, "c", moving), ENTRIES as u64);
 }
 
-/// Lost without it: a disk that fails for the moment in which a copy is dropped keeps the space for ever, and a restart offers the owners
-/// what they have deleted since.
 #[test]
-fn what_a_disk_kept_of_a_dropped_copy_goes_later() {
+fn failed_drop_is_retried() {
     let (trial, moving) = handed_over(false);
     trial.pass(SETTINGS.grace_ms - 100);
     trial.faults("a").set(Some(DiskFault::Error));

@@ -1,6 +1,7 @@
-//! Asks which peers hold hints for a copy that catches up.
+//! Polls peers for the hints that they hold for a replica that is catching up.
 //!
-//! The copy counts for reads again only when all reachable peers have said that they hold none for it.
+//! The replica counts towards read quorums again only after all reachable peers have reported that
+//! they hold no hints for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,39 +13,39 @@ use crate::actor::Actor;
 use crate::phase::Phase;
 use crate::view::View;
 
-/// How often peers are asked.
+/// The interval between polls.
 const ASK_HINTS_MS: u64 = 200;
 
-/// What peers said of the counted hints that they hold.
+/// The peers' reports of the counted hints that they hold.
 #[derive(Default)]
-pub(super) struct HintsHeard {
+pub(super) struct PeerHints {
     asked_ms: u64,
     asked: BTreeMap<RequestId, NodeName>,
-    /// When each was asked that has answered, and what it said.
-    heard: BTreeMap<NodeName, (u64, BTreeSet<CopyId>)>,
+    /// For each peer that replied: when it was polled, and the replicas for which it holds hints.
+    reports: BTreeMap<NodeName, (u64, BTreeSet<CopyId>)>,
 }
 
-impl HintsHeard {
+impl PeerHints {
     pub(super) fn forget(&mut self, node: &NodeName) {
-        self.heard.remove(node);
+        self.reports.remove(node);
     }
 }
 
 impl Host {
-    /// Copies of others that this node holds hints for, given as votes.
+    /// Returns the replicas for which this node holds hints as a fallback.
     pub(super) fn counted_hints(&self) -> Vec<CopyId> {
         let view = self.view.load();
-        let copies = self.restless_copies();
+        let copies = self.active_replicas();
         let holds = |copy: &CopyId| {
-            let desk = self.desk(*copy);
-            desk.is_some_and(|desk| self.look(desk, |actor| actor.holding.hints() > 0))
+            let mailbox = self.mailbox(*copy);
+            mailbox.is_some_and(|mailbox| self.look(mailbox, |actor| actor.holding.hints() > 0))
         };
-        let strangers = copies.into_iter().filter(|c| !view.owns(c.partition));
-        strangers.filter(holds).collect()
+        let not_owned = copies.into_iter().filter(|c| !view.owns(c.partition));
+        not_owned.filter(holds).collect()
     }
 
-    /// Asks the peers, when a copy needs to know and it is time.
-    pub(super) fn ask_hints(&self) {
+    /// Polls the peers if a replica is catching up and the interval has passed.
+    pub(super) fn poll_hints(&self) {
         let catching_up = self.catches_up();
         let now_ms = self.world.now_ms();
         let mut hints = self.hints.lock();
@@ -61,13 +62,13 @@ impl Host {
         }
     }
 
-    /// Whether some copy of this node may lack what was written while it was away, so that its reads do not count.
+    /// Returns whether any local replica is catching up and therefore excluded from read quorums.
     pub fn catches_up(&self) -> bool {
-        let copies = self.restless_copies();
+        let copies = self.active_replicas();
         copies.into_iter().any(|copy| {
-            let desk = self.desk(copy);
+            let mailbox = self.mailbox(copy);
             let catches_up = |actor: &Actor| matches!(actor.phase, Phase::CatchingUp { .. });
-            desk.is_some_and(|desk| self.look(desk, catches_up))
+            mailbox.is_some_and(|mailbox| self.look(mailbox, catches_up))
         })
     }
 
@@ -75,29 +76,30 @@ impl Host {
     /// [`Host::catches_up`] it inspects all replicas, also those that have not seen the ring yet.
     pub fn is_caught_up(&self) -> bool {
         let view = self.view();
-        self.desks()
-            .all(|desk| !self.look(desk, |actor| actor.needs_catch_up(&view)))
+        self.mailboxes()
+            .all(|mailbox| !self.look(mailbox, |actor| actor.needs_catch_up(&view)))
     }
 
-    pub(super) fn hints_heard(&self, from: &NodeName, id: RequestId, counted: Vec<CopyId>) {
+    pub(super) fn record_peer_hints(&self, from: &NodeName, id: RequestId, counted: Vec<CopyId>) {
         let mut hints = self.hints.lock();
         if hints.asked.get(&id) == Some(from) {
             let asked_ms = hints.asked_ms;
             let counted = counted.into_iter().collect();
-            hints.heard.insert(from.clone(), (asked_ms, counted));
+            hints.reports.insert(from.clone(), (asked_ms, counted));
         }
     }
 
-    /// Since when all who can be reached are known to hold none for `copy`.
+    /// Returns the time since which no reachable peer holds hints for `copy`. `None` if one does or
+    /// has not replied.
     pub(super) fn hints_clear_since(&self, view: &View, copy: CopyId, now_ms: u64) -> Option<u64> {
         let hints = self.hints.lock();
         let mut since = now_ms;
         for node in view.peers_up() {
-            let (heard_ms, counted) = hints.heard.get(node)?;
+            let (polled_ms, counted) = hints.reports.get(node)?;
             if counted.contains(&copy) {
                 return None;
             }
-            since = since.min(*heard_ms);
+            since = since.min(*polled_ms);
         }
         Some(since)
     }

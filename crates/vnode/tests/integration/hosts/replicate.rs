@@ -1,4 +1,4 @@
-//! On which owners a command is before it is answered.
+//! Tests which owners have stored a write by the time it is acknowledged.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use rkv_vnode::{Context, Decision, Merged, Offered, Service, Vnode};
 
 const SETS: ServiceId = ServiceId(8);
 
-/// A set of letters for each key. A command adds one and answers all. Two services are like that.
+/// A service with a set of letters per key. A command adds one letter and returns the set.
 struct Sets(ServiceId);
 
 impl Service for Sets {
@@ -43,9 +43,9 @@ fn union(held: Option<&Bytes>, other: &Bytes) -> Bytes {
 impl Vnode for Sets {
     fn handle_command(&mut self, cx: &Context<'_>, command: Command, name: Bytes) -> Decision {
         let key = StoreKey::entry(Space::Data, SETS.0, Slot::of(&name).0, 0, &name);
-        let held = (cx.held)(&key).expect("memory reads");
+        let held = (cx.held)(&key).expect("the store is readable");
         let Command::Custom(letter) = command else {
-            panic!("{command:?} is the framework's to carry out");
+            panic!("{command:?} must be handled by the framework");
         };
         let value = union(held.as_ref(), &letter);
         let answer = Answer::Custom(value.clone());
@@ -69,21 +69,21 @@ impl Vnode for Sets {
     }
 }
 
-fn founded() -> Trial {
+fn bootstrapped() -> Trial {
     let services =
         || -> Vec<Arc<dyn Service>> { vec![Arc::new(Sets(SETS)), Arc::new(Sets(ServiceId(9)))] };
     Trial::found("a", 3, SETTINGS, services)
 }
 
 fn three() -> Trial {
-    let mut trial = founded();
+    let mut trial = bootstrapped();
     trial.join("b");
     trial.join("c");
     trial.pass(2_000);
     trial
 }
 
-/// Has `node` add a letter, or none; what it answers then.
+/// Adds `letter`, which may be empty, at `node` and returns the resulting set.
 fn add(trial: &mut Trial, node: &str, letter: &'static str) -> Result<String, Answer> {
     let (name, command) = (Bytes::from("k"), Command::Custom(letter.into()));
     match trial.ask(node, (SETS, Slot::of(&name)), command, name).0 {
@@ -98,9 +98,8 @@ fn suspect(trial: &Trial, at: &[&str], node: &str, up: bool) {
     }
 }
 
-/// Lost without it: a node that dies takes what it has acknowledged along, or whoever is asked next has not heard of it.
 #[test]
-fn all_owners_that_are_up_have_it() {
+fn acknowledged_write_is_on_all_reachable_owners() {
     let mut trial = three();
     let letters = [("a", "x", "x"), ("b", "y", "xy"), ("c", "z", "xyz")];
     for (node, letter, all) in letters {
@@ -109,9 +108,8 @@ fn all_owners_that_are_up_have_it() {
     assert_eq!(add(&mut trial, "a", "").as_deref(), Ok("xyz"));
 }
 
-/// Lost without it: one dead node stops a service, a node alone acknowledges what the others lack, or who was away never hears of it.
 #[test]
-fn a_majority_is_enough_and_needed() {
+fn write_needs_a_majority_and_hints_the_rest() {
     let mut trial = three();
     suspect(&trial, &["a", "b"], "c", false);
     assert_eq!(add(&mut trial, "a", "x").as_deref(), Ok("x"));
@@ -122,17 +120,16 @@ fn a_majority_is_enough_and_needed() {
     assert_eq!(
         add(&mut trial, "a", "").as_deref(),
         Ok("x"),
-        "it can be read"
+        "reads still work"
     );
     suspect(&trial, &["a", "b"], "c", true);
     suspect(&trial, &["a"], "b", true);
     trial.pass(SETTINGS.anti_entropy_ms / 2);
-    assert_eq!(add(&mut trial, "c", "").as_deref(), Ok("x"), "by a hint");
+    assert_eq!(add(&mut trial, "c", "").as_deref(), Ok("x"), "hinted");
 }
 
-/// Lost without it: hints are counted that nobody holds, and the cluster never comes to rest.
 #[test]
-fn who_dies_under_many_commands_gets_one_hint() {
+fn concurrent_writes_of_a_key_leave_one_hint_for_a_failed_owner() {
     let mut trial = three();
     let name = Bytes::from("k");
     for (id, letter) in (1 << 20..).zip(["x", "y", "z"]) {
@@ -146,9 +143,9 @@ fn who_dies_under_many_commands_gets_one_hint() {
         };
         let command = Command::Custom(letter.into());
         let answered = trial.host("a").ask_here(route, command, name.clone());
-        assert_eq!(answered, None, "the others are asked first");
+        assert_eq!(answered, None, "the reply waits for the other owners");
     }
-    // What was on its way to it is lost.
+    // The restart drops the messages in flight to `c`.
     trial.restart("c");
     suspect(&trial, &["a"], "c", false);
     let hints = |trial: &Trial| trial.host("a").report().hints;
@@ -159,9 +156,8 @@ fn who_dies_under_many_commands_gets_one_hint() {
     assert_eq!(add(&mut trial, "c", "").as_deref(), Ok("xyz"));
 }
 
-/// Lost without it: a node that was away for a moment answers as if nothing had happened meanwhile.
 #[test]
-fn who_was_away_learns_before_it_answers() {
+fn restarted_owner_catches_up_before_it_answers() {
     let mut trial = three();
     suspect(&trial, &["a", "b"], "c", false);
     assert_eq!(add(&mut trial, "a", "x").as_deref(), Ok("x"));
@@ -171,10 +167,9 @@ fn who_was_away_learns_before_it_answers() {
     assert_eq!(add(&mut trial, "c", "").as_deref(), Ok("x"));
 }
 
-/// Lost without it: the join of a node whose program lacks a service never ends, or commands wait for it.
 #[test]
-fn who_lacks_the_service_is_not_waited_for() {
-    let mut trial = founded();
+fn node_without_the_service_blocks_neither_join_nor_commands() {
+    let mut trial = bootstrapped();
     trial.join("b");
     for node in ["a", "b"] {
         let others = Offered::from([(ServiceId(9), "others".to_owned())]);

@@ -1,49 +1,51 @@
-//! Applies a keyspace's floor to a copy when it rises.
+//! Applies a raised flush watermark to a replica.
 //!
-//! From the copy's next event on, whatever lies at or below the floor is deleted: it is not counted, and a mask hides it
-//! from reads ([`crate::mask`]). The store is swept later, page by page, a few copies at a time; nothing depends on how far
-//! that is.
+//! From the replica's next event on, all data at or below the watermark counts as deleted: it is
+//! excluded from the totals and hidden from reads ([`crate::mask`]). A sweep removes it from the
+//! store later, page by page and a few replicas at a time. Correctness does not depend on the
+//! sweep's progress.
 
 use bytes::Bytes;
 use rkv_storage::Space;
 
-use super::writes::Then;
+use super::writes::Continuation;
 use super::{Actor, Cx, Effect};
 use crate::fault::Fault;
 use crate::settings::Permit;
 
-/// How long a sweep rests whose disk refused a deletion.
-const REFUSED_MS: u64 = 1_000;
-/// Entries looked at in one step of a sweep, and about how many bytes.
+/// The delay before a sweep restarts after a failed write.
+const RETRY_DELAY_MS: u64 = 1_000;
+/// Maximum entries and approximate bytes per step of a sweep.
 const PAGE_ENTRIES: usize = 2048;
 const PAGE_BYTES: usize = 4 << 20;
 
-/// A sweep through a copy's store.
+/// The state of a sweep that deletes flushed entries.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    /// Where it is; `None`: not begun.
+    /// The start of the next page. `None` before the first page.
     at: Option<(Space, Bytes)>,
-    /// The write of its last page.
+    /// The token of the last page's write.
     last_write: Option<u64>,
-    /// How many writes of the copy had failed when it began: another one may have been a deletion of its own.
+    /// The replica's count of failed writes when the sweep began. Any later failure may have been
+    /// one of the sweep's deletions.
     failures: u64,
-    /// It has come to the end, and waits for its last deletions to land.
-    is_through: bool,
-    /// It rests until then.
+    /// Whether the scan is complete and only waits for its last deletions.
+    is_scanned: bool,
+    /// The earliest time of the next step.
     not_before_ms: u64,
-    /// Held while it is under way.
+    /// Held while the sweep runs.
     permit: Option<Permit>,
 }
 
 impl Actor {
-    /// Goes by the floors of the ring that this step is taken under.
-    pub(super) fn keep_to_floors(&mut self, cx: &Cx<'_>) {
+    /// Applies the flush watermarks of the current ring.
+    pub(super) fn apply_watermarks(&mut self, cx: &Cx<'_>) {
         let floors = cx.view.floors();
         if self.holding.floors().is_same(floors) || !cx.has_entries {
             return;
         }
-        // Data of another cluster goes by that one's floors until it is turned to hints.
-        if self.absorbing || self.cluster != cx.view.id().cluster {
+        // Data from another cluster keeps that cluster's watermarks until it is converted to hints.
+        if self.importing || self.cluster != cx.view.id().cluster {
             return;
         }
         if self.holding.floors() == floors {
@@ -54,7 +56,8 @@ impl Actor {
         self.sweep = Sweep::default();
     }
 
-    /// What is left above the floor of an entry that comes to be merged; `None`: it is dead, and so covered already.
+    /// Returns the part of an incoming entry that is above the watermark. `None` if it is entirely
+    /// flushed and need not be merged.
     pub(super) fn above(&self, cx: &Cx<'_>, key: &[u8], entry: Bytes) -> Option<Bytes> {
         match cx.settings.fault {
             Fault::MergeIgnoresFloor => Some(entry),
@@ -68,18 +71,18 @@ impl Actor {
         }
     }
 
-    /// Deletes the next page of what is dead.
+    /// Deletes the next page of flushed entries.
     pub(super) fn run_sweep(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
         if !self.holding.is_masked() {
             self.sweep = Sweep::default();
             return;
         }
         let waits = self.sweep.last_write;
-        if waits.is_some_and(|token| self.then.iter().any(|(of, _)| *of == token)) || self.absorbing
+        if waits.is_some_and(|token| self.then.iter().any(|(of, _)| *of == token)) || self.importing
         {
             return;
         }
-        if self.sweep.is_through {
+        if self.sweep.is_scanned {
             return self.end_sweep(cx);
         }
         if cx.now_ms < self.sweep.not_before_ms {
@@ -109,10 +112,10 @@ impl Actor {
                     (None, _) => None,
                 };
                 if !dead.is_empty() {
-                    self.write(cx, dead, false, Then::Nothing, effects);
+                    self.write(cx, dead, false, Continuation::Nothing, effects);
                     self.sweep.last_write = Some(self.holding.last_token());
                 }
-                self.sweep.is_through = self.sweep.at.is_none();
+                self.sweep.is_scanned = self.sweep.at.is_none();
             }
             Err(error) => {
                 self.sweep.at = Some((space, from));
@@ -121,15 +124,15 @@ impl Actor {
         }
     }
 
-    /// Reads without the mask from now on, if all that is dead is gone. A disk that refused a deletion still has what was to
-    /// go, which would be back: so the sweep begins anew.
+    /// Turns the mask off if all deletions succeeded. Otherwise flushed entries would reappear, so
+    /// the sweep starts over.
     fn end_sweep(&mut self, cx: &Cx<'_>) {
         let is_clean = self.failures == self.sweep.failures;
         self.sweep = Sweep::default();
         if is_clean {
             self.holding.unmask();
         } else {
-            self.sweep.not_before_ms = cx.now_ms + REFUSED_MS;
+            self.sweep.not_before_ms = cx.now_ms + RETRY_DELAY_MS;
         }
     }
 }

@@ -1,7 +1,8 @@
-//! Entries that are parts of another, as fields are of a hash, in one copy.
+//! Collections and their elements ("parts"), such as the fields of a hash, within one replica.
 //!
-//! Whoever deletes the whole writes nothing to its parts. They are dead by what the whole says, and buried later
-//! (`actor::burying`). A whole goes last: without it nobody knows that its parts are dead.
+//! Deleting a collection writes only its metadata record. That record marks the elements as
+//! deleted, and `actor::collection_gc` purges them later. The record is removed last, because
+//! without it the elements could not be recognised as deleted.
 
 use bytes::Bytes;
 use rkv_quorum::clock::Stamp;
@@ -10,24 +11,30 @@ use rkv_storage::{Error, Store, StoreKey};
 use super::{Contents, Holding};
 use crate::vnode::{Fate, Nature, Vnode};
 
-/// Parts that are looked at together.
+/// The number of elements read per page.
 const PAGE_ENTRIES: usize = 64;
 
 impl Holding {
-    /// A whole was written, or counted: whether parts of it are to be buried.
-    pub(super) fn note_buried(&mut self, key: &[u8], held: Option<&Nature>, nature: &Nature) {
+    /// Queues a collection for purging if its delete watermark has changed.
+    pub(super) fn queue_purge_if_changed(
+        &mut self,
+        key: &[u8],
+        held: Option<&Nature>,
+        nature: &Nature,
+    ) {
         if nature.buries != held.map_or(0, |held| held.buries) {
-            self.buried.insert(Bytes::copy_from_slice(key));
+            self.purge_queue.insert(Bytes::copy_from_slice(key));
         }
     }
 
-    /// How many entries are parts of others, and more than traces.
+    /// Returns the number of collection elements that are not tombstones.
     pub fn parts(&self) -> u64 {
         self.tally.parts
     }
 
-    /// A part was written: where it was dead before it came, it is to be buried like the others.
-    pub(super) fn note_part(
+    /// Queues the collection of a newly written element for purging if the element is already
+    /// deleted.
+    pub(super) fn queue_purge_if_deleted(
         &mut self,
         store: &dyn Store,
         vnode: &dyn Vnode,
@@ -39,30 +46,31 @@ impl Holding {
         let mut is_dead = false;
         let looked = self.look(store, &whole, &mut |entry| {
             is_dead = entry.is_some_and(|whole| {
-                // Its deadline has passed, if this copy has let go of it already.
-                let has_ended = vnode.nature(whole).trace_ms.is_some();
-                let wall_ms = if has_ended { u64::MAX } else { 0 };
+                // If the metadata record is a tombstone, its expiry time has passed.
+                let has_expired = vnode.nature(whole).trace_ms.is_some();
+                let wall_ms = if has_expired { u64::MAX } else { 0 };
                 vnode.fate(whole, part, wall_ms) != Fate::Stays
             });
         });
         if is_dead || looked.is_err() {
-            self.buried.insert(whole);
+            self.purge_queue.insert(whole);
         }
     }
 
-    /// A whole whose parts are to be looked at.
+    /// Returns the key of the next collection that may have elements to purge.
     pub fn next_buried(&self) -> Option<&Bytes> {
-        self.buried.first()
+        self.purge_queue.first()
     }
 
-    /// They were.
+    /// Removes a collection from the purge queue.
     pub fn has_buried(&mut self, key: &Bytes) {
-        self.buried.remove(key);
+        self.purge_queue.remove(key);
     }
 }
 
 impl Contents<'_> {
-    /// Whether there is something to read under `key`: of an entry that has parts only if one of them is there.
+    /// Returns whether the key exists for readers at `wall_ms`. A collection exists only if it has
+    /// a live element.
     pub fn is_live(
         &self,
         store: &dyn Store,
@@ -91,7 +99,7 @@ impl Contents<'_> {
         }
     }
 
-    /// Whether parts of an entry lie here, dead or alive.
+    /// Returns whether any elements of `entry` are stored, including deleted ones.
     pub fn has_parts(&self, store: &dyn Store, key: &Bytes, entry: &Bytes) -> Result<bool, Error> {
         let Some((from, to)) = self.vnode.parts(key, entry) else {
             return Ok(false);
@@ -100,8 +108,9 @@ impl Contents<'_> {
         Ok(!page.entries.is_empty() || page.next.is_some())
     }
 
-    /// Since when an entry is gone, or ends, in unix milliseconds; `None`: nothing says that it goes. One of whose parts only traces are
-    /// left is as good as deleted since then, and so is a part of which the whole was let go of.
+    /// Returns the Unix time in milliseconds at which an entry was deleted or expires, or `None` if
+    /// neither applies. A collection whose elements are all tombstones counts as deleted, and so
+    /// does an element whose metadata record was reaped.
     pub fn gone_ms(
         &self,
         store: &dyn Store,
@@ -114,8 +123,8 @@ impl Contents<'_> {
         }
         let written_ms = Stamp::last_of(nature.newest).wall_ms();
         if let Some((whole, ..)) = StoreKey::split_part(key) {
-            let is_alone = self.holding.get(store, &whole)?.is_none();
-            return Ok(is_alone.then_some(written_ms));
+            let is_orphan = self.holding.get(store, &whole)?.is_none();
+            return Ok(is_orphan.then_some(written_ms));
         }
         let Some((from, to)) = self.vnode.parts(key, entry).filter(|_| nature.needs_parts) else {
             return Ok(None);
@@ -124,10 +133,10 @@ impl Contents<'_> {
             .holding
             .page(store, &from, &to, PAGE_ENTRIES, usize::MAX)?;
         let parts = page.entries.iter();
-        let traces = parts.map(|(_, part)| self.vnode.nature(part).trace_ms);
-        let mut traces = traces.chain([Some(written_ms)]);
-        let last_ms = traces.try_fold(0, |last, trace| Some(last.max(trace?)));
-        // Of more than a page it is not looked whether all are.
+        let deleted_at = parts.map(|(_, part)| self.vnode.nature(part).trace_ms);
+        let mut deleted_at = deleted_at.chain([Some(written_ms)]);
+        let last_ms = deleted_at.try_fold(0, |last, at_ms| Some(last.max(at_ms?)));
+        // Only one page is inspected, so a larger collection never counts as deleted.
         Ok(last_ms.filter(|_| page.entries.len() < PAGE_ENTRIES))
     }
 }

@@ -1,0 +1,139 @@
+//! Closes a replica and creates its successors when the partition count changes.
+//!
+//! For the successors this is like a quick restart without data loss: handoff sessions and
+//! exchanges start over, while entries and replica records carry on. Each pending request gets its
+//! reply, or is told to retry under the next ring.
+
+use rkv_messages::message::{Answer, CopyId};
+use rkv_ring::PartitionCount;
+use rkv_storage::Store;
+
+use super::commands::answer;
+use super::drop_replica::Leaving;
+use super::forwarding::Gated;
+use super::hints::HintDelivery;
+use super::watermarks::Sweep;
+use super::{Actor, Cx, Effect, Event};
+use crate::phase::{Phase, Record};
+use crate::vnode::Vnode;
+
+/// The parameters of a replica that takes over slots from closed replicas.
+pub(crate) struct Successor {
+    pub(crate) id: CopyId,
+    /// The new partition count.
+    pub(crate) partitions: PartitionCount,
+    /// The successor's replica record.
+    pub(crate) record: Option<Record>,
+    pub(crate) vnode: Box<dyn Vnode>,
+    /// See [`Actor::new`].
+    pub(crate) seed: u64,
+    pub(crate) now_ms: u64,
+}
+
+impl Actor {
+    /// Closes the replica and aborts its work with peers. Does nothing during an import or a drop,
+    /// because the successors would inherit the remaining entries.
+    pub(super) fn close(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        if self.importing || self.leaving.dropping || self.is_left_over() {
+            return;
+        }
+        self.is_closed = true;
+        self.applied_ring = None;
+        self.outgoing.take();
+        self.incoming = None;
+        self.catch_up = None;
+        self.catch_up_permit = None;
+        self.repair.forget();
+        self.hint_delivery = HintDelivery::default();
+        self.sweep = Sweep::default();
+        self.leaving.begin_proof();
+        for (_, relay) in std::mem::take(&mut self.relays) {
+            answer(relay.to, Answer::NotOwner(cx.view.id()), effects);
+        }
+        self.fail_gated(cx, effects);
+    }
+
+    /// Returns whether the replica is closed.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed
+    }
+
+    /// Handles an event on a closed replica: rejects commands and completes in-flight writes.
+    pub(super) fn closed_step(&mut self, cx: &Cx<'_>, event: Event, effects: &mut Vec<Effect>) {
+        match event {
+            Event::Command(asked) => answer(asked.to, Answer::NotOwner(cx.view.id()), effects),
+            Event::Landed { token, result } => {
+                self.landed(cx, token, result, effects);
+                self.fail_gated(cx, effects);
+            }
+            _ => {}
+        }
+    }
+
+    /// Fails the replies that wait for a handoff target, which can no longer confirm their writes.
+    fn fail_gated(&mut self, cx: &Cx<'_>, effects: &mut Vec<Effect>) {
+        for Gated { due, .. } in std::mem::take(&mut self.gated) {
+            let reply = match due.replication {
+                None => Answer::Moved(cx.view.id()),
+                Some(_) => Answer::Failed {
+                    text: "the partition count changed during the request".to_owned(),
+                    maybe_applied: true,
+                },
+            };
+            answer(due.to, reply, effects);
+        }
+    }
+
+    /// Returns the replica's current record.
+    pub(crate) fn kept(&self) -> Option<Record> {
+        self.record_in(&self.phase)
+    }
+
+    /// Creates the replica that takes over its slots from `parts`. These must be closed and have no
+    /// writes in flight.
+    pub(crate) fn successor(
+        successor: Successor,
+        parts: &mut [impl std::ops::DerefMut<Target = Actor>],
+        store: &dyn Store,
+    ) -> Actor {
+        let Successor {
+            id,
+            partitions,
+            record,
+            vnode,
+            seed,
+            now_ms,
+        } = successor;
+        let cluster = parts[0].cluster;
+        let phase = record.as_ref().map_or(Phase::Absent, |it| it.phase.clone());
+        let mut successor = Actor::new(id, cluster, partitions, phase, vnode, seed);
+        successor.leaving = Leaving::since(now_ms);
+        successor.assignment.places = record.as_ref().and_then(|record| record.places);
+        successor.reaped = record.map_or(0, |record| record.reaped);
+        let holdings: Vec<_> = parts.iter().map(|part| &part.holding).collect();
+        successor
+            .holding
+            .inherit(&holdings, store, &*successor.vnode);
+        for part in parts {
+            // An unfinished scan has not yet rebuilt the time bound.
+            if part.expiry_scan.is_in_progress() {
+                successor.holding.note_end(Some(0));
+            }
+            if part.reaping.is_in_progress() {
+                successor.holding.note_trace(Some(0));
+            }
+            let holding = &successor.holding;
+            let is_mine = |key: &bytes::Bytes| holding.is_place_of(key);
+            successor
+                .replications
+                .take_over(&mut part.replications, is_mine);
+            successor.repairs += std::mem::take(&mut part.repairs);
+        }
+        successor
+    }
+
+    /// Recounts the replica if its totals are estimates.
+    pub(crate) fn count_estimated(&mut self, store: &dyn Store) {
+        self.holding.count_estimate(store, &*self.vnode);
+    }
+}
