@@ -1,10 +1,10 @@
-//! `bit`: operations on numbers of 32 bits, as BitOp has them.
+//! The `bit` library: 32-bit operations compatible with LuaBitOp.
 
 use mlua::{Lua, Result, Table, Variadic};
 
 use crate::state::function;
 
-/// The lowest 32 bits of a number, as BitOp takes them.
+/// Converts a number to its lowest 32 bits, as LuaBitOp does.
 fn bits(number: f64) -> u32 {
     let rounded = number.round_ties_even();
     if !rounded.is_finite() {
@@ -17,28 +17,28 @@ fn result(bits: u32) -> f64 {
     f64::from(bits.cast_signed())
 }
 
-/// The library.
+/// Creates the `bit` table.
 pub(crate) fn library(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
-    let one = |name: &'static str, of: fn(u32) -> u32| {
-        let run = move |_: &Lua, number| Ok(result(of(bits(number))));
+    let unary = |name: &'static str, op: fn(u32) -> u32| {
+        let run = move |_: &Lua, number| Ok(result(op(bits(number))));
         table.set(name, function(lua, name, run)?)
     };
-    one("tobit", |number| number)?;
-    one("bnot", |number| !number)?;
-    one("bswap", u32::swap_bytes)?;
-    let many = |name: &'static str, of: fn(u32, u32) -> u32| {
+    unary("tobit", |number| number)?;
+    unary("bnot", |number| !number)?;
+    unary("bswap", u32::swap_bytes)?;
+    let variadic = |name: &'static str, op: fn(u32, u32) -> u32| {
         let run = move |_: &Lua, (first, rest): (f64, Variadic<f64>)| {
             let rest = rest.iter().map(|number| bits(*number));
-            Ok(result(rest.fold(bits(first), of)))
+            Ok(result(rest.fold(bits(first), op)))
         };
         table.set(name, function(lua, name, run)?)
     };
-    many("band", |one, other| one & other)?;
-    many("bor", |one, other| one | other)?;
-    many("bxor", |one, other| one ^ other)?;
-    let shift = |name: &'static str, of: fn(u32, u32) -> u32| {
-        let run = move |_: &Lua, (number, by)| Ok(result(of(bits(number), bits(by) & 31)));
+    variadic("band", |a, b| a & b)?;
+    variadic("bor", |a, b| a | b)?;
+    variadic("bxor", |a, b| a ^ b)?;
+    let shift = |name: &'static str, op: fn(u32, u32) -> u32| {
+        let run = move |_: &Lua, (number, by)| Ok(result(op(bits(number), bits(by) & 31)));
         table.set(name, function(lua, name, run)?)
     };
     shift("lshift", |number, by| number << by)?;

@@ -6,7 +6,8 @@ use mlua::{ChunkMode, Error, Function, Lua, Result};
 /// `int`, which overflows at 1 GiB (CVE-2025-46819).
 const MAX_SOURCE_BYTES: usize = 64 << 20;
 
-/// Compiles `source` as a chunk called `name`. Bytecode is rejected, because Lua does not verify it.
+/// Compiles `source` as a chunk called `name`. Bytecode is rejected, because Lua does not verify
+/// it.
 pub(crate) fn compile(lua: &Lua, source: &[u8], name: &str) -> Result<Function> {
     if source.len() > MAX_SOURCE_BYTES {
         return Err(Error::SyntaxError {

@@ -1,4 +1,4 @@
-//! Replies become Lua's values, and values replies, as Redis has it.
+//! Converts between replies and Lua values, following Redis's rules.
 
 use mlua::{Error, Lua, Result, Table, Value};
 use rkv_resp::Reply;
@@ -7,8 +7,8 @@ use rkv_resp::reply::double;
 use crate::meter::Meter;
 use crate::state::VALUE_BYTES;
 
-/// Tables within each other in a script's result.
-const DEPTH: usize = 100;
+/// The maximum nesting depth of tables in a script's result.
+const MAX_DEPTH: usize = 100;
 
 fn one(lua: &Lua, name: &str, value: Value) -> Result<Value> {
     let table = lua.create_table_with_capacity(0, 1)?;
@@ -28,7 +28,7 @@ fn array<'a>(lua: &Lua, items: impl Iterator<Item = &'a Reply>, is_resp3: bool) 
     Ok(Value::Table(table))
 }
 
-/// The value that a reply is to a script; in RESP3 after `redis.setresp(3)`.
+/// Converts a reply to a Lua value. `is_resp3` is set after `redis.setresp(3)`.
 pub(crate) fn to_lua(lua: &Lua, reply: &Reply, is_resp3: bool) -> Result<Value> {
     Ok(match reply {
         Reply::Simple(line) => one(lua, "ok", text(lua, line.as_bytes())?)?,
@@ -91,31 +91,31 @@ pub(crate) fn lua_bytes(reply: &Reply) -> usize {
     VALUE_BYTES + contents
 }
 
-/// The reply that a script's result is.
+/// Converts a script's result to a reply. Fails if it is too large or too deeply nested.
 pub(crate) fn to_reply(value: &Value, is_resp3: bool, meter: &Meter) -> Result<Reply> {
     let bytes = 0;
-    let mut making = Making {
+    let mut builder = ReplyBuilder {
         bytes,
         is_resp3,
         meter,
     };
-    making.reply(value, 0)
+    builder.reply(value, 0)
 }
 
-struct Making<'a> {
-    /// So much it holds. What stands in many places of a table is as large as if it were there.
+struct ReplyBuilder<'a> {
+    /// The size of the reply so far. A value that is referenced several times counts each time.
     bytes: usize,
     is_resp3: bool,
     meter: &'a Meter,
 }
 
-impl Making<'_> {
+impl ReplyBuilder<'_> {
     fn reply(&mut self, value: &Value, depth: usize) -> Result<Reply> {
         self.bytes += 16;
         self.meter.check(1)?;
         if self.bytes > self.meter.memory() {
-            self.meter.end(format!(
-                "ERR the script was ended: its result is larger than {} bytes; nothing of it was applied",
+            self.meter.abort(format!(
+                "ERR the script was ended: its result is larger than {} bytes; none of its writes were applied",
                 self.meter.memory()
             ));
         }
@@ -129,7 +129,7 @@ impl Making<'_> {
             Value::Number(number) => Reply::Integer(*number as i64),
             Value::Boolean(is) if self.is_resp3 => Reply::Bool(*is),
             Value::Boolean(true) => Reply::Integer(1),
-            Value::Table(_) if depth > DEPTH => {
+            Value::Table(_) if depth > MAX_DEPTH => {
                 return Err(Error::runtime("reached lua stack limit"));
             }
             Value::Table(table) => self.table(table, depth + 1)?,

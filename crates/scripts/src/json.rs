@@ -1,14 +1,14 @@
-//! `cjson`: JSON to Lua's values and back, as lua-cjson writes it.
+//! The `cjson` library: JSON encoding and decoding compatible with lua-cjson.
 
 use mlua::{Error, Lua, Result, Table, Value};
 use rkv_resp::reply::significant;
 
 use crate::meter::Meter;
 
-/// Tables and arrays within each other.
-const DEPTH: usize = 1_000;
+/// The maximum nesting depth of objects and arrays.
+const MAX_DEPTH: usize = 1_000;
 
-/// Writes a value.
+/// Encodes a value as JSON.
 pub(crate) fn encode(value: &Value, meter: &Meter) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     write(value, 0, meter, &mut out)?;
@@ -34,7 +34,7 @@ fn write(value: &Value, depth: usize, meter: &Meter, out: &mut Vec<u8>) -> Resul
         }
     }
     meter.check(1)?;
-    meter.room(out.len())
+    meter.check_buffer(out.len())
 }
 
 fn write_number(number: f64, out: &mut Vec<u8>) -> Result<()> {
@@ -64,7 +64,8 @@ fn write_text(text: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
 }
 
-/// The length of a table that is an array: its keys are whole numbers from 1 on, and not much is missing among them.
+/// Returns the length of a table whose keys are all positive integers, or `None` if it is empty or
+/// has other keys. Fails if the array is too sparse.
 fn array_length(table: &Table) -> Result<Option<i64>> {
     let (mut highest, mut count) = (0, 0);
     for pair in table.pairs::<Value, Value>() {
@@ -80,7 +81,7 @@ fn array_length(table: &Table) -> Result<Option<i64>> {
 }
 
 fn write_table(table: &Table, depth: usize, meter: &Meter, out: &mut Vec<u8>) -> Result<()> {
-    if depth > DEPTH {
+    if depth > MAX_DEPTH {
         return fail(format!("Cannot serialise, excessive depth ({depth})"));
     }
     if let Some(length) = array_length(table)? {
@@ -117,7 +118,7 @@ fn write_table(table: &Table, depth: usize, meter: &Meter, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-/// Reads a text.
+/// Decodes a JSON text. Fails if it is malformed or too deeply nested.
 pub(crate) fn decode(lua: &Lua, text: &[u8], meter: &Meter) -> Result<Value> {
     let mut reader = Reader {
         lua,
@@ -127,7 +128,7 @@ pub(crate) fn decode(lua: &Lua, text: &[u8], meter: &Meter) -> Result<Value> {
         meter,
     };
     let value = reader.value()?;
-    reader.skip();
+    reader.skip_whitespace();
     match reader.at == text.len() {
         true => Ok(value),
         false => reader.unexpected("the end"),
@@ -162,22 +163,22 @@ impl Reader<'_> {
         ))
     }
 
-    fn skip(&mut self) {
+    fn skip_whitespace(&mut self) {
         let rest = &self.text[self.at..];
         let blank = |byte: &u8| !matches!(byte, b' ' | b'\t' | b'\n' | b'\r');
         self.at += rest.iter().position(blank).unwrap_or(rest.len());
     }
 
-    fn takes(&mut self, word: &[u8]) -> bool {
-        let is_there = self.text[self.at..].starts_with(word);
-        if is_there {
+    fn consume(&mut self, word: &[u8]) -> bool {
+        let matches = self.text[self.at..].starts_with(word);
+        if matches {
             self.at += word.len();
         }
-        is_there
+        matches
     }
 
     fn value(&mut self) -> Result<Value> {
-        self.skip();
+        self.skip_whitespace();
         self.meter.check(1)?;
         match self.text.get(self.at) {
             Some(b'{') => self.nested(Self::object),
@@ -187,16 +188,16 @@ impl Reader<'_> {
                 Ok(Value::String(self.lua.create_string(text)?))
             }
             Some(b'-' | b'0'..=b'9') => self.number(),
-            _ if self.takes(b"true") => Ok(Value::Boolean(true)),
-            _ if self.takes(b"false") => Ok(Value::Boolean(false)),
-            _ if self.takes(b"null") => Ok(Value::NULL),
+            _ if self.consume(b"true") => Ok(Value::Boolean(true)),
+            _ if self.consume(b"false") => Ok(Value::Boolean(false)),
+            _ if self.consume(b"null") => Ok(Value::NULL),
             _ => self.unexpected("value"),
         }
     }
 
     fn nested(&mut self, read: fn(&mut Self) -> Result<Value>) -> Result<Value> {
         self.depth += 1;
-        if self.depth > DEPTH {
+        if self.depth > MAX_DEPTH {
             let at = self.at + 1;
             let depth = self.depth;
             return fail(format!(
@@ -204,7 +205,7 @@ impl Reader<'_> {
             ));
         }
         self.at += 1;
-        self.skip();
+        self.skip_whitespace();
         let value = read(self);
         self.depth -= 1;
         value
@@ -212,16 +213,16 @@ impl Reader<'_> {
 
     fn array(&mut self) -> Result<Value> {
         let table = self.lua.create_table()?;
-        if self.takes(b"]") {
+        if self.consume(b"]") {
             return Ok(Value::Table(table));
         }
         loop {
             let value = self.value()?;
             table.raw_push(value)?;
-            self.skip();
-            if self.takes(b"]") {
+            self.skip_whitespace();
+            if self.consume(b"]") {
                 return Ok(Value::Table(table));
-            } else if !self.takes(b",") {
+            } else if !self.consume(b",") {
                 return self.unexpected("comma or array end");
             }
         }
@@ -229,26 +230,26 @@ impl Reader<'_> {
 
     fn object(&mut self) -> Result<Value> {
         let table = self.lua.create_table()?;
-        if self.takes(b"}") {
+        if self.consume(b"}") {
             return Ok(Value::Table(table));
         }
         loop {
-            self.skip();
+            self.skip_whitespace();
             if self.text.get(self.at) != Some(&b'"') {
                 return self.unexpected("object key string");
             }
             let key = self.string()?;
             let key = self.lua.create_string(key)?;
-            self.skip();
-            if !self.takes(b":") {
+            self.skip_whitespace();
+            if !self.consume(b":") {
                 return self.unexpected("colon");
             }
             let value = self.value()?;
             table.raw_set(key, value)?;
-            self.skip();
-            if self.takes(b"}") {
+            self.skip_whitespace();
+            if self.consume(b"}") {
                 return Ok(Value::Table(table));
-            } else if !self.takes(b",") {
+            } else if !self.consume(b",") {
                 return self.unexpected("comma or object end");
             }
         }
@@ -271,7 +272,7 @@ impl Reader<'_> {
         }
     }
 
-    /// A string from its quote on.
+    /// Parses a string, starting at its opening quote.
     fn string(&mut self) -> Result<Vec<u8>> {
         let begin = self.at + 1;
         self.at += 1;
@@ -298,9 +299,9 @@ impl Reader<'_> {
                 Some(b'r') => 13,
                 Some(b't') => 9,
                 Some(b'u') => {
-                    let point = self.point()?;
+                    let code_point = self.code_point()?;
                     let mut bytes = [0; 4];
-                    out.extend_from_slice(point.encode_utf8(&mut bytes).as_bytes());
+                    out.extend_from_slice(code_point.encode_utf8(&mut bytes).as_bytes());
                     continue;
                 }
                 _ => return self.bad_escape(),
@@ -315,31 +316,32 @@ impl Reader<'_> {
         ))
     }
 
-    /// What stands behind `\u`, with its second half if it has one.
-    fn point(&mut self) -> Result<char> {
-        let first = self.unit()?;
+    /// Parses the code point after `\u`, including the second half of a surrogate pair.
+    fn code_point(&mut self) -> Result<char> {
+        let first = self.code_unit()?;
         if !(0xd800..0xdc00).contains(&first) {
             return char::from_u32(first).map_or_else(|| self.bad_escape(), Ok);
         }
-        if !self.takes(b"\\u") {
+        if !self.consume(b"\\u") {
             return self.bad_escape();
         }
-        let second = self.unit()?;
-        let point = 0x1_0000 + ((first - 0xd800) << 10) + (second.wrapping_sub(0xdc00) & 0x3ff);
+        let second = self.code_unit()?;
+        let code_point =
+            0x1_0000 + ((first - 0xd800) << 10) + (second.wrapping_sub(0xdc00) & 0x3ff);
         match (0xdc00..0xe000).contains(&second) {
-            true => char::from_u32(point).map_or_else(|| self.bad_escape(), Ok),
+            true => char::from_u32(code_point).map_or_else(|| self.bad_escape(), Ok),
             false => self.bad_escape(),
         }
     }
 
-    fn unit(&mut self) -> Result<u32> {
+    fn code_unit(&mut self) -> Result<u32> {
         let digits = self.text.get(self.at..self.at + 4);
         let digits = digits.filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
         let digits = digits.and_then(|digits| str::from_utf8(digits).ok());
         match digits.and_then(|digits| u32::from_str_radix(digits, 16).ok()) {
-            Some(unit) => {
+            Some(code_unit) => {
                 self.at += 4;
-                Ok(unit)
+                Ok(code_unit)
             }
             None => self.bad_escape(),
         }

@@ -1,14 +1,23 @@
-//! Redis's Lua scripts.
+//! Runs Redis Lua scripts in a sandbox.
 //!
-//! A script calls commands through whoever runs it, and everything else that it can reach lies in its own state of Lua. **Invariant:**
-//! it ends: at a number of steps, a time and an amount of memory, wherever it is, and whatever it catches. What ended so has no
-//! result, and its state is thrown away.
+//! A script executes commands through a callback supplied by the caller. Everything else that it
+//! can reach is inside its Lua state. `README.md` describes the sandbox.
 //!
-//! `README.md` describes the sandbox.
+//! **Invariant:** every script terminates within its limits on steps, time and memory, whatever it
+//! is executing and whatever errors it catches. An aborted script has no result, and its Lua state
+//! is discarded.
 //!
-//! [`scripts`] runs one · `compile` parses source text · `state` what scripts find · `meter` what they have used · `convert` replies to Lua's values and back ·
-//! `strings` and `patterns` the functions of `string` that Lua could not interrupt · `json`, `pack`, `bits`, `structure` the
-//! libraries `cjson`, `cmsgpack`, `bit` and `struct` · [`sha1`] names scripts.
+//! # Modules in reading order
+//!
+//! - [`scripts`]: runs a script.
+//! - `compile`: parses source text.
+//! - `state`: builds the environment that scripts see, together with `prelude.lua`.
+//! - `meter`: measures and limits resource use.
+//! - `convert`: converts between replies and Lua values.
+//! - `strings`, `patterns`: interruptible replacements for functions of `string`.
+//! - `json`, `pack`, `bits`, `structure`: the libraries `cjson`, `cmsgpack`, `bit` and `struct`.
+//! - `random`: the generator behind `math.random`.
+//! - [`sha1`]: the digest that identifies a script.
 
 mod bits;
 mod compile;

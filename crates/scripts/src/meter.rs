@@ -1,4 +1,4 @@
-//! Measures a script's steps, time and memory, and ends it at its limits.
+//! Measures a script's steps, time and memory, and aborts it at its limits.
 //!
 //! Memory has two limits. The meter enforces the script's limit wherever Rust code runs: in the
 //! instruction hook, and before and after each host function. The allocator's limit is twice as
@@ -16,14 +16,14 @@ use crate::scripts::{Kill, Limits};
 /// What the allocator grants beyond twice the memory in use, for error messages and small stacks.
 const SPARE_BYTES: usize = 1 << 20;
 
-/// What the running script has used.
+/// The resource use of the running script.
 pub(crate) struct Meter {
     limits: Limits,
     kill: Kill,
     steps: Cell<u64>,
-    until: Cell<Instant>,
-    /// Why nothing of the script is to go on.
-    over: RefCell<Option<String>>,
+    deadline: Cell<Instant>,
+    /// The error message, once the script has been aborted.
+    abort_reason: RefCell<Option<String>>,
     /// The Lua state, and the total memory that it may use.
     heap: OnceCell<(WeakLua, usize)>,
 }
@@ -34,8 +34,8 @@ impl Meter {
             limits,
             kill,
             steps: Cell::new(0),
-            until: Cell::new(Instant::now() + limits.time),
-            over: RefCell::default(),
+            deadline: Cell::new(Instant::now() + limits.time),
+            abort_reason: RefCell::default(),
             heap: OnceCell::new(),
         }
     }
@@ -53,56 +53,56 @@ impl Meter {
         Some((lua.try_upgrade()?, *max_bytes))
     }
 
-    /// The next script begins.
+    /// Resets the meter for the next script.
     pub(crate) fn begin(&self) {
         self.steps.set(0);
-        self.until.set(Instant::now() + self.limits.time);
+        self.deadline.set(Instant::now() + self.limits.time);
         self.kill.begin();
-        self.over.take();
+        self.abort_reason.take();
     }
 
-    /// How many bytes a script may hold.
+    /// Returns the script's memory limit in bytes.
     pub(crate) fn memory(&self) -> usize {
         self.limits.memory
     }
 
-    /// Why the script is over.
-    pub(crate) fn over(&self) -> Option<String> {
-        self.over.borrow().clone()
+    /// Returns the error message if the script has been aborted.
+    pub(crate) fn abort_reason(&self) -> Option<String> {
+        self.abort_reason.borrow().clone()
     }
 
-    /// Ends the script for this reason, if there was none.
-    pub(crate) fn end(&self, why: impl Into<String>) {
-        let mut over = self.over.borrow_mut();
-        if over.is_some() {
+    /// Aborts the script with the message `why`, unless it is already aborted.
+    pub(crate) fn abort(&self, why: impl Into<String>) {
+        let mut abort_reason = self.abort_reason.borrow_mut();
+        if abort_reason.is_some() {
             return;
         }
-        *over = Some(why.into());
+        *abort_reason = Some(why.into());
         if let Some((lua, max_bytes)) = self.heap() {
             // Unwinding allocates too. This call fails only for states with a foreign allocator.
             let _ = lua.set_memory_limit(allocator_limit(lua.used_memory().max(max_bytes)));
         }
     }
 
-    /// Ends the script for lack of memory, and returns the error to raise.
+    /// Aborts the script for lack of memory, and returns the error to raise.
     pub(crate) fn out_of_memory(&self) -> Error {
-        self.end(format!(
-            "ERR the script was ended at {} bytes of memory; nothing of it was applied",
+        self.abort(format!(
+            "ERR the script was ended at its limit of {} bytes of memory; none of its writes were applied",
             self.limits.memory
         ));
         aborted()
     }
 
-    /// Fails if the script has been ended or exceeds its memory limit.
+    /// Fails if the script has been aborted or exceeds its memory limit.
     pub(crate) fn check_memory(&self) -> mlua::Result<()> {
         match self.heap() {
-            _ if self.over.borrow().is_some() => Err(aborted()),
+            _ if self.abort_reason.borrow().is_some() => Err(aborted()),
             Some((lua, max_bytes)) if lua.used_memory() > max_bytes => Err(self.out_of_memory()),
             _ => Ok(()),
         }
     }
 
-    /// Runs a host function between two memory checks. An allocation failure ends the script.
+    /// Runs a host function between two memory checks. An allocation failure aborts the script.
     pub(crate) fn guard<T>(&self, run: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
         self.check_memory()?;
         match run() {
@@ -111,7 +111,7 @@ impl Meter {
         }
     }
 
-    /// Notes so many steps; false: the script is over.
+    /// Charges `steps` and checks all limits. Returns `false` if the script is aborted.
     pub(crate) fn spend(&self, steps: u64) -> bool {
         if self.check_memory().is_err() {
             return false;
@@ -120,21 +120,21 @@ impl Meter {
         self.steps.set(spent);
         let Limits { steps, time, .. } = self.limits;
         if spent > steps {
-            self.end(format!(
-                "ERR the script was ended after {steps} steps; nothing of it was applied"
+            self.abort(format!(
+                "ERR the script was ended after {steps} steps; none of its writes were applied"
             ));
-        } else if self.kill.is_wanted() {
-            self.end("ERR Error running script, script killed by user with SCRIPT KILL...");
-        } else if Instant::now() >= self.until.get() {
-            self.end(format!(
-                "ERR the script was ended after {} ms; nothing of it was applied",
+        } else if self.kill.is_requested() {
+            self.abort("ERR Error running script, script killed by user with SCRIPT KILL...");
+        } else if Instant::now() >= self.deadline.get() {
+            self.abort(format!(
+                "ERR the script was ended after {} ms; none of its writes were applied",
                 time.as_millis()
             ));
         }
-        self.over.borrow().is_none()
+        self.abort_reason.borrow().is_none()
     }
 
-    /// The error that is raised wherever the script is, once it is over.
+    /// Like [`Meter::spend`], but fails with the error that unwinds an aborted script.
     pub(crate) fn check(&self, steps: u64) -> mlua::Result<()> {
         match self.spend(steps) {
             true => Ok(()),
@@ -142,8 +142,8 @@ impl Meter {
         }
     }
 
-    /// Ends the script if a buffer of `bytes` outside Lua would exceed its memory limit.
-    pub(crate) fn room(&self, bytes: usize) -> mlua::Result<()> {
+    /// Aborts the script if a buffer of `bytes` outside Lua would exceed its memory limit.
+    pub(crate) fn check_buffer(&self, bytes: usize) -> mlua::Result<()> {
         match bytes > self.limits.memory {
             true => Err(self.out_of_memory()),
             false => Ok(()),
@@ -155,9 +155,9 @@ fn allocator_limit(bytes: usize) -> usize {
     bytes.saturating_mul(2).saturating_add(SPARE_BYTES)
 }
 
-/// Returns the error that unwinds a script that has been ended.
+/// Returns the error that unwinds an aborted script.
 pub(crate) fn aborted() -> Error {
-    Error::runtime("the script is over")
+    Error::runtime("the script was aborted")
 }
 
 /// Returns whether `error` reports an allocation failure.

@@ -1,15 +1,15 @@
-//! `cmsgpack`: MessagePack to Lua's values and back.
+//! The `cmsgpack` library: MessagePack encoding and decoding.
 
 use mlua::{Error, Lua, Result, Table, Value};
 
 use crate::meter::Meter;
 
-/// Tables within each other; deeper ones are written as nil, as the library does.
-const WRITE_DEPTH: usize = 16;
-/// The same when reading.
-const READ_DEPTH: usize = 1_000;
+/// The maximum nesting depth when encoding. Deeper tables become nil, as in lua-cmsgpack.
+const MAX_ENCODE_DEPTH: usize = 16;
+/// The maximum nesting depth when decoding.
+const MAX_DECODE_DEPTH: usize = 1_000;
 
-/// Writes a value.
+/// Appends the encoding of `value` to `out`.
 pub(crate) fn encode(value: &Value, meter: &Meter, out: &mut Vec<u8>) -> Result<()> {
     write(value, 0, meter, out)
 }
@@ -39,11 +39,13 @@ fn write(value: &Value, depth: usize, meter: &Meter, out: &mut Vec<u8>) -> Resul
             );
             out.extend_from_slice(&text);
         }
-        Value::Table(table) if depth < WRITE_DEPTH => write_table(table, depth + 1, meter, out)?,
+        Value::Table(table) if depth < MAX_ENCODE_DEPTH => {
+            write_table(table, depth + 1, meter, out)?
+        }
         _ => out.push(0xc0),
     }
     meter.check(1)?;
-    meter.room(out.len())
+    meter.check_buffer(out.len())
 }
 
 fn write_integer(number: i64, out: &mut Vec<u8>) {
@@ -62,7 +64,8 @@ fn write_integer(number: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&number.to_be_bytes()[8 - bytes..]);
 }
 
-/// Below the first bound the length stands in the first byte; else in as many bytes as it needs.
+/// Writes a length header: within the type byte if it is below `short.1`, otherwise in the smallest
+/// of the `long` formats that fits.
 fn write_length(length: usize, short: (u8, usize), long: &[(u8, usize)], out: &mut Vec<u8>) {
     if length < short.1 {
         return out.push(short.0 | length as u8);
@@ -98,7 +101,7 @@ fn write_table(table: &Table, depth: usize, meter: &Meter, out: &mut Vec<u8>) ->
     Ok(())
 }
 
-/// Reads the value that begins `bytes`, and leaves what is behind it.
+/// Decodes the first value in `bytes` and advances `bytes` past it.
 pub(crate) fn decode(lua: &Lua, bytes: &mut &[u8], meter: &Meter) -> Result<Value> {
     read(lua, bytes, 0, meter)
 }
@@ -126,9 +129,9 @@ fn number(bytes: &mut &[u8], count: usize) -> Result<u64> {
 
 fn read(lua: &Lua, bytes: &mut &[u8], depth: usize, meter: &Meter) -> Result<Value> {
     meter.check(1)?;
-    if depth > READ_DEPTH {
+    if depth > MAX_DECODE_DEPTH {
         return Err(Error::runtime(format!(
-            "more than {READ_DEPTH} tables within each other"
+            "tables are nested more than {MAX_DECODE_DEPTH} levels deep"
         )));
     }
     let kind = take(bytes, 1)?[0];

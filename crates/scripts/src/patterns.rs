@@ -1,46 +1,47 @@
-//! Lua's string patterns, with the steps counted.
+//! Lua pattern matching with step counting.
 //!
-//! The algorithm is that of Lua 5.1, whose own cannot be interrupted: a pattern of twenty characters may take it hours.
+//! The algorithm is that of Lua 5.1. Lua's own implementation cannot be interrupted, and a pattern
+//! of twenty characters can keep it busy for hours.
 
 use std::borrow::Cow;
 
-/// Why there is no answer.
+/// The reason why a search failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Fault {
-    /// The pattern is none.
+pub(crate) enum MatchError {
+    /// The pattern is invalid.
     Malformed(Cow<'static, str>),
-    /// It takes more steps than the script has left.
-    Over,
+    /// The script was aborted during the search, for example at its step limit.
+    Aborted,
 }
 
-/// Steps that a search may still take: asked for each so many, and answers whether it may go on.
+/// Charges a number of steps, and returns whether the search may continue.
 pub(crate) type Spend<'a> = &'a dyn Fn(u64) -> bool;
 
-/// So many steps are spent at once.
-const STEPS: u64 = 1_000;
-/// Parts of a pattern that are matched within each other; Lua 5.1 goes on until its stack ends.
-const DEPTH: usize = 200;
-/// As many as Lua has.
-const CAPTURES: usize = 32;
+/// The number of steps that are charged at a time.
+const STEP_BATCH: u64 = 1_000;
+/// The maximum recursion depth of the matcher. Lua 5.1 recurses until its stack overflows.
+const MAX_DEPTH: usize = 200;
+/// The maximum number of captures, as in Lua.
+const MAX_CAPTURES: usize = 32;
 
-type Result<T> = std::result::Result<T, Fault>;
+type Result<T> = std::result::Result<T, MatchError>;
 
-/// What a pair of parentheses has caught.
+/// A completed capture.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Capture {
-    /// A piece of the text: where it begins and ends.
-    Piece(usize, usize),
-    /// `()`: a place in it.
-    Place(usize),
+    /// The start and end offsets of a substring.
+    Substring(usize, usize),
+    /// The offset captured by `()`.
+    Position(usize),
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Caught {
+enum CaptureState {
     Open(usize),
-    Is(Capture),
+    Closed(Capture),
 }
 
-/// Where a pattern was found.
+/// A match of a pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) start: usize,
@@ -48,7 +49,7 @@ pub(crate) struct Found {
     pub(crate) captures: Vec<Capture>,
 }
 
-/// Looks for `pattern` in `text` from `from` on.
+/// Returns the first match of `pattern` in `text` at or after the offset `from`.
 pub(crate) fn find(
     text: &[u8],
     pattern: &[u8],
@@ -64,17 +65,17 @@ pub(crate) fn find(
     let mut search = Search {
         text,
         pattern,
-        caught: Vec::new(),
+        states: Vec::new(),
         steps: 0,
         depth: 0,
         spend,
     };
     let mut start = from;
     loop {
-        search.caught.clear();
+        search.states.clear();
         if let Some(end) = search.run(start, 0)? {
             let captures = search.captures()?;
-            search.settle()?;
+            search.charge_steps()?;
             return Ok(Some(Found {
                 start,
                 end,
@@ -83,13 +84,13 @@ pub(crate) fn find(
         }
         start += 1;
         if is_anchored || start > text.len() {
-            search.settle()?;
+            search.charge_steps()?;
             return Ok(None);
         }
     }
 }
 
-/// Whether a text is looked for as it is.
+/// Returns whether `pattern` has no special characters.
 pub(crate) fn is_plain(pattern: &[u8]) -> bool {
     let before_zero = pattern.split(|byte| *byte == 0).next().unwrap_or_default();
     !before_zero.iter().any(|byte| b"^$*+?.([%-".contains(byte))
@@ -98,48 +99,49 @@ pub(crate) fn is_plain(pattern: &[u8]) -> bool {
 struct Search<'a> {
     text: &'a [u8],
     pattern: &'a [u8],
-    caught: Vec<Caught>,
+    states: Vec<CaptureState>,
     steps: u64,
     depth: usize,
     spend: Spend<'a>,
 }
 
 fn malformed<T>(text: &'static str) -> Result<T> {
-    Err(Fault::Malformed(text.into()))
+    Err(MatchError::Malformed(text.into()))
 }
 
 impl Search<'_> {
     fn step(&mut self) -> Result<()> {
         self.steps += 1;
-        match self.steps < STEPS {
+        match self.steps < STEP_BATCH {
             true => Ok(()),
-            false => self.settle(),
+            false => self.charge_steps(),
         }
     }
 
-    fn settle(&mut self) -> Result<()> {
+    fn charge_steps(&mut self) -> Result<()> {
         match (self.spend)(std::mem::take(&mut self.steps)) {
             true => Ok(()),
-            false => Err(Fault::Over),
+            false => Err(MatchError::Aborted),
         }
     }
 
     fn captures(&self) -> Result<Vec<Capture>> {
-        let caught = self.caught.iter().map(|caught| match caught {
-            Caught::Is(capture) => Ok(*capture),
-            Caught::Open(_) => malformed("unfinished capture"),
+        let states = self.states.iter().map(|state| match state {
+            CaptureState::Closed(capture) => Ok(*capture),
+            CaptureState::Open(_) => malformed("unfinished capture"),
         });
-        caught.collect()
+        states.collect()
     }
 
-    fn at(&self, place: usize) -> Option<u8> {
-        self.pattern.get(place).copied()
+    fn at(&self, offset: usize) -> Option<u8> {
+        self.pattern.get(offset).copied()
     }
 
-    /// Matches the pattern from `p` on at `s`; returns where it ends.
+    /// Matches the pattern from offset `p` against the text at offset `s`. Returns the end of the
+    /// match.
     fn run(&mut self, s: usize, p: usize) -> Result<Option<usize>> {
         self.depth += 1;
-        if self.depth > DEPTH {
+        if self.depth > MAX_DEPTH {
             return malformed("pattern too complex");
         }
         let end = self.items(s, p);
@@ -153,9 +155,9 @@ impl Search<'_> {
             match (self.at(p), self.at(p + 1)) {
                 (None, _) => return Ok(Some(s)),
                 (Some(b'('), Some(b')')) => {
-                    return self.with(Caught::Is(Capture::Place(s)), s, p + 2);
+                    return self.push_capture(CaptureState::Closed(Capture::Position(s)), s, p + 2);
                 }
-                (Some(b'('), _) => return self.with(Caught::Open(s), s, p + 1),
+                (Some(b'('), _) => return self.push_capture(CaptureState::Open(s), s, p + 1),
                 (Some(b')'), _) => return self.close(s, p + 1),
                 (Some(b'$'), None) => return Ok((s == self.text.len()).then_some(s)),
                 (Some(b'%'), Some(b'b')) => match self.balance(s, p + 2)? {
@@ -176,26 +178,26 @@ impl Search<'_> {
                     p = end;
                 }
                 (Some(b'%'), Some(digit)) if digit.is_ascii_digit() => {
-                    match self.again(s, digit)? {
+                    match self.match_back_reference(s, digit)? {
                         Some(end) => (s, p) = (end, p + 2),
                         None => return Ok(None),
                     }
                 }
                 _ => {
                     let end = self.class_end(p)?;
-                    let fits = self.fits(s, p, end);
+                    let matches_class = self.matches_class(s, p, end);
                     match self.at(end) {
                         Some(b'?') => {
-                            if fits && let Some(found) = self.run(s + 1, end + 1)? {
+                            if matches_class && let Some(found) = self.run(s + 1, end + 1)? {
                                 return Ok(Some(found));
                             }
                             p = end + 1;
                         }
-                        Some(b'*') => return self.most(s, p, end),
-                        Some(b'+') if fits => return self.most(s + 1, p, end),
+                        Some(b'*') => return self.match_greedy(s, p, end),
+                        Some(b'+') if matches_class => return self.match_greedy(s + 1, p, end),
                         Some(b'+') => return Ok(None),
-                        Some(b'-') => return self.least(s, p, end),
-                        _ if !fits => return Ok(None),
+                        Some(b'-') => return self.match_lazy(s, p, end),
+                        _ if !matches_class => return Ok(None),
                         _ => (s, p) = (s + 1, end),
                     }
                 }
@@ -203,10 +205,10 @@ impl Search<'_> {
         }
     }
 
-    /// As many as possible, and then the rest.
-    fn most(&mut self, s: usize, p: usize, end: usize) -> Result<Option<usize>> {
+    /// Matches a greedy repetition (`*`, `+`), then the rest of the pattern.
+    fn match_greedy(&mut self, s: usize, p: usize, end: usize) -> Result<Option<usize>> {
         let mut count = 0;
-        while self.fits(s + count, p, end) {
+        while self.matches_class(s + count, p, end) {
             self.step()?;
             count += 1;
         }
@@ -221,49 +223,49 @@ impl Search<'_> {
         }
     }
 
-    /// As few as possible.
-    fn least(&mut self, mut s: usize, p: usize, end: usize) -> Result<Option<usize>> {
+    /// Matches a lazy repetition (`-`), then the rest of the pattern.
+    fn match_lazy(&mut self, mut s: usize, p: usize, end: usize) -> Result<Option<usize>> {
         loop {
             if let Some(found) = self.run(s, end + 1)? {
                 return Ok(Some(found));
-            } else if !self.fits(s, p, end) {
+            } else if !self.matches_class(s, p, end) {
                 return Ok(None);
             }
             s += 1;
         }
     }
 
-    fn with(&mut self, caught: Caught, s: usize, p: usize) -> Result<Option<usize>> {
-        if self.caught.len() >= CAPTURES {
+    fn push_capture(&mut self, state: CaptureState, s: usize, p: usize) -> Result<Option<usize>> {
+        if self.states.len() >= MAX_CAPTURES {
             return malformed("too many captures");
         }
-        self.caught.push(caught);
-        let count = self.caught.len();
+        self.states.push(state);
+        let count = self.states.len();
         let end = self.run(s, p)?;
         if end.is_none() {
-            self.caught.truncate(count - 1);
+            self.states.truncate(count - 1);
         }
         Ok(end)
     }
 
     fn close(&mut self, s: usize, p: usize) -> Result<Option<usize>> {
-        let open = self.caught.iter().enumerate().rev();
-        let open = open.filter_map(|(at, caught)| match caught {
-            Caught::Open(start) => Some((at, *start)),
-            Caught::Is(_) => None,
+        let open = self.states.iter().enumerate().rev();
+        let open = open.filter_map(|(at, state)| match state {
+            CaptureState::Open(start) => Some((at, *start)),
+            CaptureState::Closed(_) => None,
         });
         let Some((at, start)) = open.into_iter().next() else {
             return malformed("invalid pattern capture");
         };
-        self.caught[at] = Caught::Is(Capture::Piece(start, s));
+        self.states[at] = CaptureState::Closed(Capture::Substring(start, s));
         let end = self.run(s, p)?;
         if end.is_none() {
-            self.caught[at] = Caught::Open(start);
+            self.states[at] = CaptureState::Open(start);
         }
         Ok(end)
     }
 
-    /// `%b()`
+    /// Matches a balanced pair, such as `%b()`.
     fn balance(&mut self, s: usize, p: usize) -> Result<Option<usize>> {
         let (Some(open), Some(close)) = (self.at(p), self.at(p + 1)) else {
             return malformed("unbalanced pattern");
@@ -287,11 +289,11 @@ impl Search<'_> {
         Ok(None)
     }
 
-    /// `%1`: what was caught before, once more.
-    fn again(&mut self, s: usize, digit: u8) -> Result<Option<usize>> {
-        let caught = usize::from(digit).checked_sub(usize::from(b'1'));
-        let caught = caught.and_then(|at| self.caught.get(at));
-        let Some(Caught::Is(Capture::Piece(from, to))) = caught.copied() else {
+    /// Matches a back-reference, such as `%1`.
+    fn match_back_reference(&mut self, s: usize, digit: u8) -> Result<Option<usize>> {
+        let index = usize::from(digit).checked_sub(usize::from(b'1'));
+        let state = index.and_then(|at| self.states.get(at));
+        let Some(CaptureState::Closed(Capture::Substring(from, to))) = state.copied() else {
             return malformed("invalid capture index");
         };
         let length = to - from;
@@ -301,7 +303,7 @@ impl Search<'_> {
         Ok(is_same.then_some(s + length))
     }
 
-    /// The first place behind the class of characters that begins at `p`.
+    /// Returns the offset after the character class that starts at `p`.
     fn class_end(&self, p: usize) -> Result<usize> {
         match self.at(p) {
             Some(b'%') => match self.at(p + 1) {
@@ -328,7 +330,7 @@ impl Search<'_> {
         }
     }
 
-    fn fits(&self, s: usize, p: usize, end: usize) -> bool {
+    fn matches_class(&self, s: usize, p: usize, end: usize) -> bool {
         let Some(byte) = self.text.get(s).copied() else {
             return false;
         };
@@ -340,7 +342,7 @@ impl Search<'_> {
         }
     }
 
-    /// Whether a byte is in the set from its `[` at `p` to its `]` at `last`.
+    /// Returns whether `byte` is in the set whose `[` is at `p` and whose `]` is at `last`.
     fn in_set(&self, byte: u8, p: usize, last: usize) -> bool {
         let mut at = p + 1;
         let is_in = self.pattern[at] != b'^';
@@ -397,9 +399,9 @@ mod tests {
         found.map(|it| (it.start, it.end, it.captures))
     }
 
-    /// Lost without it: scripts that parse a value take it for another. The expected places are Lua 5.1's.
+    /// The expected offsets are those of Lua 5.1.
     #[test]
-    fn patterns_mean_what_they_mean_in_lua() {
+    fn patterns_match_as_in_lua() {
         let plain = |text, pattern| found(text, pattern).map(|(start, end, _)| (start, end));
         assert_eq!(plain("hello world", "o w"), Some((4, 7)));
         assert_eq!(plain("hello", "l+"), Some((2, 4)));
@@ -416,16 +418,15 @@ mod tests {
         assert_eq!(plain("", ""), Some((0, 0)));
         assert_eq!(plain("abab", "(ab)%1"), Some((0, 4)));
         let captures = vec![
-            Capture::Piece(0, 3),
-            Capture::Place(4),
-            Capture::Piece(4, 5),
+            Capture::Substring(0, 3),
+            Capture::Position(4),
+            Capture::Substring(4, 5),
         ];
         assert_eq!(found("key=v", "(%w+)=()(%w*)"), Some((0, 5, captures)));
     }
 
-    /// Lost without it: one client's pattern keeps everybody waiting for hours.
     #[test]
-    fn what_takes_too_many_steps_ends() {
+    fn expensive_patterns_stop_at_the_step_or_depth_limit() {
         let pattern = "a?".repeat(30) + &"a".repeat(30) + "b";
         let left = std::cell::Cell::new(100_000);
         let spend = |steps: u64| {
@@ -434,16 +435,16 @@ mod tests {
         };
         let text = "a".repeat(30);
         let found = find(text.as_bytes(), pattern.as_bytes(), 0, &spend);
-        assert_eq!(found, Err(Fault::Over));
+        assert_eq!(found, Err(MatchError::Aborted));
         let deep = "a?".repeat(100_000);
         let found = find(text.as_bytes(), deep.as_bytes(), 0, &|_| true);
-        assert!(found.is_ok() || matches!(found, Err(Fault::Malformed(_))));
+        assert!(found.is_ok() || matches!(found, Err(MatchError::Malformed(_))));
         let found = find(&[b'a'; 1_000], deep.as_bytes(), 0, &|_| true);
-        assert!(matches!(found, Err(Fault::Malformed(_))), "{found:?}");
+        assert!(matches!(found, Err(MatchError::Malformed(_))), "{found:?}");
     }
 
     proptest! {
-        /// Lost without it: a pattern that is none ends the node.
+        /// Verifies that malformed patterns fail without a panic.
         #[test]
         fn no_pattern_panics(text in "[ab%()]{0,12}", pattern in "[ab%()\\[\\]^$*+?.\\-1f]{0,12}") {
             let spend = |_| true;

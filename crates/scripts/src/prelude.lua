@@ -1,4 +1,4 @@
--- Builds what scripts find. What is not named here they do not have.
+-- Builds the environment of scripts. Anything that is not listed here is unavailable to them.
 local host, found = ...
 local globals = _G
 local error, getmetatable, ipairs, next = error, getmetatable, ipairs, next
@@ -15,7 +15,7 @@ local MAX_INDEX = 2 ^ 30
 -- Moving fewer list elements than this is not counted as steps.
 local FREE_MOVES = 256
 
--- The tables that outlive a script. It may change nothing that the next one finds.
+-- The tables shared between scripts. They are read-only, so that no script can affect the next.
 local closed = { [globals] = true }
 local READONLY = 'Attempt to modify a readonly table'
 
@@ -33,7 +33,7 @@ local function integer(value, position, name)
   return (modf(number))
 end
 
--- Errors of functions that are not written in Lua are texts to scripts.
+-- Converts errors of host functions to strings before a script sees them.
 local function caught(ok, ...)
   if ok then return ok, ... end
   host.check((...))
@@ -55,7 +55,8 @@ function base.pcall(run, ...)
   return caught(rawpcall(run, ...))
 end
 
--- The handler is called once the error has ended the function: before that nothing could interrupt it.
+-- The handler runs after the stack has unwound. While the error is raised, nothing could interrupt
+-- it.
 local function handled(handler, ok, ...)
   if ok then return ok, ... end
   return ok, handler(...)
@@ -236,7 +237,7 @@ setmetatable(base, {
   end,
 })
 for name in next, globals do rawset(globals, name, nil) end
--- Their places are made here, where no limit of memory holds.
+-- Allocate these table slots now, before the memory limit applies.
 globals.KEYS, globals.ARGV = {}, {}
 setmetatable(globals, { __index = base, __newindex = refuse, __metatable = false })
 
@@ -254,7 +255,7 @@ local function raised(reason)
   return reason
 end
 
--- Runs a script: whether it came to its end, and what it returned or raised.
+-- Runs a script. Returns whether it succeeded, and its result or error.
 return function(script, keys, argv)
   rawset(globals, 'KEYS', keys)
   rawset(globals, 'ARGV', argv)

@@ -23,21 +23,22 @@ use crate::random::Random;
 use crate::sha1_hex;
 use crate::state::{NAME, Raised, State, text_of};
 
-/// So many compiled scripts are kept.
-const COMPILED: usize = 1_000;
-/// A state that holds more after a script is cleaned, and thrown away if that does not help.
-const KEPT_BYTES: usize = 16 << 20;
-/// What a command counts, in steps: it takes longer than an instruction.
+/// The maximum number of cached compiled scripts.
+const MAX_CACHED_SCRIPTS: usize = 1_000;
+/// If a Lua state uses more memory after a script, it is garbage-collected, and discarded if that
+/// does not help.
+const MAX_RETAINED_BYTES: usize = 16 << 20;
+/// The steps charged per command, which takes longer than an instruction.
 const CALL_STEPS: u64 = 10;
 
-/// What a script may use.
+/// The resource limits of one script.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Instructions of Lua, and steps of what Lua does not count.
+    /// The maximum number of steps: Lua instructions plus work done in library functions.
     pub steps: u64,
-    /// From its beginning on.
+    /// The maximum running time.
     pub time: Duration,
-    /// Bytes that it may hold, and that its result may have.
+    /// The maximum memory use in bytes. Also limits the size of the result.
     pub memory: usize,
 }
 
@@ -51,86 +52,86 @@ impl Default for Limits {
     }
 }
 
-/// Ends the script that runs, from another thread.
+/// A handle for aborting the running script from another thread.
 #[derive(Debug, Clone, Default)]
 pub struct Kill(Arc<AtomicU8>);
 
 const IDLE: u8 = 0;
-const RUNS: u8 = 1;
-const IS_TO_END: u8 = 2;
+const RUNNING: u8 = 1;
+const KILL_REQUESTED: u8 = 2;
 
 impl Kill {
-    /// Ends the script that runs; false: none does.
+    /// Aborts the running script. Returns `false` if no script is running.
     pub fn kill(&self) -> bool {
-        let change = self
-            .0
-            .compare_exchange(RUNS, IS_TO_END, Ordering::AcqRel, Ordering::Acquire);
+        let change =
+            self.0
+                .compare_exchange(RUNNING, KILL_REQUESTED, Ordering::AcqRel, Ordering::Acquire);
         change != Err(IDLE)
     }
 
     pub(crate) fn begin(&self) {
-        self.0.store(RUNS, Ordering::Release);
+        self.0.store(RUNNING, Ordering::Release);
     }
 
     fn end(&self) {
         self.0.store(IDLE, Ordering::Release);
     }
 
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.0.load(Ordering::Acquire) == IS_TO_END
+    pub(crate) fn is_requested(&self) -> bool {
+        self.0.load(Ordering::Acquire) == KILL_REQUESTED
     }
 }
 
-/// A script with what it is given.
+/// A script and its arguments.
 #[derive(Debug, Clone, Copy)]
 pub struct Script<'a> {
-    /// Its text.
+    /// The source text.
     pub source: &'a Bytes,
-    /// `KEYS`
+    /// The contents of `KEYS`.
     pub keys: &'a [Bytes],
-    /// `ARGV`
+    /// The contents of `ARGV`.
     pub args: &'a [Bytes],
-    /// For `math.random`.
+    /// The seed for `math.random`.
     pub seed: u64,
 }
 
-/// A script was ended, or could not go on: nothing that it did is to hold.
+/// The error message of an aborted script. The caller must discard all of the script's effects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ended(pub String);
 
-/// Carries out a command for a script; an error ends the script with this text.
+/// Executes a command for a script. An `Err` aborts the script with that message.
 pub type Call<'a> = &'a mut dyn FnMut(Vec<Bytes>) -> Result<Reply, String>;
 
-/// A [`Call`] that is lent to `redis.call`.
-struct Calling<'a>(Call<'a>);
+/// A [`Call`] borrowed by `redis.call` while a script runs.
+struct BorrowedCall<'a>(Call<'a>);
 
-impl<'a> ReborrowMut<'a> for Calling<'_> {
-    type Result = Calling<'a>;
+impl<'a> ReborrowMut<'a> for BorrowedCall<'_> {
+    type Result = BorrowedCall<'a>;
 
-    fn reborrow_mut(&'a mut self) -> Calling<'a> {
-        Calling(&mut *self.0)
+    fn reborrow_mut(&'a mut self) -> BorrowedCall<'a> {
+        BorrowedCall(&mut *self.0)
     }
 }
 
-scoped_thread_local!(static mut CALL: for<'a> Calling<'a>);
+scoped_thread_local!(static mut CALL: for<'a> BorrowedCall<'a>);
 
-/// States of Lua that are kept from one script to the next.
+/// Runs scripts, and reuses one Lua state between them.
 pub struct Scripts {
     limits: Limits,
     kill: Kill,
-    kept: Option<Kept>,
+    runtime: Option<Runtime>,
     is_brief: bool,
-    /// The text of the last one that was [`Ended`].
+    /// The source of the last script that was aborted.
     ended: Option<Bytes>,
 }
 
-struct Kept {
+struct Runtime {
     meter: Rc<Meter>,
     state: State,
     compiled: BTreeMap<u64, (Bytes, Function)>,
 }
 
-/// Whether a text is a script; else the error.
+/// Checks that `source` compiles. Fails with the text of the Redis error reply.
 pub fn check(source: &Bytes) -> Result<(), String> {
     let compiled = Lua::new_with(mlua::StdLib::NONE, Default::default()).and_then(|lua| {
         lua.set_memory_limit(2 * Limits::default().memory)?;
@@ -148,18 +149,19 @@ fn compile_error(error: &Error) -> String {
 }
 
 impl Scripts {
-    /// None has run. `kill` ends the one that does.
+    /// Creates a runner. `kill` aborts its running script.
     pub fn new(limits: Limits, kill: Kill) -> Scripts {
         Scripts {
             limits,
             kill,
-            kept: None,
+            runtime: None,
             is_brief: false,
             ended: None,
         }
     }
 
-    /// The same for scripts that are run again elsewhere if they do not end within these limits.
+    /// Creates a runner for inline attempts. The caller reruns a script elsewhere if it exceeds
+    /// `limits`.
     pub fn brief(limits: Limits, kill: Kill) -> Scripts {
         Scripts {
             is_brief: true,
@@ -167,17 +169,18 @@ impl Scripts {
         }
     }
 
-    /// Whether what takes long is to be left to others.
+    /// Returns whether this runner was created by [`Scripts::brief`].
     pub fn is_brief(&self) -> bool {
         self.is_brief
     }
 
-    /// The text of a script that was [`Ended`] since the last time.
+    /// Returns the source of the last script aborted since the previous call, if any.
     pub fn take_ended(&mut self) -> Option<Bytes> {
         self.ended.take()
     }
 
-    /// Runs a script to its end, one way or the other. An error that it raises is a reply, and what it did before holds, as in Redis.
+    /// Runs a script. An error that the script raises is returned as a reply, and its earlier
+    /// writes stand, as in Redis. Fails with [`Ended`] if the script is aborted.
     pub fn run(&mut self, script: Script<'_>, call: Call<'_>) -> Result<Reply, Ended> {
         let result = self.run_one(script, call);
         if result.is_err() {
@@ -187,30 +190,31 @@ impl Scripts {
     }
 
     fn run_one(&mut self, script: Script<'_>, call: Call<'_>) -> Result<Reply, Ended> {
-        let kept = match self.kept.take() {
-            Some(kept) => Ok(kept),
-            None => Kept::new(self.limits, &self.kill),
+        let runtime = match self.runtime.take() {
+            Some(runtime) => Ok(runtime),
+            None => Runtime::new(self.limits, &self.kill),
         };
-        let mut kept = kept.map_err(|error| Ended(format!("ERR {}", text_of(&error))))?;
-        kept.meter.begin();
-        // mlua panics if it runs out of references. That must not fail the scripts of other clients.
-        let result = catch_unwind(AssertUnwindSafe(|| kept.run(script, call)));
+        let mut runtime = runtime.map_err(|error| Ended(format!("ERR {}", text_of(&error))))?;
+        runtime.meter.begin();
+        // mlua panics if it runs out of references. That must not fail the scripts of other
+        // clients.
+        let result = catch_unwind(AssertUnwindSafe(|| runtime.run(script, call)));
         self.kill.end();
         let result = result.unwrap_or_else(|_| {
             Err(Error::runtime(
-                "the script could not be run; nothing of it was applied",
+                "the script could not be run; none of its writes were applied",
             ))
         });
         if result.as_ref().is_err_and(is_out_of_memory) {
-            kept.meter.out_of_memory();
+            runtime.meter.out_of_memory();
         }
-        if let Some(why) = kept.meter.over() {
+        if let Some(why) = runtime.meter.abort_reason() {
             return Err(Ended(why));
         }
         match result {
             Ok(reply) => {
-                if kept.is_reusable() {
-                    self.kept = Some(kept);
+                if runtime.is_reusable() {
+                    self.runtime = Some(runtime);
                 }
                 Ok(reply)
             }
@@ -219,10 +223,10 @@ impl Scripts {
     }
 }
 
-impl Kept {
-    fn new(limits: Limits, kill: &Kill) -> mlua::Result<Kept> {
+impl Runtime {
+    fn new(limits: Limits, kill: &Kill) -> mlua::Result<Runtime> {
         let meter = Rc::new(Meter::new(limits, kill.clone()));
-        Ok(Kept {
+        Ok(Runtime {
             state: State::new(&meter)?,
             meter,
             compiled: BTreeMap::new(),
@@ -231,10 +235,10 @@ impl Kept {
 
     fn is_reusable(&self) -> bool {
         let lua = &self.state.lua;
-        if lua.used_memory() > KEPT_BYTES && lua.gc_collect().is_err() {
+        if lua.used_memory() > MAX_RETAINED_BYTES && lua.gc_collect().is_err() {
             return false;
         }
-        lua.used_memory() <= KEPT_BYTES && self.compiled.len() < COMPILED
+        lua.used_memory() <= MAX_RETAINED_BYTES && self.compiled.len() < MAX_CACHED_SCRIPTS
     }
 
     /// Returns the compiled script, from the cache if possible.
@@ -273,15 +277,15 @@ impl Kept {
             }
             Ok::<_, Error>(table)
         };
-        let given = at_once(lua, || {
+        let given = without_memory_limit(lua, || {
             Ok((function, list(script.keys)?, list(script.args)?))
         })?;
         self.meter.check_memory()?;
-        let (is_done, value): (bool, Value) = CALL.set(Calling(call), || run.call(given))?;
+        let (is_done, value): (bool, Value) = CALL.set(BorrowedCall(call), || run.call(given))?;
         self.meter.check_memory()?;
         match value {
             Value::Table(raised) if !is_done => failure(&raised, script.source),
-            // Out of memory: nothing could be said of where.
+            // The error handler did not run, usually for lack of memory, so there is no location.
             other if !is_done => {
                 let text = other.to_string()?;
                 match text.contains("not enough memory") {
@@ -294,16 +298,16 @@ impl Kept {
     }
 }
 
-/// Runs `make` without the allocator's limit, which costs mlua a protected call per value. The caller
-/// must bound the size of the values and check the memory afterwards.
-fn at_once<T>(lua: &Lua, make: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
+/// Runs `make` without the allocator's limit, which costs mlua a protected call per value. The
+/// caller must bound the size of the values and check the memory afterwards.
+fn without_memory_limit<T>(lua: &Lua, make: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
     let limit = lua.set_memory_limit(0)?;
     let made = make();
     lua.set_memory_limit(limit)?;
     made
 }
 
-/// `redis.call`, or `redis.pcall`, which returns errors.
+/// Creates `redis.call` if `raises` is set, otherwise `redis.pcall`, which returns errors.
 pub(crate) fn command(
     lua: &Lua,
     raises: bool,
@@ -315,7 +319,7 @@ pub(crate) fn command(
         meter.check(CALL_STEPS)?;
         let reply = match arguments(args, &meter)? {
             Ok(args) => CALL.with(|call| (call.0)(args)).map_err(|why| {
-                meter.end(why);
+                meter.abort(why);
                 aborted()
             })?,
             Err(reply) => reply,
@@ -323,15 +327,15 @@ pub(crate) fn command(
         match reply {
             Reply::Error(text) if raises => Err(Error::external(Raised(text.into()))),
             reply => {
-                meter.room(lua_bytes(&reply))?;
-                let value = at_once(lua, || to_lua(lua, &reply, is_resp3.get()));
+                meter.check_buffer(lua_bytes(&reply))?;
+                let value = without_memory_limit(lua, || to_lua(lua, &reply, is_resp3.get()));
                 meter.check_memory().and(value)
             }
         }
     })
 }
 
-/// What `redis.call` is given; an error is its reply.
+/// Converts the arguments of `redis.call`. The inner error is the reply to invalid arguments.
 fn arguments(args: MultiValue, meter: &Meter) -> mlua::Result<Result<Vec<Bytes>, Reply>> {
     if args.is_empty() {
         let text = "ERR Please specify at least one argument for this redis lib call";
@@ -349,12 +353,12 @@ fn arguments(args: MultiValue, meter: &Meter) -> mlua::Result<Result<Vec<Bytes>,
             }
         });
         bytes += taken.last().map_or(0, Bytes::len);
-        meter.room(bytes)?;
+        meter.check_buffer(bytes)?;
     }
     Ok(Ok(taken))
 }
 
-/// The reply to a script that raised an error.
+/// Returns the reply for a script that raised an error.
 fn failure(raised: &mlua::Table, source: &Bytes) -> mlua::Result<Reply> {
     let field = |name: &str| raised.raw_get::<Option<mlua::String>>(name);
     let text = field("err")?.map(|text| text.to_string_lossy());

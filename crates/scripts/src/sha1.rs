@@ -1,6 +1,6 @@
-//! SHA-1, by which scripts are named. It protects nothing.
+//! SHA-1, used to identify scripts. Not used for security.
 
-/// The digest of `bytes`.
+/// Returns the SHA-1 digest of `bytes`.
 pub fn sha1(bytes: &[u8]) -> [u8; 20] {
     let mut state = [
         0x6745_2301_u32,
@@ -10,7 +10,7 @@ pub fn sha1(bytes: &[u8]) -> [u8; 20] {
         0xc3d2_e1f0,
     ];
     let (blocks, rest) = bytes.as_chunks::<64>();
-    blocks.iter().for_each(|block| mix(&mut state, block));
+    blocks.iter().for_each(|block| compress(&mut state, block));
     let mut last = [0; 128];
     last[..rest.len()].copy_from_slice(rest);
     last[rest.len()] = 0x80;
@@ -18,7 +18,7 @@ pub fn sha1(bytes: &[u8]) -> [u8; 20] {
     let bits = (bytes.len() as u64).wrapping_mul(8);
     last[end - 8..end].copy_from_slice(&bits.to_be_bytes());
     for block in last[..end].as_chunks::<64>().0 {
-        mix(&mut state, block);
+        compress(&mut state, block);
     }
     let mut digest = [0; 20];
     for (out, word) in digest.as_chunks_mut::<4>().0.iter_mut().zip(state) {
@@ -27,13 +27,13 @@ pub fn sha1(bytes: &[u8]) -> [u8; 20] {
     digest
 }
 
-/// The digest in hexadecimal digits, as Redis names a script.
+/// Returns the digest in lowercase hexadecimal, the form in which Redis identifies a script.
 pub fn sha1_hex(bytes: &[u8]) -> String {
     let digits = sha1(bytes).map(|byte| format!("{byte:02x}"));
     digits.concat()
 }
 
-fn mix(state: &mut [u32; 5], block: &[u8; 64]) {
+fn compress(state: &mut [u32; 5], block: &[u8; 64]) {
     let mut words = [0_u32; 80];
     for (word, bytes) in words.iter_mut().zip(block.as_chunks::<4>().0) {
         *word = u32::from_be_bytes(*bytes);
@@ -67,9 +67,8 @@ fn mix(state: &mut [u32; 5], block: &[u8; 64]) {
 mod tests {
     use super::*;
 
-    /// Lost without it: EVALSHA finds no script that a client has named itself, as all libraries do.
     #[test]
-    fn digests_are_those_of_the_standard() {
+    fn digests_match_the_standard_test_vectors() {
         assert_eq!(sha1_hex(b""), "da39a3ee5e6b4b0d3255bfef95601890afd80709");
         assert_eq!(sha1_hex(b"abc"), "a9993e364706816aba3e25717850c26c9cd0d89d");
         let long = b"abcdbcdecdefdefgefghfghighijhijkijkljklmklmnlmnomnopnopq";

@@ -14,8 +14,9 @@ use crate::random::Random;
 use crate::scripts::command;
 use crate::{bits, json, pack, sha1_hex, strings, structure};
 
-/// Instructions between two looks at what the script has used. Some of them take milliseconds.
-const INSTRUCTIONS: u32 = 500;
+/// The number of instructions between two checks of the limits. A single instruction can take
+/// milliseconds.
+const HOOK_INTERVAL: u32 = 500;
 
 /// The maximum number of values that a host function returns. Each may take one of mlua's 8,000
 /// references, of which cached scripts take up to 1,000.
@@ -30,20 +31,20 @@ pub(crate) const VALUE_BYTES: usize = 16;
 /// The message of Lua's allocation failure.
 const OUT_OF_MEMORY: &str = "not enough memory";
 
-/// What scripts are called in errors.
+/// The chunk name of scripts, shown in error messages.
 pub(crate) const NAME: &str = "@user_script";
 
-/// A state of Lua.
+/// A sandboxed Lua state.
 pub(crate) struct State {
     pub(crate) lua: Lua,
     /// Runs a compiled script.
     pub(crate) run: Function,
-    /// Whether replies are those of RESP3.
+    /// Whether the script has selected RESP3 replies.
     pub(crate) is_resp3: Rc<Cell<bool>>,
     pub(crate) random: Rc<Cell<Random>>,
 }
 
-/// A function for scripts, whose errors say where it was called.
+/// Wraps `run` as a Lua function that checks the memory limit and adds the caller's line to errors.
 pub(crate) fn function<A: FromLuaMulti, R: IntoLuaMulti>(
     lua: &Lua,
     name: &'static str,
@@ -78,7 +79,7 @@ pub(crate) fn push_result(results: &mut Vec<Value>, value: Value) -> Result<()> 
     Ok(())
 }
 
-/// As Lua says it.
+/// Formats an argument error as Lua does.
 fn bad_argument(name: &str, place: usize, count: usize, cause: &Error) -> String {
     let Error::FromLuaConversionError { from, to, .. } = cause else {
         return format!("bad argument #{place} to '{name}' ({cause})");
@@ -99,7 +100,7 @@ impl State {
         let lua = Lua::new_with(libraries, options)?;
         lua.set_app_data(meter.clone());
         reserve_unprotected_allocations(&lua)?;
-        watch(&lua, meter)?;
+        install_limit_hook(&lua, meter)?;
         let globals = lua.globals();
         let string: Table = globals.raw_get("string")?;
         string.raw_set("dump", Value::Nil)?;
@@ -138,13 +139,14 @@ fn reserve_unprotected_allocations(lua: &Lua) -> Result<()> {
     lua.set_named_registry_value("error in error handling", true)
 }
 
-/// Looks at what a script uses while it runs. Set before there is any coroutine, since each begins with its maker's hook. Once a
-/// script is over each line errs: whatever catches the error goes no further than that.
-fn watch(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
+/// Installs the hook that checks the limits. Must run before any coroutine exists, because each
+/// inherits the hook of its creator. Once a script is aborted, every line raises an error, so
+/// catching it gets the script no further.
+fn install_limit_hook(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
     let meter = meter.clone();
-    let now_and_then = HookTriggers::new().every_nth_instruction(INSTRUCTIONS);
-    lua.set_global_hook(now_and_then, move |lua, _| {
-        if meter.spend(u64::from(INSTRUCTIONS)) {
+    let triggers = HookTriggers::new().every_nth_instruction(HOOK_INTERVAL);
+    lua.set_global_hook(triggers, move |lua, _| {
+        if meter.spend(u64::from(HOOK_INTERVAL)) {
             return Ok(VmState::Continue);
         }
         lua.set_global_hook(HookTriggers::EVERY_LINE, |_, _| Err(aborted()))?;
@@ -152,7 +154,7 @@ fn watch(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
     })
 }
 
-/// The reply to a command that failed, raised by `redis.call`.
+/// The error reply of a command, raised by `redis.call`.
 #[derive(Debug)]
 pub(crate) struct Raised(pub(crate) String);
 
@@ -171,7 +173,7 @@ fn raised(error: &Error) -> Option<&Raised> {
     }
 }
 
-/// What an error says, without what mlua wraps around it.
+/// Returns an error's message without mlua's wrappers.
 pub(crate) fn text_of(error: &Error) -> String {
     match error {
         Error::CallbackError { cause, .. } | Error::BadArgument { cause, .. } => text_of(cause),
@@ -183,11 +185,11 @@ pub(crate) fn text_of(error: &Error) -> String {
     }
 }
 
-/// Functions that only the prelude calls.
+/// Creates the table of host functions that only the prelude calls.
 fn host(lua: &Lua, random: &Rc<Cell<Random>>, meter: &Rc<Meter>) -> Result<Table> {
     let host = lua.create_table()?;
     host.raw_set("max_list_length", meter.memory() / VALUE_BYTES)?;
-    // Raises an error if the script has been ended, or if `caught` is an allocation failure.
+    // Raises an error if the script has been aborted, or if `caught` is an allocation failure.
     let of = meter.clone();
     let check = move |_: &Lua, caught: Value| match caught {
         Value::String(text) if text == OUT_OF_MEMORY => Err(of.out_of_memory()),
@@ -224,13 +226,13 @@ fn host(lua: &Lua, random: &Rc<Cell<Random>>, meter: &Rc<Meter>) -> Result<Table
     };
     host.raw_set("place", lua.create_function(place)?)?;
     let from = random.clone();
-    let draw = move |_: &Lua, ()| {
+    let next_random = move |_: &Lua, ()| {
         let mut random = from.get();
-        let drawn = random.next();
+        let value = random.next();
         from.set(random);
-        Ok(drawn)
+        Ok(value)
     };
-    host.raw_set("random", function(lua, "random", draw)?)?;
+    host.raw_set("random", function(lua, "random", next_random)?)?;
     let into = random.clone();
     let seed = move |_: &Lua, seed: f64| {
         into.set(Random::new(seed as i64 as i32));
@@ -297,7 +299,7 @@ fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     };
     library.raw_set("unpack", function(lua, "unpack", decode)?)?;
     let of = meter.clone();
-    let some = move |lua: &Lua, bytes: &[u8], most: usize, from: usize| {
+    let unpack_some = move |lua: &Lua, bytes: &[u8], limit: usize, from: usize| {
         let Some(mut rest) = bytes.get(from..) else {
             return Err(Error::runtime(format!(
                 "Start offset {from} greater than input length {}.",
@@ -305,7 +307,7 @@ fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
             )));
         };
         let mut values = vec![Value::Nil];
-        while !rest.is_empty() && values.len() <= most {
+        while !rest.is_empty() && values.len() <= limit {
             push_result(&mut values, pack::decode(lua, &mut rest, &of)?)?;
         }
         values[0] = Value::Number(match rest.is_empty() {
@@ -314,14 +316,14 @@ fn pack_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         });
         Ok(MultiValue::from_vec(values))
     };
-    let some = Rc::new(some);
-    let run = some.clone();
+    let unpack_some = Rc::new(unpack_some);
+    let run = unpack_some.clone();
     let one = move |lua: &Lua, (bytes, from): (BString, Option<usize>)| {
         run(lua, &bytes, 1, from.unwrap_or(0))
     };
     library.raw_set("unpack_one", function(lua, "unpack_one", one)?)?;
-    let limited = move |lua: &Lua, (bytes, most, from): (BString, usize, Option<usize>)| {
-        some(lua, &bytes, most, from.unwrap_or(0))
+    let limited = move |lua: &Lua, (bytes, limit, from): (BString, usize, Option<usize>)| {
+        unpack_some(lua, &bytes, limit, from.unwrap_or(0))
     };
     library.raw_set("unpack_limit", function(lua, "unpack_limit", limited)?)?;
     Ok(library)
@@ -344,7 +346,7 @@ fn structure_library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     Ok(library)
 }
 
-/// What `redis` holds beside `call` and `pcall`.
+/// Creates the `redis` table, except for `call` and `pcall`.
 fn redis_library(lua: &Lua, is_resp3: &Rc<Cell<bool>>) -> Result<Table> {
     let library = lua.create_table()?;
     let single = |name: &'static str| {
@@ -378,7 +380,7 @@ fn redis_library(lua: &Lua, is_resp3: &Rc<Cell<bool>>) -> Result<Table> {
         _ => Err(Error::runtime("RESP version must be 2 or 3.")),
     };
     library.raw_set("setresp", function(lua, "setresp", setresp)?)?;
-    // What a script says to the log is nobody's business: it may hold values.
+    // The message is discarded, because it may contain user data.
     let log = |_: &Lua, args: Variadic<Value>| match args.len() {
         0 | 1 => Err(Error::runtime(
             "redis.log() requires two arguments or more.",

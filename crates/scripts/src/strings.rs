@@ -1,4 +1,4 @@
-//! Functions of `string` that Lua could not interrupt: those with patterns, and `rep`.
+//! Replaces the `string` functions that Lua cannot interrupt: pattern matching and `rep`.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -6,22 +6,22 @@ use std::rc::Rc;
 use mlua::{BString, Error, Function, Lua, MultiValue, Result, String as Text, Table, Value};
 
 use crate::meter::{Meter, aborted};
-use crate::patterns::{self, Capture, Fault, Found};
+use crate::patterns::{self, Capture, Found, MatchError};
 use crate::state::function;
 
-/// Puts them into the library.
+/// Installs the replacements in the `string` table.
 pub(crate) fn replace(lua: &Lua, string: &Table, meter: &Rc<Meter>) -> Result<()> {
     let of = meter.clone();
-    let run = move |lua: &Lua, args| look(lua, args, &of, true);
+    let run = move |lua: &Lua, args| find_or_match(lua, args, &of, true);
     string.raw_set("find", function(lua, "find", run)?)?;
     let of = meter.clone();
-    let run = move |lua: &Lua, args| look(lua, args, &of, false);
+    let run = move |lua: &Lua, args| find_or_match(lua, args, &of, false);
     string.raw_set("match", function(lua, "match", run)?)?;
     let of = meter.clone();
-    let run = move |lua: &Lua, (text, pattern)| every(lua, text, pattern, &of);
-    let every = function(lua, "gmatch", run)?;
-    string.raw_set("gmatch", &every)?;
-    string.raw_set("gfind", every)?;
+    let run = move |lua: &Lua, (text, pattern)| gmatch(lua, text, pattern, &of);
+    let gmatch = function(lua, "gmatch", run)?;
+    string.raw_set("gmatch", &gmatch)?;
+    string.raw_set("gfind", gmatch)?;
     let of = meter.clone();
     let run = move |lua: &Lua, args| replace_all(lua, args, &of);
     string.raw_set("gsub", function(lua, "gsub", run)?)?;
@@ -29,7 +29,7 @@ pub(crate) fn replace(lua: &Lua, string: &Table, meter: &Rc<Meter>) -> Result<()
     let run = move |lua: &Lua, (text, count): (Text, f64)| {
         let text = text.as_bytes();
         let count = if text.is_empty() { 0 } else { count as usize };
-        of.room(text.len().saturating_mul(count))?;
+        of.check_buffer(text.len().saturating_mul(count))?;
         lua.create_string(text.repeat(count))
     };
     string.raw_set("rep", function(lua, "rep", run)?)
@@ -38,30 +38,30 @@ pub(crate) fn replace(lua: &Lua, string: &Table, meter: &Rc<Meter>) -> Result<()
 fn found(text: &[u8], pattern: &[u8], from: usize, meter: &Meter) -> Result<Option<Found>> {
     let spend = |steps| meter.spend(steps);
     patterns::find(text, pattern, from, &spend).map_err(|fault| match fault {
-        Fault::Malformed(text) => Error::runtime(text),
-        Fault::Over => aborted(),
+        MatchError::Malformed(text) => Error::runtime(text),
+        MatchError::Aborted => aborted(),
     })
 }
 
 fn value(lua: &Lua, text: &[u8], capture: Capture) -> Result<Value> {
     Ok(match capture {
-        Capture::Piece(from, to) => Value::String(lua.create_string(&text[from..to])?),
-        Capture::Place(at) => Value::Integer(at as i64 + 1),
+        Capture::Substring(from, to) => Value::String(lua.create_string(&text[from..to])?),
+        Capture::Position(at) => Value::Integer(at as i64 + 1),
     })
 }
 
-/// What was caught; the whole where there are no parentheses.
+/// Returns the captures of a match, or the whole match if the pattern has none.
 fn values(lua: &Lua, text: &[u8], found: &Found) -> Result<Vec<Value>> {
     if found.captures.is_empty() {
-        let whole = Capture::Piece(found.start, found.end);
+        let whole = Capture::Substring(found.start, found.end);
         return Ok(vec![value(lua, text, whole)?]);
     }
     let captures = found.captures.iter();
     captures.map(|it| value(lua, text, *it)).collect()
 }
 
-/// find and match
-fn look(
+/// Implements `string.find` and `string.match`.
+fn find_or_match(
     lua: &Lua,
     (text, pattern, from, is_plain): (Text, Text, Option<f64>, Option<bool>),
     meter: &Meter,
@@ -102,13 +102,13 @@ fn look(
     Ok(MultiValue::from_vec(all))
 }
 
-/// gmatch: a function that returns the next match each time.
-fn every(lua: &Lua, text: BString, pattern: BString, meter: &Rc<Meter>) -> Result<Function> {
+/// Implements `string.gmatch`: returns an iterator over the matches.
+fn gmatch(lua: &Lua, text: BString, pattern: BString, meter: &Rc<Meter>) -> Result<Function> {
     let position = Cell::new(0);
     let meter = meter.clone();
     function(lua, "gmatch", move |lua, ()| {
         let from = position.get();
-        // An anchor has no meaning here, and matches itself.
+        // `^` is not an anchor in `gmatch` and matches itself.
         let found = match from > text.len() {
             true => None,
             false if pattern.first() == Some(&b'^') => {
@@ -126,10 +126,10 @@ fn every(lua: &Lua, text: BString, pattern: BString, meter: &Rc<Meter>) -> Resul
     })
 }
 
-/// gsub
+/// Implements `string.gsub`.
 fn replace_all(
     lua: &Lua,
-    (text, pattern, by, most): (Text, Text, Value, Option<f64>),
+    (text, pattern, by, limit): (Text, Text, Value, Option<f64>),
     meter: &Meter,
 ) -> Result<(Text, i64)> {
     let by = match by {
@@ -145,10 +145,10 @@ fn replace_all(
         ));
     }
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
-    let most = most.map_or(u64::MAX, |most| most as u64);
+    let limit = limit.map_or(u64::MAX, |limit| limit as u64);
     let is_anchored = pattern.first() == Some(&b'^');
     let (mut out, mut copied, mut from, mut count) = (Vec::new(), 0, 0, 0);
-    while count < most && from <= text.len() {
+    while count < limit && from <= text.len() {
         let Some(found) = found(&text, &pattern, from, meter)? else {
             break;
         };
@@ -158,13 +158,13 @@ fn replace_all(
         copied = found.end;
         from = found.end;
         if found.end == found.start {
-            // Nothing was found here: the next character stays.
+            // After an empty match, copy the next character unchanged.
             let end = text.len().min(from + 1);
             out.extend_from_slice(&text[from..end]);
             copied = end;
             from += 1;
         }
-        meter.room(out.len())?;
+        meter.check_buffer(out.len())?;
         if is_anchored {
             break;
         }
@@ -173,7 +173,7 @@ fn replace_all(
     Ok((lua.create_string(out)?, count as i64))
 }
 
-/// What stands in the place of a match.
+/// Appends the replacement for one match to `out`.
 fn replacement(
     lua: &Lua,
     text: &[u8],
@@ -184,7 +184,7 @@ fn replacement(
 ) -> Result<()> {
     let whole = &text[found.start..found.end];
     let new = match by {
-        Value::String(by) => return fill(text, found, &by.as_bytes(), meter, out),
+        Value::String(by) => return expand_template(text, found, &by.as_bytes(), meter, out),
         Value::Table(table) => {
             let key = values(lua, text, found)?.into_iter().next();
             table.get::<Value>(key.unwrap_or(Value::Nil))?
@@ -212,8 +212,14 @@ fn replacement(
     Ok(())
 }
 
-/// A text in which `%1` stands for what was caught.
-fn fill(text: &[u8], found: &Found, by: &[u8], meter: &Meter, out: &mut Vec<u8>) -> Result<()> {
+/// Appends the template `by` to `out`, with references such as `%1` replaced by their captures.
+fn expand_template(
+    text: &[u8],
+    found: &Found,
+    by: &[u8],
+    meter: &Meter,
+    out: &mut Vec<u8>,
+) -> Result<()> {
     let mut bytes = by.iter();
     while let Some(byte) = bytes.next() {
         let escaped = match byte {
@@ -224,8 +230,8 @@ fn fill(text: &[u8], found: &Found, by: &[u8], meter: &Meter, out: &mut Vec<u8>)
             }
         };
         let capture = match escaped {
-            Some(b'0') => Capture::Piece(found.start, found.end),
-            Some(b'1') if found.captures.is_empty() => Capture::Piece(found.start, found.end),
+            Some(b'0') => Capture::Substring(found.start, found.end),
+            Some(b'1') if found.captures.is_empty() => Capture::Substring(found.start, found.end),
             Some(digit @ b'1'..=b'9') => {
                 let capture = found.captures.get(usize::from(digit - b'1'));
                 *capture.ok_or_else(|| Error::runtime("invalid capture index"))?
@@ -236,10 +242,10 @@ fn fill(text: &[u8], found: &Found, by: &[u8], meter: &Meter, out: &mut Vec<u8>)
             }
         };
         match capture {
-            Capture::Piece(from, to) => out.extend_from_slice(&text[from..to]),
-            Capture::Place(at) => out.extend_from_slice((at + 1).to_string().as_bytes()),
+            Capture::Substring(from, to) => out.extend_from_slice(&text[from..to]),
+            Capture::Position(at) => out.extend_from_slice((at + 1).to_string().as_bytes()),
         }
-        meter.room(out.len())?;
+        meter.check_buffer(out.len())?;
     }
     Ok(())
 }

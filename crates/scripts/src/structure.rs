@@ -1,29 +1,30 @@
-//! `struct`: bytes laid out as a C structure.
+//! The `struct` library: packs and unpacks values in the layout of a C structure.
 
 use mlua::{Error, Lua, MultiValue, Result, Value};
 
 use crate::meter::Meter;
 use crate::state::push_result;
 
-/// The most bytes of a whole number.
-const MOST_BYTES: usize = 32;
+/// The maximum size of an integer in bytes.
+const MAX_INTEGER_BYTES: usize = 32;
 
 /// One item of a format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Item {
-    /// A whole number of so many bytes.
+    /// An integer of the given size.
     Integer {
         bytes: usize,
         is_signed: bool,
     },
     Float,
     Double,
-    /// So many characters; 0: the whole string, or as many as the number before says.
+    /// A fixed-length string. Length 0 means the whole string when packing, and the previously read
+    /// number when unpacking.
     Characters(usize),
-    /// Characters up to a zero.
+    /// A zero-terminated string.
     Text,
-    /// A byte between others.
-    Gap,
+    /// A padding byte.
+    Padding,
 }
 
 struct Format<'a> {
@@ -81,10 +82,10 @@ impl<'a> Format<'a> {
                 b'h' | b'H' => integer(2),
                 b'l' | b'L' | b'T' => integer(8),
                 b'i' | b'I' => match self.number()?.unwrap_or(4) {
-                    bytes @ 1..=MOST_BYTES => integer(bytes),
+                    bytes @ 1..=MAX_INTEGER_BYTES => integer(bytes),
                     bytes => {
                         return fail(format!(
-                            "integral size {bytes} is larger than limit of {MOST_BYTES}"
+                            "integral size {bytes} is larger than limit of {MAX_INTEGER_BYTES}"
                         ));
                     }
                 },
@@ -92,22 +93,22 @@ impl<'a> Format<'a> {
                 b'd' => Item::Double,
                 b'c' => Item::Characters(self.number()?.unwrap_or(1)),
                 b's' => Item::Text,
-                b'x' => Item::Gap,
+                b'x' => Item::Padding,
                 other => return fail(format!("invalid format option '{}'", *other as char)),
             }));
         }
         Ok(None)
     }
 
-    /// How many bytes stand before an item at this place.
-    fn gap(&self, item: Item, place: usize) -> usize {
+    /// Returns the number of alignment bytes before `item` at `offset`.
+    fn padding(&self, item: Item, offset: usize) -> usize {
         let size = match item {
             Item::Integer { bytes, .. } => bytes,
             Item::Float => 4,
             Item::Double => 8,
-            Item::Characters(_) | Item::Text | Item::Gap => return 0,
+            Item::Characters(_) | Item::Text | Item::Padding => return 0,
         };
-        place.wrapping_neg() % size.min(self.align).max(1)
+        offset.wrapping_neg() % size.min(self.align).max(1)
     }
 
     fn order(&self, mut bytes: Vec<u8>) -> Vec<u8> {
@@ -118,15 +119,15 @@ impl<'a> Format<'a> {
     }
 }
 
-/// struct.pack
+/// Implements `struct.pack`.
 pub(crate) fn pack(lua: &Lua, format: &[u8], values: &[Value], meter: &Meter) -> Result<Vec<u8>> {
     let mut format = Format::new(format);
     let mut values = values.iter();
     let mut out = Vec::new();
     while let Some(item) = format.next()? {
-        meter.room(out.len())?;
-        out.resize(out.len() + format.gap(item, out.len()), 0);
-        if item == Item::Gap {
+        meter.check_buffer(out.len())?;
+        out.resize(out.len() + format.padding(item, out.len()), 0);
+        if item == Item::Padding {
             out.push(0);
             continue;
         }
@@ -166,22 +167,22 @@ pub(crate) fn pack(lua: &Lua, format: &[u8], values: &[Value], meter: &Meter) ->
                     }
                 }
             }
-            Item::Gap => {}
+            Item::Padding => {}
         }
     }
     Ok(out)
 }
 
-/// struct.unpack: the values, and the place behind them.
+/// Implements `struct.unpack`: returns the values and the position after them.
 pub(crate) fn unpack(lua: &Lua, format: &[u8], data: &[u8], from: usize) -> Result<MultiValue> {
     let mut format = Format::new(format);
-    let mut place = from;
+    let mut offset = from;
     let mut values: Vec<Value> = Vec::new();
     while let Some(item) = format.next()? {
-        place = place.saturating_add(format.gap(item, place));
+        offset = offset.saturating_add(format.padding(item, offset));
         let take = |length: usize| {
-            let end = place.checked_add(length);
-            match end.and_then(|end| data.get(place..end)) {
+            let end = offset.checked_add(length);
+            match end.and_then(|end| data.get(offset..end)) {
                 Some(bytes) => Ok(bytes),
                 None => fail("data string too short"),
             }
@@ -218,37 +219,37 @@ pub(crate) fn unpack(lua: &Lua, format: &[u8], data: &[u8], from: usize) -> Resu
             }
             Item::Characters(length) => (Value::String(lua.create_string(take(length)?)?), length),
             Item::Text => {
-                let rest = data.get(place..).unwrap_or_default();
+                let rest = data.get(offset..).unwrap_or_default();
                 let Some(length) = memchr::memchr(0, rest) else {
                     return fail("unfinished string in data");
                 };
                 let text = lua.create_string(&rest[..length])?;
                 (Value::String(text), length + 1)
             }
-            Item::Gap => {
+            Item::Padding => {
                 take(1)?;
-                place += 1;
+                offset += 1;
                 continue;
             }
         };
         push_result(&mut values, value)?;
-        place += length;
+        offset += length;
     }
-    values.push(Value::Number((place + 1) as f64));
+    values.push(Value::Number((offset + 1) as f64));
     Ok(MultiValue::from_vec(values))
 }
 
-/// struct.size
+/// Implements `struct.size`.
 pub(crate) fn size(format: &[u8]) -> Result<usize> {
     let mut format = Format::new(format);
     let mut size = 0_usize;
     while let Some(item) = format.next()? {
-        size += format.gap(item, size);
+        size += format.padding(item, size);
         size = size.saturating_add(match item {
             Item::Integer { bytes, .. } => bytes,
             Item::Float => 4,
             Item::Double => 8,
-            Item::Gap => 1,
+            Item::Padding => 1,
             Item::Characters(0) | Item::Text => {
                 return fail("variable-size format in size");
             }

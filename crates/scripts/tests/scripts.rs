@@ -1,4 +1,4 @@
-//! Scripts as clients send them: what they can do, and what ends them.
+//! Tests the limits and isolation of scripts.
 
 use std::time::{Duration, Instant};
 
@@ -26,15 +26,14 @@ fn run(scripts: &mut Scripts, source: &str) -> Result<Reply, Ended> {
     };
     let mut call = |args: Vec<Bytes>| match &args[0][..] {
         b"fail" => Ok(Reply::error("ERR failed")),
-        b"end" => Err("ERR it cannot go on".to_owned()),
+        b"end" => Err("ERR callback failed".to_owned()),
         _ => Ok(Reply::bulks(args)),
     };
     scripts.run(script, &mut call)
 }
 
-/// Lost without it: one client's script keeps a keyspace from everybody, takes the node's memory, or ends the node.
 #[test]
-fn whatever_a_script_does_it_ends() {
+fn endless_scripts_are_aborted() {
     let mut scripts = scripts(100);
     let endless = [
         "while true do end",
@@ -74,13 +73,12 @@ fn whatever_a_script_does_it_ends() {
         println!("{took:?} {source}: {text}");
         assert!(took < Duration::from_secs(3), "{source} took {took:?}");
         let next = run(&mut scripts, "return {KEYS[1], ARGV[2]}");
-        assert_eq!(next, Ok(Reply::bulks(["k", "b"])), "behind {source}");
+        assert_eq!(next, Ok(Reply::bulks(["k", "b"])), "after {source}");
     }
 }
 
-/// The same for memory, within Lua and outside of it.
 #[test]
-fn a_script_takes_no_more_memory_than_it_may() {
+fn memory_limit_applies_inside_and_outside_lua() {
     let mut scripts = scripts(60_000);
     let greedy = [
         "local t = {} while true do t[#t + 1] = {#t} end",
@@ -110,13 +108,12 @@ fn a_script_takes_no_more_memory_than_it_may() {
             "{source}: {text}"
         );
         let next = run(&mut scripts, "return {KEYS[1], ARGV[2]}");
-        assert_eq!(next, Ok(Reply::bulks(["k", "b"])), "behind {source}");
+        assert_eq!(next, Ok(Reply::bulks(["k", "b"])), "after {source}");
     }
 }
 
-/// Lost without it: one script changes what the next one finds, which may be another user's.
 #[test]
-fn a_script_leaves_nothing_behind() {
+fn script_cannot_change_the_shared_environment() {
     let mut scripts = scripts(1_000);
     for source in [
         "x = 1",
@@ -150,24 +147,22 @@ fn a_script_leaves_nothing_behind() {
     assert_eq!(run(&mut scripts, next), Ok(Reply::Array(expected.to_vec())));
 }
 
-/// Lost without it: what a script did before its keyspace could not be read holds, or it goes on.
 #[test]
-fn a_call_that_cannot_be_made_ends_the_script() {
+fn failed_command_callback_aborts_the_script() {
     let mut scripts = scripts(1_000);
     for source in [
         "redis.call('end') return 1",
         "pcall(redis.call, 'end') return 1",
     ] {
-        let ended = Err(Ended("ERR it cannot go on".to_owned()));
+        let ended = Err(Ended("ERR callback failed".to_owned()));
         assert_eq!(run(&mut scripts, source), ended);
     }
     let caught = "local ok, e = pcall(redis.call, 'fail') return e";
     assert_eq!(run(&mut scripts, caught), Ok(Reply::bulk("ERR failed")));
 }
 
-/// Lost without it: SCRIPT KILL does nothing.
 #[test]
-fn a_script_can_be_killed() {
+fn kill_aborts_the_running_script() {
     let kill = Kill::default();
     assert!(!kill.kill());
     let killer = kill.clone();
