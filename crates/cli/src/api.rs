@@ -1,14 +1,14 @@
 //! The HTTP client of the command line.
 //!
-//! The contract of `/v1`, which the HTTP listener keeps and everything here relies on. Bodies and answers are JSON,
-//! field by field in [`documents`](rkv_api::documents).
+//! The table lists the `/v1` routes that the commands use. Request and response bodies are JSON;
+//! [`documents`](rkv_api::documents) describes their fields.
 //!
-//! | request | body or query | answer |
+//! | request | body or query | response |
 //! |---|---|---|
 //! | `POST /v1/cluster/join` | `JoinRequest {peer}` | `Staged {ok, staged: {action: "join", node}}` |
 //! | `POST /v1/cluster/leave` | `LeaveRequest {node?}` | `Staged {ok, staged: {action: "leave", node}}` |
 //! | `POST /v1/cluster/remove` | `AboutNode {node}` | `Staged {ok, staged: {action: "remove", node}}` |
-//! | `POST /v1/cluster/replace` | `ReplaceRequest {node, with, force}` | `Staged {..., staged: {action: "replace", node, with}}`, by force `"force-replace"` |
+//! | `POST /v1/cluster/replace` | `ReplaceRequest {node, with, force}` | `Staged {..., staged: {action: "replace", node, with}}`, or `"force-replace"` with `force` |
 //! | `POST /v1/cluster/weight` | `WeightRequest {node, weight}` | `Staged {..., staged: {action: "weight", node, weight}}` |
 //! | `POST /v1/cluster/resize` | `ResizeRequest {partitions}` | `Staged {..., staged: {action: "resize", partitions}}` |
 //! | `POST /v1/cluster/zone` | `ZoneRequest {node, zone}` | `Staged {..., staged: {action: "zone", node, zone}}` |
@@ -25,7 +25,7 @@
 //! | `GET /v1/cluster/ring` | | `RingTable` |
 //! | `GET /v1/cluster/ring` | `?key=KEY` | `KeyPlace` |
 //! | `GET /v1/cluster/transfers` | | `Transfers` |
-//! | `GET /v1/cluster/can-stop` | `?node=NODE`, else the node asked | `CanStop`, with status 200 for a no as well |
+//! | `GET /v1/cluster/can-stop` | `?node=NODE`, by default the contacted node | `CanStop`, with status 200 even if the node cannot stop |
 //! | `POST /v1/cluster/repair` | `RepairRequest {partition?, node?}` | `RepairBegun {ok, begun, nodes, unreachable}` |
 //! | `GET /v1/cluster/repair` | `?partition=P`, `?node=NODE` | `Repairs {repairs, unreachable}` |
 //! | `GET /v1/keyspaces`, `GET /v1/keyspaces/NAME` | | `Keyspaces`, `Keyspace` |
@@ -33,16 +33,18 @@
 //! | `POST /v1/keyspaces/drop` | `{name}` | `KeyspaceDropped {ok, dropped, epoch}` |
 //! | `GET /v1/status` | | `Status` |
 //! | `POST /v1/ping` | `PingRequest {value}` | `Pong` |
-//! | `POST /v1/kv/get` | `KvRequest` | `GetAnswer`, with status 200 for an absent key as well |
+//! | `POST /v1/kv/get` | `KvRequest` | `GetAnswer`, with status 200 even if the key is missing |
 //! | `POST /v1/kv/put`, `/v1/kv/delete` | `KvRequest` | `PutAnswer` |
-//! | `GET /v1/export` | `?keyspace=K`, `?from=N` | lines: `records::json`, with `{"next": N}` in between |
-//! | `POST /v1/import` | `?keyspace=K`; such lines | `Imported {ok, written, ended}` |
+//! | `GET /v1/export` | `?keyspace=K`, `?from=N` | JSON lines (`records::json`), interleaved with `{"next": N}` checkpoints |
+//! | `POST /v1/import` | `?keyspace=K`; JSON lines | `Imported {ok, written, ended}` |
 //!
-//! With `http.token` set every request bears `Authorization: Bearer TOKEN`.
+//! If `http.token` is set, every request carries `Authorization: Bearer TOKEN`.
 //!
-//! An error is `{"error":{kind, reason, message, ...}}`, for requests with `maybe_applied` and `replicas`, under a status
-//! by kind: `usage` 400, `refused` and `no_replicas` 409, `busy` and `quorum_not_met` 503, `timeout` 504, `internal` 500;
-//! a missing or wrong token is 401 with kind `refused`, reason `token`. The document counts, the status is for proxies.
+//! An error response is `{"error":{kind, reason, message, ...}}`. Errors of data requests add
+//! `maybe_applied` and `replicas`. The HTTP status depends on the kind: `usage` 400, `refused` and
+//! `no_replicas` 409, `busy` and `quorum_not_met` 503, `timeout` 504, `internal` 500. A missing or
+//! wrong token yields 401 with kind `refused` and reason `token`. The body is authoritative; the
+//! status exists for proxies.
 
 use std::io::Read;
 use std::time::Duration;
@@ -56,22 +58,22 @@ use ureq::tls::TlsConfig;
 use super::failure::{Failure, Kind};
 use super::{port, trust};
 
-/// How long a connection may take.
-const CONNECT_WITHIN: Duration = Duration::from_secs(2);
+/// Timeout for establishing a connection.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long an answer may take that is not bounded by the request itself: longer than any `request.timeout_ms` in use.
-pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(30);
+/// Timeout for a request that sets none of its own. Longer than any usual `request.timeout_ms`.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Timeout of a request that a running node answers immediately.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What an answer may take on top of the time that the node has for the request.
-pub(crate) const SLACK: Duration = Duration::from_secs(2);
+/// Added to a request's own timeout, so that the node times out before the client does.
+pub(crate) const TIMEOUT_MARGIN: Duration = Duration::from_secs(2);
 
-/// The largest document that is read: a value of the largest size in base64, and the replicas.
-const ANSWER_BYTES: u64 = 1 << 30;
+/// Maximum size of a response: enough for the largest value in base64 plus the replica list.
+const MAX_RESPONSE_BYTES: u64 = 1 << 30;
 
-/// A node, to be asked over HTTP.
+/// An HTTP client for one node.
 #[derive(Debug, Clone)]
 pub struct Node {
     agent: ureq::Agent,
@@ -79,23 +81,23 @@ pub struct Node {
     token: Option<String>,
 }
 
-/// What a node answered: the document, word for word.
+/// The unparsed body of a successful response.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Answer(pub String);
 
 impl Answer {
-    /// The document, understood.
+    /// Parses the body as JSON.
     pub(crate) fn read<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_str(&self.0).map_err(|why| {
             Failure::internal(format!(
-                "the node's answer is not understood ({why}): {}",
+                "failed to parse the node's response ({why}): {}",
                 self.0
             ))
         })
     }
 }
 
-/// Whether asking twice does harm.
+/// Whether a request may change state, and so may have been applied when it fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
     Reads,
@@ -103,21 +105,23 @@ enum Effect {
 }
 
 impl Node {
-    /// The node at `url`; without a scheme it is `http://`. At `https://` it is one that `files` trust.
+    /// Creates a client for the node at `url`, which defaults to the scheme `http://`. For
+    /// `https://`, `files` provides the trusted CAs and the client certificate; fails if they
+    /// cannot be loaded.
     pub fn at(url: &str, token: Option<String>, files: &Files) -> Result<Node, Failure> {
         if !url.starts_with("https://") {
             return Ok(Node::plain(url, token));
         }
         let trust = trust::tls(files).map_err(|error| Failure::usage(error.to_string()))?;
-        Ok(Node::over(trust, url, token))
+        Ok(Node::with_tls(trust, url, token))
     }
 
-    /// The node at `url`, without TLS.
+    /// Creates a plaintext client for the node at `url`.
     pub(crate) fn plain(url: &str, token: Option<String>) -> Node {
-        Node::over(TlsConfig::builder().build(), url, token)
+        Node::with_tls(TlsConfig::builder().build(), url, token)
     }
 
-    fn over(tls: TlsConfig, url: &str, token: Option<String>) -> Node {
+    fn with_tls(tls: TlsConfig, url: &str, token: Option<String>) -> Node {
         let url = url.trim_end_matches('/');
         let base = if url.contains("://") {
             url.to_owned()
@@ -128,7 +132,7 @@ impl Node {
             .http_status_as_error(false)
             .proxy(None)
             .tls_config(tls)
-            .timeout_connect(Some(CONNECT_WITHIN));
+            .timeout_connect(Some(CONNECT_TIMEOUT));
         Node {
             agent: config.build().into(),
             base,
@@ -136,13 +140,14 @@ impl Node {
         }
     }
 
-    /// Where it is asked.
+    /// Returns the node's base URL.
     pub(crate) fn url(&self) -> &str {
         &self.base
     }
 
-    /// Another node of its cluster, at this HTTP address.
-    pub(crate) fn beside(&self, address: &str) -> Node {
+    /// Returns a client for another member at this HTTP address, with the same scheme and
+    /// credentials.
+    pub(crate) fn with_address(&self, address: &str) -> Node {
         let scheme = self
             .base
             .split_once("://")
@@ -165,21 +170,21 @@ impl Node {
         }
     }
 
-    /// Asks for a document.
+    /// Sends a GET request with the default timeout and returns the response body.
     pub fn get(&self, path: &str, query: &[(&str, &str)]) -> Result<Answer, Failure> {
-        self.get_by(path, query, ANSWER_WITHIN)
+        self.send_get(path, query, RESPONSE_TIMEOUT)
     }
 
-    /// Asks for a document that is wanted soon or not at all.
-    pub(crate) fn get_within(&self, path: &str, within: Duration) -> Result<Answer, Failure> {
-        self.get_by(path, &[], within)
+    /// Sends a GET request with the given timeout.
+    pub(crate) fn get_within(&self, path: &str, timeout: Duration) -> Result<Answer, Failure> {
+        self.send_get(path, &[], timeout)
     }
 
-    fn get_by(
+    fn send_get(
         &self,
         path: &str,
         query: &[(&str, &str)],
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Answer, Failure> {
         let mut request = self.agent.get(format!("{}{path}", self.base));
         for (name, value) in query {
@@ -188,51 +193,51 @@ impl Node {
         if let Some(token) = &self.token {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
-        let request = request.config().timeout_global(Some(within)).build();
+        let request = request.config().timeout_global(Some(timeout)).build();
         self.answer(request.call(), Effect::Reads)
     }
 
-    /// Asks for a document, understood.
-    pub(crate) fn ask<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+    /// Sends a GET request and parses the response.
+    pub(crate) fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
         self.get(path, &[])?.read()
     }
 
-    /// Sends a body that changes nothing.
+    /// Sends a POST request that has no side effects.
     pub(crate) fn query(
         &self,
         path: &str,
         body: &impl Serialize,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Answer, Failure> {
-        self.send(path, body, within, Effect::Reads)
+        self.send(path, body, timeout, Effect::Reads)
     }
 
-    /// Sends a body that may change something.
+    /// Sends a POST request that may change state.
     pub(crate) fn post(
         &self,
         path: &str,
         body: &impl Serialize,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Answer, Failure> {
-        self.send(path, body, within, Effect::Writes)
+        self.send(path, body, timeout, Effect::Writes)
     }
 
     fn send(
         &self,
         path: &str,
         body: &impl Serialize,
-        within: Duration,
+        timeout: Duration,
         effect: Effect,
     ) -> Result<Answer, Failure> {
         let mut request = self.agent.post(format!("{}{path}", self.base));
         if let Some(token) = &self.token {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
-        let request = request.config().timeout_global(Some(within)).build();
+        let request = request.config().timeout_global(Some(timeout)).build();
         self.answer(request.send_json(body), effect)
     }
 
-    /// Begins an answer that is read as it comes, however long it is.
+    /// Sends a GET request and returns a reader for a response body of any length.
     pub(crate) fn stream(
         &self,
         path: &str,
@@ -245,25 +250,27 @@ impl Node {
         if let Some(token) = &self.token {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
-        let config = request.config().timeout_send_request(Some(ANSWER_WITHIN));
-        let config = config.timeout_recv_response(Some(ANSWER_WITHIN));
+        let config = request
+            .config()
+            .timeout_send_request(Some(RESPONSE_TIMEOUT));
+        let config = config.timeout_recv_response(Some(RESPONSE_TIMEOUT));
         let outcome = config.build().call();
         let response = outcome.map_err(|error| self.failed(&error, Effect::Reads))?;
         if !response.status().is_success() {
-            let refused = self.answer(Ok(response), Effect::Reads).err();
-            return Err(refused.unwrap_or_else(|| Failure::internal("an answer without a body")));
+            let error = self.answer(Ok(response), Effect::Reads).err();
+            return Err(error.unwrap_or_else(|| Failure::internal("the response has no body")));
         }
         let body = response.into_body().into_with_config();
         Ok(body.limit(u64::MAX).reader())
     }
 
-    /// Sends lines that are written.
+    /// Sends a POST request whose body is JSON lines to import.
     pub(crate) fn write(
         &self,
         path: &str,
         query: &[(&str, &str)],
         lines: &[u8],
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Answer, Failure> {
         let mut request = self.agent.post(format!("{}{path}", self.base));
         for (name, value) in query {
@@ -272,7 +279,7 @@ impl Node {
         if let Some(token) = &self.token {
             request = request.header("Authorization", format!("Bearer {token}"));
         }
-        let request = request.config().timeout_global(Some(within)).build();
+        let request = request.config().timeout_global(Some(timeout)).build();
         self.answer(request.send(lines), Effect::Writes)
     }
 
@@ -286,7 +293,7 @@ impl Node {
         let text = response
             .body_mut()
             .with_config()
-            .limit(ANSWER_BYTES)
+            .limit(MAX_RESPONSE_BYTES)
             .read_to_string();
         let text = text.map_err(|error| self.failed(&error, effect))?;
         if status.is_success() {
@@ -295,7 +302,7 @@ impl Node {
         Err(Failure::from_document(&text).unwrap_or_else(|| {
             let start: String = text.trim().chars().take(200).collect();
             Failure::internal(format!(
-                "{} answers {status}: is it a node of rkv? {start}",
+                "{} responded with {status}; is it an rkv node? {start}",
                 self.base
             ))
         }))
@@ -303,8 +310,8 @@ impl Node {
 
     fn failed(&self, error: &ureq::Error, effect: Effect) -> Failure {
         let base = &self.base;
-        if let Some(why) = trust::refusal(error) {
-            let message = format!("no connection to {base} over TLS: {why}");
+        if let Some(why) = trust::describe_error(error) {
+            let message = format!("TLS connection to {base} failed: {why}");
             return Failure::new(Kind::Unreachable, "tls", message);
         }
         match error {
@@ -316,25 +323,26 @@ impl Node {
             }
             ureq::Error::BadUri(_) | ureq::Error::Http(_) | ureq::Error::TlsRequired => {
                 Failure::usage(format!(
-                    "--node {base}: {error}; it is written http://HOST:PORT or https://HOST:PORT"
+                    "--node {base}: {error}; expected http://HOST:PORT or https://HOST:PORT"
                 ))
             }
             ureq::Error::Timeout(_) => Failure::with(
                 Kind::Timeout,
                 "client",
-                format!("{base} has not answered in time"),
+                format!("the request to {base} timed out"),
                 json!({"maybe_applied": effect == Effect::Writes}),
             ),
-            _ => match port::found_at(base) {
+            _ => match port::describe_listener(base) {
                 Some(found) => Failure::new(
                     Kind::Unreachable,
                     "connection",
                     format!(
-                        "{base} is {found}: --node (or RKV_NODE) is the node's HTTP address, `listen.http`, by default \
+                        "{base} is {found}: --node (or RKV_NODE) must be the node's HTTP \
+                         address (`listen.http`), by default \
                          http://127.0.0.1:8098"
                     ),
                 ),
-                // the connection broke while the node had the request
+                // The connection broke while the request was in flight.
                 None => Failure::with(
                     Kind::Unreachable,
                     "connection",

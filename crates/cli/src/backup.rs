@@ -1,12 +1,19 @@
 //! The commands `rkv backup` and `rkv restore`.
 //!
-//! Both speak HTTP to one node, as all commands do; that reads and writes with its keyspaces' quorums. [`folder`] what lies on disk ·
-//! [`taking`] how a backup is written · [`layers`] how it is read · [`omitted`] the data that it lacks.
+//! Both use the HTTP API of one node, which reads and writes with the quorums of each keyspace. A
+//! backup of a keyspace is a stack of layers: one full layer, then one incremental layer per later
+//! backup. All layers are sorted in the same key order, so both writing and restoring are streaming
+//! merges.
+//!
+//! - [`directory`]: the on-disk format and the manifest
+//! - [`writer`]: writes a new layer
+//! - [`layers`]: reads all layers as one
+//! - [`omitted`]: the data that a backup does not include
 
-mod folder;
+mod directory;
 mod layers;
 mod omitted;
-mod taking;
+mod writer;
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,54 +22,54 @@ use clap::Args;
 use rkv_ring::keyspace::STRONG_NAME;
 use serde_json::{Value, json};
 
-use super::api::{ANSWER_WITHIN, Node};
-use super::export::{Keys, Progress, Told};
+use super::api::{Node, RESPONSE_TIMEOUT};
+use super::export::{ExportItem, ExportStream, Progress};
 use super::failure::{Failure, Kind};
-use super::import::sending::{Sending, Sent};
-use super::{End, Global, table, when};
-use folder::{Folder, Kept};
+use super::import::sender::{ImportTotals, Sender};
+use super::{Global, Outcome, table, time_format};
+use directory::{BackupDir, KeyspaceBackup};
 use layers::Layers;
 use omitted::Omission;
 use rkv_api::documents::{Keyspace, KeyspaceRequest, Keyspaces};
-use taking::{Pace, Taking};
+use writer::{BackupWriter, CheckpointInterval};
 
-/// What is done, and how quickly.
+/// The arguments of `rkv backup`.
 #[derive(Debug, Args)]
-pub(crate) struct Taken {
-    /// Where the backup lies, or is to lie: an empty folder, or one with an earlier backup
-    folder: PathBuf,
-    /// Only this keyspace, instead of all
+pub(crate) struct BackupArgs {
+    /// Backup directory: empty, new, or containing an earlier backup
+    dir: PathBuf,
+    /// Back up only this keyspace [default: all]
     #[arg(long, value_name = "K")]
     keyspace: Option<String>,
-    /// At most so many bytes a second, such as 500K or 20M
-    #[arg(long, value_name = "BYTES", value_parser = bytes_a_second)]
+    /// Maximum bytes per second, such as 500K or 20M
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
-    /// Only read the folder, and hold every file against its checksum; no node is asked
+    /// Only verify the checksums of an existing backup, without contacting a node
     #[arg(long, conflicts_with = "rate")]
     check: bool,
 }
 
-/// What is restored, and where to.
+/// The arguments of `rkv restore`.
 #[derive(Debug, Args)]
-pub(crate) struct Restored {
-    /// Where the backup lies
-    folder: PathBuf,
-    /// Only this keyspace, instead of all
+pub(crate) struct RestoreArgs {
+    /// Backup directory
+    dir: PathBuf,
+    /// Restore only this keyspace [default: all]
     #[arg(long, value_name = "K")]
     keyspace: Option<String>,
-    /// Into a keyspace of this name; it is made if it is not there
+    /// Restore into the keyspace NAME, creating it if necessary
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
-    /// Into keyspaces that hold keys: those that the backup has too are replaced, the others stay
+    /// Allow restoring into non-empty keyspaces: keys in the backup are replaced, others are kept
     #[arg(long)]
     overwrite: bool,
-    /// At most so many bytes a second, such as 500K or 20M
-    #[arg(long, value_name = "BYTES", value_parser = bytes_a_second)]
+    /// Maximum bytes per second, such as 500K or 20M
+    #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     rate: Option<u64>,
 }
 
-/// `500K`, `20M`, `1G`, also with `B` or `iB` behind; a bare number is bytes.
-fn bytes_a_second(text: &str) -> Result<u64, String> {
+/// Parses `500K`, `20M` or `1G`, optionally followed by `B` or `iB`. A bare number is bytes.
+fn parse_rate(text: &str) -> Result<u64, String> {
     let upper = text.trim().to_ascii_uppercase();
     let digits = upper.trim_end_matches(|c: char| !c.is_ascii_digit());
     let shift = match &upper[digits.len()..] {
@@ -77,21 +84,21 @@ fn bytes_a_second(text: &str) -> Result<u64, String> {
         .ok()
         .filter(|it| (1..1 << 32).contains(it));
     let rate = number.filter(|_| shift < 64).map(|number| number << shift);
-    rate.ok_or_else(|| format!("a rate is written 500K, 20M or 1G, not {text:?}"))
+    rate.ok_or_else(|| format!("expected a rate such as 500K, 20M or 1G, not {text:?}"))
 }
 
-/// Holds something back that would be too quick.
-struct Rate {
-    bytes_a_second: Option<u64>,
+/// Limits the average transfer rate by sleeping.
+struct RateLimiter {
+    bytes_per_s: Option<u64>,
     begun: Instant,
     spent: u64,
 }
 
-impl Rate {
-    fn of(bytes_a_second: Option<u64>) -> Rate {
+impl RateLimiter {
+    fn of(bytes_per_s: Option<u64>) -> RateLimiter {
         let (begun, spent) = (Instant::now(), 0);
-        Rate {
-            bytes_a_second,
+        RateLimiter {
+            bytes_per_s,
             begun,
             spent,
         }
@@ -99,10 +106,10 @@ impl Rate {
 
     fn spend(&mut self, bytes: usize) {
         self.spent += bytes as u64;
-        if let Some(rate) = self.bytes_a_second {
+        if let Some(rate) = self.bytes_per_s {
             let due = Duration::from_secs_f64(self.spent as f64 / rate as f64);
             let early = due.saturating_sub(self.begun.elapsed());
-            // Not for each line.
+            // Avoid sleeping after every line.
             if early > Duration::from_millis(10) {
                 std::thread::sleep(early);
             }
@@ -115,7 +122,7 @@ fn now_ms() -> u64 {
     now.map_or(0, |now| now.as_millis() as u64)
 }
 
-fn no_such(name: &str, among: &str) -> Failure {
+fn no_such_keyspace(name: &str, among: &str) -> Failure {
     Failure::new(
         Kind::Usage,
         "no_such_keyspace",
@@ -123,73 +130,74 @@ fn no_such(name: &str, among: &str) -> Failure {
     )
 }
 
-/// `rkv backup FOLDER`.
-pub(crate) fn backup(global: &Global, asked: &Taken) -> Result<End, Failure> {
-    if asked.check {
-        return check(global, asked);
+/// `rkv backup DIR`.
+pub(crate) fn backup(global: &Global, args: &BackupArgs) -> Result<Outcome, Failure> {
+    if args.check {
+        return check(global, args);
     }
     let node = global.node()?;
-    let all: Keyspaces = node.ask("/v1/keyspaces")?;
-    let omitted = match asked.keyspace {
+    let all: Keyspaces = node.get_json("/v1/keyspaces")?;
+    let omitted = match args.keyspace {
         Some(_) => Vec::new(),
         None => omitted::find(&all),
     };
-    let mut of = Vec::new();
+    let mut keyspaces = Vec::new();
     for keyspace in all.keyspaces {
-        let is_wanted = asked
+        let is_wanted = args
             .keyspace
             .as_ref()
             .is_none_or(|name| *name == keyspace.name);
         if is_wanted && keyspace.rule != omitted::MACHINE_RULE {
-            of.push(keyspace);
+            keyspaces.push(keyspace);
         }
     }
-    if let Some(name) = asked.keyspace.as_ref().filter(|_| of.is_empty()) {
-        return Err(no_such(name, "that could be backed up"));
+    if let Some(name) = args.keyspace.as_ref().filter(|_| keyspaces.is_empty()) {
+        return Err(no_such_keyspace(name, "that could be backed up"));
     }
-    let mut folder = Folder::to_write(&asked.folder)?;
-    if asked.keyspace.is_none() {
-        // What was dropped is no part of the backup any more.
-        let is_there = |name: &String| of.iter().any(|it| it.name == *name);
-        folder.manifest.keyspaces.retain(|name, _| is_there(name));
-        folder.manifest.omitted.clone_from(&omitted);
+    let mut dir = BackupDir::open_for_writing(&args.dir)?;
+    if args.keyspace.is_none() {
+        // Remove dropped keyspaces from the backup.
+        let exists = |name: &String| keyspaces.iter().any(|it| it.name == *name);
+        dir.manifest.keyspaces.retain(|name, _| exists(name));
+        dir.manifest.omitted.clone_from(&omitted);
     }
-    let (mut rate, mut told, mut text) = (Rate::of(asked.rate), Vec::new(), String::new());
-    for keyspace in of {
+    let (mut rate, mut results, mut text) = (RateLimiter::of(args.rate), Vec::new(), String::new());
+    for keyspace in keyspaces {
         let name = keyspace.name.clone();
-        let (keys, written, taken_at_ms) = take(global, &node, &mut folder, keyspace, &mut rate)?;
+        let (keys, written, taken_at_ms) =
+            backup_keyspace(global, &node, &mut dir, keyspace, &mut rate)?;
         text.push_str(&format!(
             "{name}: {keys} keys as of {} UTC, {} written\n",
-            when::moment(taken_at_ms),
+            time_format::timestamp(taken_at_ms),
             table::bytes(written)
         ));
-        told.push(json!({"name": name, "keys": keys, "taken_at_ms": taken_at_ms, "written_bytes": written}));
+        results.push(json!({"name": name, "keys": keys, "taken_at_ms": taken_at_ms, "written_bytes": written}));
     }
-    report(global, &asked.folder, (told, text), &omitted)
+    report(global, &args.dir, (results, text), &omitted)
 }
 
 /// Prints the result of a backup, check or restore: the keyspaces as JSON or text, then the
 /// omissions.
 fn report(
     global: &Global,
-    folder: &Path,
+    dir: &Path,
     (keyspaces, text): (Vec<Value>, String),
     omitted: &[Omission],
-) -> Result<End, Failure> {
-    let document =
-        json!({"ok": true, "folder": folder, "keyspaces": keyspaces, "omitted": omitted});
+) -> Result<Outcome, Failure> {
+    let document = json!({"ok": true, "folder": dir, "keyspaces": keyspaces, "omitted": omitted});
     let text = || text + &omitted::describe(omitted);
     global.output().result(&document.to_string(), text)?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
-/// Takes one keyspace. Returns how many keys there are, how much was written, and the time before which all is there.
-fn take(
+/// Backs up one keyspace. Returns the number of keys, the bytes written and the backup's start
+/// time. The backup contains every write acknowledged before that time.
+fn backup_keyspace(
     global: &Global,
     node: &Node,
-    folder: &mut Folder,
+    dir: &mut BackupDir,
     keyspace: Keyspace,
-    rate: &mut Rate,
+    rate: &mut RateLimiter,
 ) -> Result<(u64, u64, u64), Failure> {
     let name = keyspace.name;
     let text = |value: Value| match value {
@@ -197,161 +205,172 @@ fn take(
         other => other.to_string(),
     };
     let properties = keyspace.properties.into_iter();
-    let kept = Kept {
+    let stored = KeyspaceBackup {
         rule: keyspace.rule,
         properties: properties
             .map(|(name, value)| (name, text(value)))
             .collect(),
-        ..Kept::default()
+        ..KeyspaceBackup::default()
     };
     let begun_ms = now_ms();
-    let mut taking = Taking::begin(folder, &name, kept, begun_ms, Pace::default())?;
-    if taking.taken_at_ms() != begun_ms {
-        let since = when::moment(taking.taken_at_ms());
+    let mut writer =
+        BackupWriter::begin(dir, &name, stored, begun_ms, CheckpointInterval::default())?;
+    if writer.taken_at_ms() != begun_ms {
+        let since = time_format::timestamp(writer.taken_at_ms());
         global.output().note(&format!(
-            "{name}: goes on with the backup that was begun on {since} UTC"
+            "{name}: resuming the backup started on {since} UTC"
         ));
     }
     let mut progress = Progress::of(global, format!("backed up {name}"));
-    let (mut keys, mut bytes) = (Keys::from(node, &name, taking.next()), 0);
+    let (mut keys, mut bytes) = (ExportStream::from(node, &name, writer.next()), 0);
     loop {
-        match keys.tell()? {
-            Told::Record(line) => {
-                taking.line(line)?;
+        match keys.next_item()? {
+            ExportItem::Record(line) => {
+                writer.line(line)?;
                 rate.spend(line.len());
                 bytes += line.len() as u64;
-                progress.at(taking.keys, bytes);
+                progress.at(writer.keys, bytes);
             }
-            Told::Again => taking.again()?,
-            Told::Next(next) => {
-                taking.mark(next)?;
+            ExportItem::Retry => writer.rewind()?,
+            ExportItem::Next(next) => {
+                writer.mark(next)?;
                 if next.is_none() {
                     break;
                 }
             }
         }
     }
-    let (keys, written) = (taking.keys, taking.written);
-    Ok((keys, written, taking.end()?))
+    let (keys, written) = (writer.keys, writer.written);
+    Ok((keys, written, writer.end()?))
 }
 
-/// The keyspaces of a backup that are asked for.
-fn chosen(folder: &Folder, keyspace: Option<&String>) -> Result<Vec<(String, Kept)>, Failure> {
-    let all = folder.manifest.keyspaces.iter();
-    let of =
-        all.filter(|(name, kept)| keyspace.is_none_or(|it| it == *name) && !kept.layers.is_empty());
-    let of: Vec<_> = of
-        .map(|(name, kept)| (name.clone(), kept.clone()))
+/// Returns the selected keyspaces that have a completed backup. Fails if there are none.
+fn selected_keyspaces(
+    dir: &BackupDir,
+    keyspace: Option<&String>,
+) -> Result<Vec<(String, KeyspaceBackup)>, Failure> {
+    let all = dir.manifest.keyspaces.iter();
+    let keyspaces = all.filter(|(name, stored)| {
+        keyspace.is_none_or(|it| it == *name) && !stored.layers.is_empty()
+    });
+    let keyspaces: Vec<_> = keyspaces
+        .map(|(name, stored)| (name.clone(), stored.clone()))
         .collect();
-    match (of.is_empty(), keyspace) {
-        (true, Some(name)) => Err(no_such(name, "in this backup")),
+    match (keyspaces.is_empty(), keyspace) {
+        (true, Some(name)) => Err(no_such_keyspace(name, "in this backup")),
         (true, None) => {
-            let text = "the backup was never completed: `rkv backup` goes on with it";
+            let text = "the backup was never completed: run `rkv backup` again to resume it";
             Err(Failure::new(Kind::Refused, "incomplete", text))
         }
-        _ => Ok(of),
+        _ => Ok(keyspaces),
     }
 }
 
-/// Reads all files of a keyspace before anything relies on them.
-fn verify(global: &Global, folder: &Folder, name: &str) -> Result<u64, Failure> {
+/// Verifies the checksums of all files of a keyspace and returns their total size in bytes.
+fn verify(global: &Global, dir: &BackupDir, name: &str) -> Result<u64, Failure> {
     let (mut progress, mut read) = (Progress::of(global, format!("checked {name}")), 0);
-    folder.verify(name, &mut |bytes| {
+    dir.verify(name, &mut |bytes| {
         read += bytes;
         progress.at(0, read);
     })?;
     Ok(read)
 }
 
-fn check(global: &Global, asked: &Taken) -> Result<End, Failure> {
-    let folder = Folder::to_read(&asked.folder)?;
-    let (mut text, mut told) = (String::new(), Vec::new());
-    for (name, kept) in chosen(&folder, asked.keyspace.as_ref())? {
-        let bytes = verify(global, &folder, &name)?;
-        let taken_at_ms = kept.taken_at_ms();
-        let since = when::moment(taken_at_ms.unwrap_or(0));
+fn check(global: &Global, args: &BackupArgs) -> Result<Outcome, Failure> {
+    let dir = BackupDir::open_for_reading(&args.dir)?;
+    let (mut text, mut results) = (String::new(), Vec::new());
+    for (name, stored) in selected_keyspaces(&dir, args.keyspace.as_ref())? {
+        let bytes = verify(global, &dir, &name)?;
+        let taken_at_ms = stored.taken_at_ms();
+        let since = time_format::timestamp(taken_at_ms.unwrap_or(0));
         text.push_str(&format!(
-            "{name}: {} as of {since} UTC, undamaged\n",
+            "{name}: {} as of {since} UTC, checksums ok\n",
             table::bytes(bytes)
         ));
-        told.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes}));
+        results.push(json!({"name": name, "taken_at_ms": taken_at_ms, "bytes": bytes}));
     }
-    let omitted = folder.omitted(asked.keyspace.as_ref());
-    report(global, &asked.folder, (told, text), omitted)
+    let omitted = dir.omitted(args.keyspace.as_ref());
+    report(global, &args.dir, (results, text), omitted)
 }
 
-/// `rkv restore FOLDER`.
-pub(crate) fn restore(global: &Global, asked: &Restored) -> Result<End, Failure> {
+/// `rkv restore DIR`.
+pub(crate) fn restore(global: &Global, args: &RestoreArgs) -> Result<Outcome, Failure> {
     let node = global.node()?;
-    let folder = Folder::to_read(&asked.folder)?;
-    let of = chosen(&folder, asked.keyspace.as_ref())?;
-    if asked.name.is_some() && of.len() > 1 {
-        let names: Vec<&str> = of.iter().map(|(name, _)| name.as_str()).collect();
+    let dir = BackupDir::open_for_reading(&args.dir)?;
+    let keyspaces = selected_keyspaces(&dir, args.keyspace.as_ref())?;
+    if args.name.is_some() && keyspaces.len() > 1 {
+        let names: Vec<&str> = keyspaces.iter().map(|(name, _)| name.as_str()).collect();
         let text = format!(
-            "the backup has several keyspaces: say which with --keyspace ({})",
+            "the backup contains several keyspaces: select one with --keyspace ({})",
             names.join(", ")
         );
         return Err(Failure::usage(text));
     }
     // Verifying a large backup takes a long time.
     node.check_reachable()?;
-    for (name, _) in &of {
-        verify(global, &folder, name)?;
+    for (name, _) in &keyspaces {
+        verify(global, &dir, name)?;
     }
-    let to = |name: &String| asked.name.clone().unwrap_or_else(|| name.clone());
-    for (name, kept) in &of {
-        prepare(&node, &to(name), kept, asked.overwrite)?;
+    let to = |name: &String| args.name.clone().unwrap_or_else(|| name.clone());
+    for (name, stored) in &keyspaces {
+        prepare(&node, &to(name), stored, args.overwrite)?;
     }
-    for (name, kept) in &of {
-        restore_quorum(&node, &to(name), kept)?;
+    for (name, stored) in &keyspaces {
+        restore_quorum(&node, &to(name), stored)?;
     }
-    let (mut rate, mut told, mut text) = (Rate::of(asked.rate), Vec::new(), String::new());
-    for (name, kept) in &of {
-        let (to, taken_at_ms) = (to(name), kept.taken_at_ms().unwrap_or(0));
-        let sent = put_back(global, &node, &folder, kept, &to, &mut rate)?;
+    let (mut rate, mut results, mut text) = (RateLimiter::of(args.rate), Vec::new(), String::new());
+    for (name, stored) in &keyspaces {
+        let (to, taken_at_ms) = (to(name), stored.taken_at_ms().unwrap_or(0));
+        let sent = restore_keyspace(global, &node, &dir, stored, &to, &mut rate)?;
         text.push_str(&format!(
             "{to}: {} keys as of {} UTC",
             sent.keys,
-            when::moment(taken_at_ms)
+            time_format::timestamp(taken_at_ms)
         ));
         if sent.ended > 0 {
-            text.push_str(&format!("; left out {} whose time had come", sent.ended));
+            text.push_str(&format!("; skipped {} expired", sent.ended));
         }
         text.push('\n');
-        told.push(
+        results.push(
             json!({"name": to, "keys": sent.keys, "ended": sent.ended, "taken_at_ms": taken_at_ms}),
         );
     }
-    let omitted = folder.omitted(asked.keyspace.as_ref());
-    report(global, &asked.folder, (told, text), omitted)
+    let omitted = dir.omitted(args.keyspace.as_ref());
+    report(global, &args.dir, (results, text), omitted)
 }
 
-/// Makes a keyspace that is not there; one that holds keys is refused.
-fn prepare(node: &Node, name: &str, kept: &Kept, overwrite: bool) -> Result<(), Failure> {
-    let all: Keyspaces = node.ask("/v1/keyspaces")?;
-    let is_there = all.keyspaces.iter().any(|it| it.name == name);
-    // The first request begins `strong`.
-    if !is_there && name != STRONG_NAME {
-        let mut properties = kept.properties.clone();
-        properties.insert("rule".to_owned(), kept.rule.clone());
+/// Creates the keyspace if it does not exist. Fails if it contains keys, unless `overwrite` is set.
+fn prepare(
+    node: &Node,
+    name: &str,
+    stored: &KeyspaceBackup,
+    overwrite: bool,
+) -> Result<(), Failure> {
+    let all: Keyspaces = node.get_json("/v1/keyspaces")?;
+    let exists = all.keyspaces.iter().any(|it| it.name == name);
+    // The keyspace `strong` is created implicitly by its first request.
+    if !exists && name != STRONG_NAME {
+        let mut properties = stored.properties.clone();
+        properties.insert("rule".to_owned(), stored.rule.clone());
         let request = KeyspaceRequest {
             name: name.to_owned(),
             properties,
         };
-        node.post("/v1/keyspaces/create", &request, ANSWER_WITHIN)?;
+        node.post("/v1/keyspaces/create", &request, RESPONSE_TIMEOUT)?;
         return Ok(());
     }
     if overwrite {
         return Ok(());
     }
-    let mut keys = Keys::from(node, name, 0);
+    let mut keys = ExportStream::from(node, name, 0);
     loop {
-        match keys.tell()? {
-            Told::Next(None) => return Ok(()),
-            Told::Next(Some(_)) | Told::Again => {}
-            Told::Record(_) => {
+        match keys.next_item()? {
+            ExportItem::Next(None) => return Ok(()),
+            ExportItem::Next(Some(_)) | ExportItem::Retry => {}
+            ExportItem::Record(_) => {
                 let text = format!(
-                    "keyspace {name} holds keys: with --overwrite those that the backup has too are replaced, and the others stay"
+                    "keyspace {name} is not empty: use --overwrite to replace the keys that are in \
+                     the backup and keep the others"
                 );
                 return Err(Failure::new(Kind::Refused, "has_keys", text));
             }
@@ -361,11 +380,11 @@ fn prepare(node: &Node, name: &str, kept: &Kept, overwrite: bool) -> Result<(), 
 
 /// Applies `quorum=strict` to a keyspace that existed before the restore, as `default` always
 /// does. Its applications would otherwise silently lose the guarantee.
-fn restore_quorum(node: &Node, name: &str, kept: &Kept) -> Result<(), Failure> {
-    let Some(quorum) = kept.properties.get("quorum") else {
+fn restore_quorum(node: &Node, name: &str, stored: &KeyspaceBackup) -> Result<(), Failure> {
+    let Some(quorum) = stored.properties.get("quorum") else {
         return Ok(());
     };
-    let all: Keyspaces = node.ask("/v1/keyspaces")?;
+    let all: Keyspaces = node.get_json("/v1/keyspaces")?;
     let is_sloppy = |it: &Keyspace| it.rule != "strong" && !it.properties.contains_key("quorum");
     if all
         .keyspaces
@@ -376,49 +395,48 @@ fn restore_quorum(node: &Node, name: &str, kept: &Kept) -> Result<(), Failure> {
             name: name.to_owned(),
             properties: [("quorum".to_owned(), quorum.clone())].into(),
         };
-        node.post("/v1/keyspaces/set", &request, ANSWER_WITHIN)?;
+        node.post("/v1/keyspaces/set", &request, RESPONSE_TIMEOUT)?;
     }
     Ok(())
 }
 
-fn put_back(
+fn restore_keyspace(
     global: &Global,
     node: &Node,
-    folder: &Folder,
-    kept: &Kept,
+    dir: &BackupDir,
+    stored: &KeyspaceBackup,
     to: &str,
-    rate: &mut Rate,
-) -> Result<Sent, Failure> {
+    rate: &mut RateLimiter,
+) -> Result<ImportTotals, Failure> {
     let mut progress = Progress::of(global, format!("restored {to}"));
-    let mut layers = Layers::open(folder, &kept.layers, 0)?;
-    let mut sending = Sending::to(node, to);
+    let mut layers = Layers::open(dir, &stored.layers, 0)?;
+    let mut sender = Sender::to(node, to);
     while layers.place().is_some() {
         layers.take(&mut |line| {
             rate.spend(line.len());
-            sending.push(None, line)
+            sender.push(None, line)
         })?;
-        progress.at(sending.sent().keys, sending.sent().bytes);
+        progress.at(sender.sent().keys, sender.sent().bytes);
     }
-    sending.finish()
+    sender.finish()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Lost without it: a limit of 20M is taken for 20 bytes, and a backup for a week.
     #[test]
-    fn rates_are_read_as_they_are_meant() {
+    fn rate_suffixes_are_parsed() {
         for (text, rate) in [
             ("500k", 512_000),
             ("20M", 20 << 20),
             ("1GiB", 1 << 30),
             ("7", 7),
         ] {
-            assert_eq!(bytes_a_second(text), Ok(rate));
+            assert_eq!(parse_rate(text), Ok(rate));
         }
         for wrong in ["", "M", "0", "20X", "-1", "1.5M"] {
-            assert!(bytes_a_second(wrong).is_err(), "{wrong}");
+            assert!(parse_rate(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -13,62 +13,73 @@ use rkv_bench::values::Values;
 use rkv_bench::{BenchError, Driver, Extent, Mode, Plan, Quorum, Summary};
 
 use super::failure::{Failure, Kind};
-use super::{End, Global};
+use super::{Global, Outcome};
 use rkv_config::duration::{parse_millis, parse_seconds};
 
-/// Rounds of a comparison unless told otherwise: the middle one of five is no accident.
+/// Default number of rounds of a comparison. The median of five is robust against outliers.
 const ROUNDS: u32 = 5;
 
-/// What stands below the help.
+/// The text printed after the options in `--help`.
 pub(crate) const EXAMPLES: &str = "\
 Examples:
-  rkv bench                                                     a node on the usual port, puts and gets, a minute
+  rkv bench
+      Run puts and gets for one minute against a node on the default port
   rkv bench --driver redis --target 127.0.0.1:6379 127.0.0.1:6479 --workers 50 --duration 30s
-  rkv bench --driver quorum --n 3 --r 2 --w 2 --workers 64      put_quorum and get_quorum
-  rkv bench --driver redis --pipeline 16 --operations put       SETs, 16 in a write
-  rkv bench --workload b --keys zipfian:1000000                 YCSB B on a million keys
-  rkv bench --mode rate:5000 --workers 100                      5000 a second, whether they are answered in time or not
-  rkv bench --count 1000 --warmup 0 --workers 1 --seed 7        the same thousand operations each time
-  rkv bench --driver redis --against 127.0.0.1:7000             in turns with the Redis server on port 7000
-  rkv bench --events told & echo 'node2 killed' >> told         marks in events.csv
+      Spread 50 Redis connections over two nodes
+  rkv bench --driver quorum --n 3 --r 2 --w 2 --workers 64
+      Measure put_quorum and get_quorum
+  rkv bench --driver redis --pipeline 16 --operations put
+      Send SETs in pipelines of 16
+  rkv bench --workload b --keys zipfian:1000000
+      Run YCSB workload B on a million keys
+  rkv bench --mode rate:5000 --workers 100
+      Issue 5000 operations per second, regardless of latency
+  rkv bench --count 1000 --warmup 0 --workers 1 --seed 7
+      Run the same 1000 operations every time
+  rkv bench --driver redis --against 127.0.0.1:7000
+      Compare with the Redis server on port 7000, in alternating rounds
+  rkv bench --events marks & echo 'node2 killed' >> marks
+      Record an event in events.csv
 
-Files in the test dir (those of an earlier run under these names are replaced):
-  <op>_single.csv     timestamp,unit,microseconds     the first million operations that succeeded
-  <op>_latencies.csv  elapsed,window,n,min,mean,median,95th,99th,99_9th,max,errors     each second, in microseconds
-  <op>.hgrm.csv       percentile,microseconds         the whole run
-  events.csv          timestamp,unit,label            with --events
-  summary.json        command, versions, machine, figures, errors by kind
-  against/            the same of the second target, with --against
+Output files in --test-dir (existing files are overwritten):
+  <op>_single.csv     timestamp,unit,microseconds of the first million successful operations
+  <op>_latencies.csv  elapsed,window,n,min,mean,median,95th,99th,99_9th,max,errors for each
+                      second; latencies in microseconds
+  <op>.hgrm.csv       percentile,microseconds over the whole run
+  events.csv          timestamp,unit,label (with --events)
+  summary.json        command, versions, host, results, errors by kind
+  against/            the same files for the second target (with --against)
 
-Exit codes: 0 done, 1 an error with --shutdown-on-error, 2 usage, 3 the target cannot be reached.";
+Exit codes: 0 success, 1 error with --shutdown-on-error, 2 usage error, 3 target unreachable.";
 
 /// The flags of `rkv bench`.
 #[derive(Debug, Args)]
-pub(crate) struct Asked {
-    /// How to reach the target: native (the Rust client), quorum (its quorum calls), strong (its calls on the keyspace
-    /// `strong`), redis (SET and GET)
+pub(crate) struct BenchArgs {
+    /// Client to use: native (Rust client), quorum (its quorum calls), strong (its calls on the
+    /// keyspace `strong`) or redis (SET and GET)
     #[arg(long, value_name = "D", default_value = "native")]
     driver: Driver,
-    /// Peer addresses (native, quorum, strong) or Redis addresses; workers are spread over them [default: 127.0.0.1, 7379 or
-    /// 6379]
+    /// Peer addresses (native, quorum, strong) or Redis addresses; workers are spread over them
+    /// [default: 127.0.0.1, port 7379 or 6379]
     #[arg(long, value_name = "ADDR", num_args = 1..)]
     target: Vec<String>,
-    /// max (each worker asks again when it is answered) or rate:N (N a second, latency from when each was due)
+    /// Load mode: max (closed loop) or rate:N (N operations per second, with latency measured from
+    /// each operation's scheduled start)
     #[arg(long, value_name = "M", default_value = "max")]
     mode: Mode,
-    /// How many ask at once; in rate mode: how many are under way at most
+    /// Number of concurrent workers; in rate mode, the maximum number of operations in flight
     #[arg(long, value_name = "N", default_value_t = 2)]
     workers: usize,
-    /// Threads that carry the workers [default: half of the cores]
+    /// Number of threads that run the workers [default: half of the cores]
     #[arg(long, value_name = "N")]
     threads: Option<usize>,
-    /// How long to record, such as 30s or 2m; a bare number is seconds [default: 60s]
+    /// Measurement time, such as 30s or 2m; a bare number is seconds [default: 60s]
     #[arg(long, value_name = "T", value_parser = parse_seconds, conflicts_with = "count")]
     duration: Option<Duration>,
-    /// How many operations to record instead
+    /// Number of operations to measure, instead of --duration
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// What to do, by weight: put, get, get-own-puts, read, update, insert, read-modify-write
+    /// Weighted operation mix: put, get, get-own-puts, read, update, insert, read-modify-write
     #[arg(
         long,
         value_name = "OP:N,...",
@@ -76,71 +87,72 @@ pub(crate) struct Asked {
         conflicts_with = "workload"
     )]
     operations: Mix,
-    /// A mix of YCSB instead: a, b, c, d or f; its keys are loaded first
+    /// YCSB workload to run instead of --operations: a, b, c, d or f; its keys are loaded first
     #[arg(long, value_name = "W")]
     workload: Option<Workload>,
-    /// Which keys: uniform_int:N, sequential, zipfian, latest (new ones are written, the newest read), each with :N or without; N
-    /// is 100000 if left out [default: uniform_int:100000; zipfian for a workload, latest for d]
+    /// Key distribution: uniform_int, sequential, zipfian or latest (writes new keys, reads the
+    /// newest), optionally with :N for the number of keys, which defaults to 100000 [default:
+    /// uniform_int:100000; zipfian with --workload, latest for workload d]
     #[arg(long, value_name = "K")]
     keys: Option<Keys>,
-    /// Which values: fixed_bin:BYTES or uniform:FROM:TO
+    /// Value size: fixed_bin:BYTES or uniform:FROM:TO
     #[arg(long, value_name = "V", default_value = "fixed_bin:100")]
     values: Values,
-    /// Commands a worker sends in one write and then waits for; driver redis
+    /// Number of commands per pipeline (driver redis)
     #[arg(long, value_name = "P", default_value_t = 1)]
     pipeline: usize,
-    /// Where chance comes from: one to four numbers. The same seed and one worker: the same operations
+    /// Random seed of one to four numbers; with one worker, it determines the operations
     #[arg(long, value_name = "A,B,C", default_value = "1,4,3")]
     seed: Seed,
-    /// How long to go on before recording begins, in each round; a bare number is seconds
+    /// Warm-up time before each round; a bare number is seconds
     #[arg(long, value_name = "T", default_value = "5s", value_parser = parse_seconds)]
     warmup: Duration,
-    /// How long an operation may take before it is an error (driver redis: to a quarter of a second); a bare number is
-    /// milliseconds
+    /// Timeout per operation, accurate to 250 ms with driver redis; a bare number is milliseconds
     #[arg(long, value_name = "T", default_value = "5s", value_parser = parse_millis)]
     timeout: Duration,
-    /// Copies of a key, driver quorum [default: 3]
+    /// Number of replicas per key (driver quorum) [default: 3]
     #[arg(long, value_name = "N")]
     n: Option<u32>,
-    /// Answers that a read waits for, driver quorum [default: 2]
+    /// Read quorum (driver quorum) [default: 2]
     #[arg(long, value_name = "R")]
     r: Option<u32>,
-    /// Copies that a write waits for, driver quorum [default: 2]
+    /// Write quorum (driver quorum) [default: 2]
     #[arg(long, value_name = "W")]
     w: Option<u32>,
-    /// File with what the target wants to hear: cluster.client_secret, or the Redis password
+    /// File containing cluster.client_secret or the Redis password
     #[arg(long, value_name = "F")]
     secret_file: Option<PathBuf>,
-    /// End at the first error, with exit code 1
+    /// Stop at the first error, with exit code 1
     #[arg(long)]
     shutdown_on_error: bool,
-    /// Where the files go
+    /// Directory for the output files
     #[arg(long, value_name = "DIR", default_value = "tests")]
     test_dir: PathBuf,
-    /// A second target, in alternate rounds: prints how many times its figures the first one reaches
+    /// Second target to compare with in alternating rounds; prints the ratio of the results
     #[arg(long, value_name = "ADDR")]
     against: Option<String>,
-    /// How many rounds each of two targets has; they share the duration or count [default: 5]
+    /// Number of rounds per target; the duration or count is divided among them [default: 5]
     #[arg(long, value_name = "N", requires = "against")]
     rounds: Option<u32>,
-    /// A file to which others append what happens meanwhile, a line each: `timestamp,unit,label` or the label
+    /// File to which other programs append events during the run, one `timestamp,unit,label` or
+    /// label per line
     #[arg(long, value_name = "FILE")]
     events: Option<PathBuf>,
 }
 
 /// `rkv bench`.
-pub(crate) fn bench(global: &Global, asked: Asked) -> Result<End, Failure> {
+pub(crate) fn bench(global: &Global, args: BenchArgs) -> Result<Outcome, Failure> {
     let output = global.output();
-    let plan = asked.plan(global)?;
+    let plan = args.plan(global)?;
     let finished = rkv_bench::run(&plan).map_err(failure)?;
     let summary = &finished.summary;
     let document = serde_json::to_string(summary)
         .map_err(|why| Failure::internal(format!("summary: {why}")))?;
     output.result(&document, || report(summary))?;
     match finished.shut_down {
-        false => Ok(End::Done),
-        // All has been said.
-        true => Ok(End::Failed),
+        false => Ok(Outcome::Done),
+        // The report already lists the error.
+        true => Ok(Outcome::Failed),
     }
 }
 
@@ -152,7 +164,7 @@ fn failure(error: BenchError) -> Failure {
     }
 }
 
-impl Asked {
+impl BenchArgs {
     fn plan(self, global: &Global) -> Result<Plan, Failure> {
         let secret = self.secret()?;
         let quorum = self.quorum()?;
@@ -215,7 +227,8 @@ impl Asked {
     fn quorum(&self) -> Result<Quorum, Failure> {
         let given = [self.n, self.r, self.w];
         if self.driver != Driver::Quorum && given.iter().any(Option::is_some) {
-            let text = "--n, --r and --w are for --driver quorum; the others take the keyspace's";
+            let text = "--n, --r and --w require --driver quorum; other drivers use the \
+                        keyspace's quorums";
             return Err(Failure::usage(text));
         }
         Ok(Quorum {
@@ -226,26 +239,26 @@ impl Asked {
     }
 }
 
-/// The other half is for the target: on one machine they share it.
+/// Leaves the other half to the target, which may run on the same host.
 fn half_of_the_cores() -> usize {
     let cores = std::thread::available_parallelism().map_or(1, Into::into);
     (cores / 2).max(1)
 }
 
-/// What people are told, down to the closing lines.
+/// Renders the human-readable report.
 fn report(summary: &Summary) -> String {
     let mut text = figures(&summary.figures);
     if let Some(against) = &summary.against {
         let named = [Some(against.target.as_str()), against.version.as_deref()];
         let named: Vec<&str> = named.into_iter().flatten().collect();
-        let told = figures(&against.figures);
-        // A String takes all that is written to it.
-        let _ = write!(text, "\nAgainst {}\n{told}", named.join(", "));
+        let results = figures(&against.figures);
+        // Writing to a `String` cannot fail.
+        let _ = write!(text, "\nAgainst {}\n{results}", named.join(", "));
     }
     for (operation, ratio) in summary.ratios.iter().flatten() {
         let _ = write!(
             text,
-            "\n{operation}: {:.2} times the other's {} (median of {} rounds, {:.2} to {:.2})",
+            "\n{operation}: {:.2} times the second target's {} (median of {} rounds, {:.2} to {:.2})",
             ratio.median, ratio.of, ratio.rounds, ratio.lowest, ratio.highest
         );
     }
@@ -260,7 +273,7 @@ fn report(summary: &Summary) -> String {
     if let Some(against) = &summary.against
         && against.figures.failed() > 0
     {
-        text.push_str(&errors(&against.figures, " of the other"));
+        text.push_str(&errors(&against.figures, " on the second target"));
     }
     text
 }
@@ -270,37 +283,45 @@ fn figures(figures: &Figures) -> String {
         "{:<18}{:>10}{:>11}{:>9}{:>9}{:>9}{:>9}{:>10}{:>8}\n",
         "microseconds", "n", "per s", "median", "95th", "99th", "99.9th", "max", "errors"
     );
-    for (operation, told) in &figures.operations {
-        let it = &told.latencies;
+    for (operation, results) in &figures.operations {
+        let it = &results.latencies;
         let _ = writeln!(
             text,
             "{operation:<18}{:>10}{:>11.0}{:>9.0}{:>9.0}{:>9.0}{:>9.0}{:>10.0}{:>8}",
-            told.n, told.throughput_per_s, it.median, it.p95, it.p99, it.p99_9, it.max, told.errors
+            results.n,
+            results.throughput_per_s,
+            it.median,
+            it.p95,
+            it.p99,
+            it.p99_9,
+            it.max,
+            results.errors
         );
     }
     let _ = writeln!(
         text,
-        "{:.0} a second in {:.1} s",
+        "{:.0} operations/s over {:.1} s",
         figures.throughput_per_s, figures.seconds
     );
     if figures.not_begun > 0 {
         let _ = writeln!(
             text,
-            "{} operations were due and never began: too few --workers, or more than the target can do",
+            "{} scheduled operations never started: too few --workers, or the rate exceeds the \
+             target's capacity",
             figures.not_begun
         );
     }
     text
 }
 
-fn errors(figures: &Figures, whose: &str) -> String {
+fn errors(figures: &Figures, suffix: &str) -> String {
     if figures.errors.is_empty() {
         return "No Errors\n".to_owned();
     }
-    let mut text = format!("{} Errors{whose}\n", figures.failed());
+    let mut text = format!("{} Errors{suffix}\n", figures.failed());
     for (kind, count) in &figures.errors {
         let first = figures.error_messages.get(kind).map_or("", String::as_str);
-        let _ = writeln!(text, "  {kind}: {count} (the first: {first})");
+        let _ = writeln!(text, "  {kind}: {count} (first: {first})");
     }
     text
 }
@@ -316,30 +337,32 @@ mod tests {
         #[command(flatten)]
         global: Global,
         #[command(flatten)]
-        asked: Asked,
+        args: BenchArgs,
     }
 
     fn plan(line: &str) -> Result<Plan, String> {
         let words = std::iter::once("bench").chain(line.split_whitespace());
         let line = Line::try_parse_from(words).map_err(|error| error.to_string())?;
-        let plan = line.asked.plan(&line.global);
+        let plan = line.args.plan(&line.global);
         let plan = plan.map_err(|failure| failure.message)?;
         plan.check().map_err(|error| error.to_string())?;
         Ok(plan)
     }
 
-    /// Lost without it: the default run would be another, or a flag would do nothing.
     #[test]
-    fn flags_make_the_plan() {
-        let usual = plan("").unwrap();
-        assert_eq!(usual.mix.to_string(), "put:10,get:2,get-own-puts:3");
-        assert_eq!(usual.keys.to_string(), "uniform_int:100000");
-        assert_eq!(usual.values.to_string(), "fixed_bin:100");
-        assert_eq!(usual.seed.to_string(), "1,4,3");
-        assert_eq!((usual.workers, usual.pipeline, usual.rounds), (2, 1, 1));
-        assert_eq!(usual.extent, Extent::Duration(Duration::from_secs(60)));
-        assert_eq!(usual.warmup, Duration::from_secs(5));
-        assert_eq!(usual.targets, ["127.0.0.1:7379"]);
+    fn flags_and_defaults_determine_the_plan() {
+        let default = plan("").unwrap();
+        assert_eq!(default.mix.to_string(), "put:10,get:2,get-own-puts:3");
+        assert_eq!(default.keys.to_string(), "uniform_int:100000");
+        assert_eq!(default.values.to_string(), "fixed_bin:100");
+        assert_eq!(default.seed.to_string(), "1,4,3");
+        assert_eq!(
+            (default.workers, default.pipeline, default.rounds),
+            (2, 1, 1)
+        );
+        assert_eq!(default.extent, Extent::Duration(Duration::from_secs(60)));
+        assert_eq!(default.warmup, Duration::from_secs(5));
+        assert_eq!(default.targets, ["127.0.0.1:7379"]);
         let other = plan(
             "--driver redis --target h:1 h:2 --mode rate:500 --workers 9 --threads 3 --count 7 --workload d \
              --pipeline 4 --warmup 250ms --timeout 100 --against h:3 --rounds 3 --events told --test-dir out",
@@ -357,9 +380,8 @@ mod tests {
         assert_eq!(other.against.as_deref(), Some("h:3"));
     }
 
-    /// Lost without it: a mistake on the command line costs a run of a minute, or passes for one.
     #[test]
-    fn what_cannot_be_meant_is_told() {
+    fn invalid_flags_are_rejected_before_the_run() {
         for (line, why) in [
             ("--driver http", "native, redis, quorum or strong"),
             ("--target nowhere", "host:port"),
@@ -368,7 +390,7 @@ mod tests {
             ("--workers 0", "--workers must be from 1"),
             ("--workers many", "invalid value"),
             ("--threads 0", "--threads must be from 1"),
-            ("--duration soon", "a duration is written"),
+            ("--duration soon", "expected a duration"),
             ("--duration 0", "--duration"),
             ("--duration 5s --count 5", "cannot be used with"),
             ("--count 0", "--count"),
@@ -396,16 +418,16 @@ mod tests {
         }
     }
 
-    /// Lost without it: scripts that wait for the closing lines wait for ever, and errors go unnamed.
+    /// Scripts wait for these lines, so their format must not change.
     #[test]
-    fn the_closing_lines_are_kept() {
+    fn closing_lines_list_errors_by_kind() {
         let mut figures = Figures::default();
         assert_eq!(errors(&figures, ""), "No Errors\n");
         figures.errors = [("BUSY".to_owned(), 3), ("timeout".to_owned(), 1)].into();
         figures.error_messages = [("BUSY".to_owned(), "BUSY so much".to_owned())].into();
         assert_eq!(
             errors(&figures, ""),
-            "4 Errors\n  BUSY: 3 (the first: BUSY so much)\n  timeout: 1 (the first: )\n"
+            "4 Errors\n  BUSY: 3 (first: BUSY so much)\n  timeout: 1 (first: )\n"
         );
     }
 }

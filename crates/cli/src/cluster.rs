@@ -3,9 +3,9 @@
 use serde::Serialize;
 use serde_json::json;
 
-use super::api::ANSWER_WITHIN;
+use super::api::RESPONSE_TIMEOUT;
 use super::failure::Failure;
-use super::{End, Global, table};
+use super::{Global, Outcome, table};
 use rkv_api::documents::{
     AboutNode, Cancelled, Change, Cleared, CommitRequest, Committed, HandoffRequest,
     HandoffSetting, JoinRequest, LeaveRequest, MarkedDown, RecoverRequest, Recovered,
@@ -14,10 +14,10 @@ use rkv_api::documents::{
 use rkv_config::keys;
 
 /// `rkv cluster join PEER`.
-pub(crate) fn join(global: &Global, peer: &str) -> Result<End, Failure> {
+pub(crate) fn join(global: &Global, peer: &str) -> Result<Outcome, Failure> {
     keys::address(peer).map_err(|why| {
         Failure::usage(format!(
-            "PEER {why}: it is the peer address of a node, not http"
+            "PEER {why}: use the node's peer address, not its HTTP address"
         ))
     })?;
     let request = JoinRequest {
@@ -28,25 +28,25 @@ pub(crate) fn join(global: &Global, peer: &str) -> Result<End, Failure> {
     })
 }
 
-/// Has a change staged, and says so as `told` of what was.
+/// Stages a change and prints the result, using `describe` to summarize the change.
 fn stage(
     global: &Global,
     path: &str,
     request: &impl Serialize,
-    told: impl FnOnce(&Change) -> String,
-) -> Result<End, Failure> {
+    describe: impl FnOnce(&Change) -> String,
+) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post(path, request, ANSWER_WITHIN)?;
+    let answer = node.post(path, request, RESPONSE_TIMEOUT)?;
     let staged: Staged = answer.read()?;
     output.result(&answer.0, || {
-        format!("Success: staged {}\n", told(&staged.staged))
+        format!("Success: staged {}\n", describe(&staged.staged))
     })?;
-    output.note("see what it would do: rkv cluster plan");
-    Ok(End::Done)
+    output.note("review the plan: rkv cluster plan");
+    Ok(Outcome::Done)
 }
 
 /// `rkv cluster leave [NODE]`.
-pub(crate) fn leave(global: &Global, leaver: Option<String>) -> Result<End, Failure> {
+pub(crate) fn leave(global: &Global, leaver: Option<String>) -> Result<Outcome, Failure> {
     let request = LeaveRequest { node: leaver };
     stage(global, "/v1/cluster/leave", &request, |staged| {
         format!("leave request for {}", staged.node)
@@ -54,10 +54,13 @@ pub(crate) fn leave(global: &Global, leaver: Option<String>) -> Result<End, Fail
 }
 
 /// `rkv cluster remove NODE`.
-pub(crate) fn remove(global: &Global, node: String) -> Result<End, Failure> {
+pub(crate) fn remove(global: &Global, node: String) -> Result<Outcome, Failure> {
     let request = AboutNode { node };
     stage(global, "/v1/cluster/remove", &request, |staged| {
-        format!("remove request for {}; its copies are lost", staged.node)
+        format!(
+            "remove request for {}; its replicas will be rebuilt",
+            staged.node
+        )
     })
 }
 
@@ -67,21 +70,21 @@ pub(crate) fn replace(
     node: String,
     with: String,
     force: bool,
-) -> Result<End, Failure> {
-    let told = |staged: &Change| {
+) -> Result<Outcome, Failure> {
+    let describe = |staged: &Change| {
         let (old, new) = (&staged.node, staged.with.as_deref().unwrap_or("--"));
         if force {
-            format!("forced replacement of {old} with {new}; the copies of {old} are lost")
+            format!("forced replacement of {old} with {new}; the replicas of {old} will be rebuilt")
         } else {
             format!("replacement of {old} with {new}")
         }
     };
     let request = ReplaceRequest { node, with, force };
-    stage(global, "/v1/cluster/replace", &request, told)
+    stage(global, "/v1/cluster/replace", &request, describe)
 }
 
 /// `rkv cluster weight NODE W`.
-pub(crate) fn weight(global: &Global, node: String, weight: f64) -> Result<End, Failure> {
+pub(crate) fn weight(global: &Global, node: String, weight: f64) -> Result<Outcome, Failure> {
     let request = WeightRequest { node, weight };
     stage(global, "/v1/cluster/weight", &request, |staged| {
         format!("weight {weight} for {}", staged.node)
@@ -89,7 +92,11 @@ pub(crate) fn weight(global: &Global, node: String, weight: f64) -> Result<End, 
 }
 
 /// `rkv cluster zone NODE ZONE`.
-pub(crate) fn zone(global: &Global, node: String, zone: Option<String>) -> Result<End, Failure> {
+pub(crate) fn zone(
+    global: &Global,
+    node: String,
+    zone: Option<String>,
+) -> Result<Outcome, Failure> {
     let request = ZoneRequest { node, zone };
     stage(global, "/v1/cluster/zone", &request, |staged| {
         let zone = staged
@@ -102,7 +109,7 @@ pub(crate) fn zone(global: &Global, node: String, zone: Option<String>) -> Resul
 }
 
 /// `rkv cluster resize PARTITIONS`.
-pub(crate) fn resize(global: &Global, partitions: u16) -> Result<End, Failure> {
+pub(crate) fn resize(global: &Global, partitions: u16) -> Result<Outcome, Failure> {
     let request = ResizeRequest { partitions };
     stage(global, "/v1/cluster/resize", &request, |_| {
         format!("a ring of {partitions} partitions")
@@ -110,28 +117,30 @@ pub(crate) fn resize(global: &Global, partitions: u16) -> Result<End, Failure> {
 }
 
 /// `rkv cluster down NODE`.
-pub(crate) fn down(global: &Global, node: String) -> Result<End, Failure> {
-    let (asked, output) = (global.node()?, global.output());
-    let answer = asked.post("/v1/cluster/down", &AboutNode { node }, ANSWER_WITHIN)?;
+pub(crate) fn down(global: &Global, node: String) -> Result<Outcome, Failure> {
+    let (client, output) = (global.node()?, global.output());
+    let answer = client.post("/v1/cluster/down", &AboutNode { node }, RESPONSE_TIMEOUT)?;
     let marked: MarkedDown = answer.read()?;
     output.result(&answer.0, || {
         format!("Success: {} marked as down\n", marked.down)
     })?;
-    output.note("it is a member again as soon as it is back");
-    Ok(End::Done)
+    output.note("the mark is cleared automatically when the node rejoins");
+    Ok(Outcome::Done)
 }
 
 /// `rkv cluster cancel`.
-pub(crate) fn cancel(global: &Global) -> Result<End, Failure> {
+pub(crate) fn cancel(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post("/v1/cluster/cancel", &json!({}), ANSWER_WITHIN)?;
+    let answer = node.post("/v1/cluster/cancel", &json!({}), RESPONSE_TIMEOUT)?;
     let cancelled: Cancelled = answer.read()?;
     output.result(&answer.0, || match cancelled.cancelled {
         0 => "There were no transfers to cancel\n".to_owned(),
-        1 => "Cancelled 1 transfer; its copy stays where it was\n".to_owned(),
-        count => format!("Cancelled {count} transfers; their copies stay where they were\n"),
+        1 => "Cancelled 1 transfer; its replica stays on its current node\n".to_owned(),
+        count => {
+            format!("Cancelled {count} transfers; their replicas stay on their current nodes\n")
+        }
     })?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 /// `rkv cluster recover [--without NODE...] --accept-data-loss`.
@@ -139,30 +148,34 @@ pub(crate) fn recover(
     global: &Global,
     without: Vec<String>,
     accept_data_loss: bool,
-) -> Result<End, Failure> {
+) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let request = RecoverRequest {
         without,
         accept_data_loss,
     };
-    let answer = node.post("/v1/cluster/recover", &request, ANSWER_WITHIN)?;
+    let answer = node.post("/v1/cluster/recover", &request, RESPONSE_TIMEOUT)?;
     let recovered: Recovered = answer.read()?;
     output.result(&answer.0, || match recovered.without.is_empty() {
-        true => "Success: strong keyspaces go on from what is left\n".to_owned(),
+        true => "Success: strong keyspaces continue from their surviving replicas\n".to_owned(),
         false => format!(
-            "Success: the cluster goes on without {}, epoch {}\n",
+            "Success: the cluster continues without {}, epoch {}\n",
             recovered.without.join(", "),
             recovered.epoch
         ),
     })?;
-    output.note("wait until the copies are filled again: rkv cluster wait");
-    Ok(End::Done)
+    output.note("wait for the replicas to be rebuilt: rkv cluster wait");
+    Ok(Outcome::Done)
 }
 
 /// `rkv cluster commit [--plan ID]`.
-pub(crate) fn commit(global: &Global, plan: Option<String>) -> Result<End, Failure> {
+pub(crate) fn commit(global: &Global, plan: Option<String>) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post("/v1/cluster/commit", &CommitRequest { plan }, ANSWER_WITHIN)?;
+    let answer = node.post(
+        "/v1/cluster/commit",
+        &CommitRequest { plan },
+        RESPONSE_TIMEOUT,
+    )?;
     let committed: Committed = answer.read()?;
     output.result(&answer.0, || {
         format!(
@@ -170,51 +183,51 @@ pub(crate) fn commit(global: &Global, plan: Option<String>) -> Result<End, Failu
             committed.plan, committed.epoch
         )
     })?;
-    output.note("wait until it is carried out: rkv cluster wait");
-    Ok(End::Done)
+    output.note("wait for the transfers to complete: rkv cluster wait");
+    Ok(Outcome::Done)
 }
 
-/// `rkv cluster handoff [pause|resume|limit N]`; without a verb it shows what holds.
-pub(crate) fn handoff(global: &Global, change: Option<HandoffRequest>) -> Result<End, Failure> {
+/// `rkv cluster handoff [pause|resume|limit N]`. Without a subcommand, shows the current settings.
+pub(crate) fn handoff(global: &Global, change: Option<HandoffRequest>) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
     let answer = match change {
-        Some(change) => node.post("/v1/cluster/handoff", &change, ANSWER_WITHIN)?,
+        Some(change) => node.post("/v1/cluster/handoff", &change, RESPONSE_TIMEOUT)?,
         None => node.get("/v1/cluster/handoff", &[])?,
     };
     let setting: HandoffSetting = answer.read()?;
     output.result(&answer.0, || table::handoff(&setting))?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 /// `rkv cluster clear`.
-pub(crate) fn clear(global: &Global) -> Result<End, Failure> {
+pub(crate) fn clear(global: &Global) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post("/v1/cluster/clear", &json!({}), ANSWER_WITHIN)?;
+    let answer = node.post("/v1/cluster/clear", &json!({}), RESPONSE_TIMEOUT)?;
     let cleared: Cleared = answer.read()?;
     output.result(&answer.0, || match cleared.cleared.len() {
         0 => "There were no staged changes\n".to_owned(),
         count => format!("Cleared staged cluster changes: {count}\n"),
     })?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
-/// How many transfers at once; `None`: as each node's configuration says.
+/// The maximum number of concurrent transfers. `None` defers to each node's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limit(pub(crate) Option<u64>);
 
-/// Reads `N` or `default`.
+/// Parses `N` or `default`.
 pub(crate) fn limit(text: &str) -> Result<Limit, String> {
     if text == "default" {
         return Ok(Limit(None));
     }
-    let most = rkv_ring::MOST_TRANSFERS;
+    let max = rkv_ring::MOST_TRANSFERS;
     let limit = text
         .parse()
         .ok()
-        .filter(|limit| (1..=u64::from(most)).contains(limit));
+        .filter(|limit| (1..=u64::from(max)).contains(limit));
     let Some(limit) = limit else {
         return Err(format!(
-            "1 to {most} or `default`; to hold all transfers: rkv cluster handoff pause"
+            "expected 1 to {max} or `default`; to stop all transfers, run rkv cluster handoff pause"
         ));
     };
     Ok(Limit(Some(limit)))

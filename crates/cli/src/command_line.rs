@@ -1,4 +1,6 @@
-//! The command line of `rkv`.
+//! The commands and flags of `rkv`, and their dispatch.
+//!
+//! Doc comments on the clap types are the text of `--help`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -14,15 +16,16 @@ use crate::demo;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::{
-    End, Global, backup, bench, cluster, completions, configuration, export, import, keyspace, kv,
-    look, repair, top,
+    Global, Outcome, backup, bench, cluster, completions, configuration, export, import, keyspace,
+    kv, repair, show, top,
 };
 use rkv_api::documents::HandoffRequest;
 use rkv_config::{Config, Sources};
 
-/// A distributed key-value store without a leader
+/// A distributed key-value store with a Dynamo-style ring and Raft-backed keyspaces
 ///
-/// Any node takes any request, each value lies on N nodes, and quorums of R and W decide when an answer is one.
+/// Any node accepts any request. Each key is stored on N replicas; reads wait for R of them and
+/// writes for W. Strong keyspaces use Raft instead.
 #[derive(Debug, Parser)]
 #[command(
     name = "rkv",
@@ -30,14 +33,14 @@ use rkv_config::{Config, Sources};
     max_term_width = 100,
     after_help = "\
 Examples:
-  rkv demo                       see it all in a minute
-  rkv start                      one node, data in ./data
-  rkv put greeting hello         write, read and delete
-  rkv get greeting
-  rkv cluster join 10.0.0.1:7379 this node asks to join that one's cluster
-  rkv cluster plan               what would happen; then: rkv cluster commit
+  rkv demo                        Run a three-node demonstration (about a minute)
+  rkv start                       Start one node with its data in ./data
+  rkv put greeting hello          Write a key
+  rkv get greeting                Read it
+  rkv cluster join 10.0.0.1:7379  Stage a join of this node to that node's cluster
+  rkv cluster plan                Review staged changes before `rkv cluster commit`
 
-Exit codes: 0 done, 1 failed, 2 usage, 3 the node cannot be reached, 4 refused, 5 timed out."
+Exit codes: 0 success, 1 failure, 2 usage error, 3 node unreachable, 4 rejected, 5 timeout."
 )]
 pub(crate) struct Cli {
     #[command(flatten)]
@@ -48,10 +51,10 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Run one node in the foreground until SIGTERM or SIGINT
+    /// Run a node in the foreground until SIGTERM or SIGINT
     ///
-    /// Prints one line `ready redis=ADDR peer=ADDR http=ADDR` to stdout; logs go to stderr.
-    /// A second Ctrl-C ends it at once; SIGHUP changes nothing, as the configuration is read at the start only.
+    /// Prints `ready redis=ADDR peer=ADDR http=ADDR` to stdout and logs to stderr. A second Ctrl-C
+    /// exits immediately. SIGHUP is ignored: the configuration is read only at startup.
     #[command(after_help = "\
 Examples:
   rkv start
@@ -60,14 +63,14 @@ Examples:
     Start {
         #[command(flatten)]
         layers: Layers,
-        /// Let POST /v1/faults cut links and fail disks; for tests and game days
+        /// Enable network and disk fault injection through POST /v1/faults, for tests and game days
         #[arg(long)]
         faults: bool,
-        /// Gossip as the nodes of a large cluster do above so many members; for tests
+        /// Use the gossip protocol for large clusters above this many members, for tests
         #[arg(long, value_name = "MEMBERS", hide = true)]
         small_cluster: Option<usize>,
     },
-    /// Three nodes in a temporary folder: join, quorums, one killed under load and back again
+    /// Run a local three-node demonstration of joins, quorums and a node failure under load
     #[command(after_help = "\
 Examples:
   rkv demo
@@ -76,34 +79,36 @@ Examples:
         /// Storage engine: memory, sled or fjall
         #[arg(long, value_name = "B", default_value = "fjall")]
         backend: BackendKind,
-        /// Keep the folder with data and logs
+        /// Keep the temporary directory with data and logs
         #[arg(long)]
         keep: bool,
     },
-    /// One screen on the cluster as this node sees it
+    /// Show the health of the cluster as seen by one node
     Status,
-    /// The cluster on a whole screen, again each second: members, rates, transfers, keyspaces, busy partitions
+    /// Monitor members, request rates, transfers, keyspaces and busy partitions
     ///
-    /// s sorts members by another figure, r turns the order round, q ends it. Where there is no terminal it prints one page.
+    /// Refreshes every second. Press s to change the sort column, r to reverse the order and q to
+    /// quit. Without a terminal, prints one page and exits.
     #[command(after_help = "Examples:\n  rkv top\n  rkv top --once | head -5")]
     Top {
-        /// Print one page and end
+        /// Print one page and exit
         #[arg(long)]
         once: bool,
     },
     /// Route VALUE through the ring to the ping service
     #[command(after_help = "Example:\n  rkv ping 3        prints: pong 4 node2 partition 11")]
     Ping {
-        /// What to send; the answer is one more
+        /// Number to send; the reply is VALUE + 1
         #[arg(default_value_t = 1, allow_negative_numbers = true)]
         value: i64,
     },
-    /// Change the cluster, or look at it
+    /// Inspect or change the cluster
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Read a key: the value to stdout, `not found` to stderr
+    /// Read a key and print its value
     #[command(after_help = "\
-A text that has no line end gets one; --raw adds nothing. With --n, --r or --pr the replicas that answered follow.
+A missing key prints `not found` to stderr. Text values get a trailing newline if they lack one,
+unless --raw is given. With --n, --r or --pr, the replicas that replied are listed as well.
 
 Examples:
   rkv get greeting
@@ -111,14 +116,15 @@ Examples:
   rkv get greeting --n 3 --r 2
   rkv get picture --raw > picture.png")]
     Get {
-        /// The key
+        /// Key to read
         key: OsString,
         #[command(flatten)]
-        asked: kv::Reads,
+        args: kv::ReadArgs,
     },
     /// Write a key
     #[command(after_help = "\
-With --n, --w or --pw the replicas that answered follow. A value that begins with `-` stands after `--`.
+With --n, --w or --pw, the replicas that replied are listed as well. Put `--` before a value that
+starts with `-`.
 
 Examples:
   rkv put greeting hello
@@ -126,65 +132,67 @@ Examples:
   rkv put picture - < picture.png
   rkv put flag -- --not-a-flag")]
     Put {
-        /// The key
+        /// Key to write
         key: OsString,
-        /// The value; `-` reads it from stdin
+        /// Value to write, or `-` to read it from stdin
         #[arg(allow_negative_numbers = true)]
         value: OsString,
         #[command(flatten)]
-        asked: kv::Writes,
+        args: kv::WriteArgs,
     },
     /// Delete a key
     #[command(after_help = "Examples:\n  rkv delete greeting\n  rkv delete greeting --n 3 --w 3")]
     Delete {
-        /// The key
+        /// Key to delete
         key: OsString,
         #[command(flatten)]
-        asked: kv::Writes,
+        args: kv::WriteArgs,
     },
-    /// Create, change and drop keyspaces: sets of keys with properties of their own
+    /// Manage keyspaces: sets of keys with their own properties
     #[command(subcommand)]
     Keyspace(keyspace::Command),
-    /// Write all keys into a folder while the cluster serves, or what has changed since the last time
+    /// Take a full or incremental backup of a running cluster
     #[command(after_help = "\
-It holds all that was acknowledged before the time that it names. One that was killed goes on where it was, when the same is
-asked for again within a day. Every file has a checksum.
+The backup contains every write acknowledged before the time that it reports. If DIR contains an
+earlier backup, only the changes are written. An interrupted backup resumes if the same command is
+run again within a day. Every file has a checksum.
 
 Examples:
   rkv backup /mnt/backup/rkv
   rkv backup /mnt/backup/rkv --rate 20M
-  rkv backup /mnt/backup/rkv --check      reads it, and names a file that is damaged")]
+  rkv backup /mnt/backup/rkv --check      Verify the backup and report a corrupt file")]
     Backup {
         #[command(flatten)]
-        asked: backup::Taken,
+        args: backup::BackupArgs,
     },
-    /// Write the keys of a backup into a cluster of any size
+    /// Restore a backup into a cluster of any size
     #[command(after_help = "\
-Deadlines stay; what has ended meanwhile is left out. One that was killed is begun again, with --overwrite.
+Expiry times are preserved, and keys that have already expired are skipped. If a restore is
+interrupted, run it again with --overwrite.
 
 Examples:
   rkv restore /mnt/backup/rkv
   rkv restore /mnt/backup/rkv --keyspace orders --as orders-of-monday")]
     Restore {
         #[command(flatten)]
-        asked: backup::Restored,
+        args: backup::RestoreArgs,
     },
-    /// Write all keys of a keyspace as lines of JSON
+    /// Export all keys of a keyspace as JSON lines
     #[command(after_help = "\
 Examples:
   rkv export keys.jsonl
   rkv export --keyspace orders orders.jsonl")]
     Export {
-        /// Where to; `-` is standard output
+        /// Output file, or `-` for stdout
         #[arg(default_value = "-")]
         file: PathBuf,
-        /// Keyspace
+        /// Keyspace to export
         #[arg(long, value_name = "K", default_value = "default")]
         keyspace: String,
     },
-    /// Write keys that stand in lines of JSON, or in a running Redis
+    /// Import keys from JSON lines or from a running Redis server
     #[command(after_help = "\
-Each key replaces what there is under its name. Lists and streams need a strong keyspace.
+Imported keys overwrite existing keys. Lists and streams require a strong keyspace.
 
 Examples:
   rkv import keys.jsonl
@@ -192,204 +200,217 @@ Examples:
   rkv import --redis redis://10.0.0.5:6379/0 --redis-password-file secret --keyspace strong")]
     Import {
         #[command(flatten)]
-        from: import::From,
+        from: import::ImportSource,
         #[command(flatten)]
         access: import::RedisAccess,
-        /// Keyspace
+        /// Keyspace to import into
         #[arg(long, value_name = "K", default_value = "default")]
         keyspace: String,
     },
-    /// Put load on nodes (or on a redis-server) and measure how they bear it
+    /// Measure the throughput and latency of rkv nodes or a Redis server
     #[command(after_help = bench::EXAMPLES)]
     Bench {
         #[command(flatten)]
-        asked: Box<bench::Asked>,
+        args: Box<bench::BenchArgs>,
     },
-    /// Check a configuration, or show what it amounts to
+    /// Validate or show the configuration
     #[command(subcommand, name = "config")]
     Configuration(Configuration),
     /// Print a completion script for a shell
     #[command(after_help = "Example:\n  rkv completions bash > /etc/bash_completion.d/rkv")]
     Completions {
-        /// Which shell
+        /// Shell to generate the script for
         shell: Shell,
     },
 }
 
 #[derive(Debug, Subcommand)]
 enum Cluster {
-    /// This node asks to join the cluster that PEER belongs to; staged until a commit
+    /// Join this node to the cluster of PEER (staged until commit)
     #[command(
         after_help = "Example:\n  rkv --node http://127.0.0.1:8298 cluster join 127.0.0.1:8199"
     )]
     Join {
-        /// `host:port` of the peer listener of a node in that cluster
+        /// Peer address (`host:port`) of a member of that cluster
         peer: String,
     },
-    /// A node is to hand off everything and go; staged until a commit
+    /// Hand off a node's data and remove it from the cluster (staged until commit)
     Leave {
-        /// Who; without it the node that is asked
+        /// Name of the leaving node [default: the contacted node]
         #[arg(value_name = "NODE")]
         name: Option<String>,
     },
-    /// A node is to go at once, without handing off: its copies are lost and filled again from the others; staged until a commit
+    /// Force-remove a node without handoff (staged until commit)
+    ///
+    /// The node's replicas are discarded and rebuilt from the other nodes.
     Remove {
-        /// Who
+        /// Name of the node to remove
         #[arg(value_name = "NODE")]
         name: String,
     },
-    /// NEW, which is joining, is to take over all that OLD has; staged until a commit
+    /// Transfer all replicas of OLD to the joining node NEW (staged until commit)
     #[command(after_help = "\
 Example:
   rkv --node http://127.0.0.1:8498 cluster join 127.0.0.1:8199
   rkv cluster replace node2 node4")]
     Replace {
-        /// Who goes
+        /// Name of the node to replace
         old: String,
-        /// Who comes: it has asked to join and nobody has committed it yet
+        /// Name of the replacement, whose join must be staged but not yet committed
         new: String,
-        /// OLD is lost: NEW is filled from the copies that are left
+        /// Skip handoff because OLD is lost, and rebuild NEW from the surviving replicas
         #[arg(long)]
         force: bool,
     },
-    /// A node that does not answer has no voice and is not waited for until it is back; at once
+    /// Mark an unreachable node as down, effective immediately
+    ///
+    /// Until the node rejoins, it has no vote and the cluster does not wait for it.
     Down {
-        /// Who
+        /// Name of the node to mark as down
         #[arg(value_name = "NODE")]
         name: String,
     },
-    /// A node is to hold another share of the copies; staged until a commit
+    /// Change a node's share of the replicas (staged until commit)
     #[command(
-        after_help = "Example:\n  rkv cluster weight node1 2.0      twice as much as a node of weight 1"
+        after_help = "Example:\n  rkv cluster weight node1 2.0      Twice the share of a node with weight 1"
     )]
     Weight {
-        /// Who
+        /// Name of the node
         #[arg(value_name = "NODE")]
         name: String,
-        /// Above 0, relative to the others'; 1.0 unless set
+        /// Positive weight, relative to the other nodes; nodes start with 1.0 unless configured
         #[arg(value_name = "W")]
         weight: f64,
     },
-    /// A node stands in another failure domain; replicas are spread over these; staged until a commit
+    /// Assign a node to a failure domain (staged until commit)
+    ///
+    /// The replicas of each partition are spread across zones.
     #[command(after_help = "Example:\n  rkv cluster zone node1 rack-a")]
     Zone {
-        /// Who
+        /// Name of the node
         #[arg(value_name = "NODE")]
         name: String,
-        /// Such as the name of a rack
+        /// Name of the zone, such as a rack
         #[arg(required_unless_present = "none", conflicts_with = "none")]
         zone: Option<String>,
-        /// In none: with all others that name none
+        /// Clear the zone; all nodes without one count as a single zone
         #[arg(long)]
         none: bool,
     },
-    /// There are to be more or fewer partitions; staged until a commit
+    /// Change the number of partitions (staged until commit)
     ///
-    /// More of them spread evenly over more nodes: take four or more a node. They are split where they lie, and then spread. Fewer are made
-    /// when those that become one have come to the same nodes.
+    /// More partitions spread evenly over more nodes; use at least four per node. To grow the ring,
+    /// partitions are split in place and then rebalanced. To shrink it, partitions are first moved
+    /// to the same nodes and then merged.
     #[command(after_help = "Example:\n  rkv cluster resize 256")]
     Resize {
-        /// A power of two from 8 to 16384
+        /// New number of partitions: a power of two from 8 to 16384
         partitions: u16,
     },
-    /// The way out when a majority is gone for good: the survivor that is asked goes on without them
+    /// Recover from the permanent loss of a majority of the nodes
     ///
-    /// Without --accept-data-loss it changes nothing and says what may be lost. Other survivors follow by themselves; one
-    /// of the lost that turns out to live hands off what it holds, and ends. Strong keyspaces that lost most of their copies go
-    /// on from the one that has most; without --without only they do, where nodes came back with empty stores.
+    /// The contacted node continues without the lost nodes, and other survivors follow
+    /// automatically. If a lost node turns out to be alive, it hands off its data and exits. Strong
+    /// keyspaces that lost a majority of their replicas continue from the most up-to-date one.
+    ///
+    /// If --without is omitted, only strong keyspaces are recovered; use this after nodes have
+    /// restarted with empty stores. Nothing changes unless --accept-data-loss is given.
     #[command(after_help = "\
 Example:
-  rkv cluster recover --without node2 node3                      what may be lost
+  rkv cluster recover --without node2 node3                      Report what may be lost
   rkv cluster recover --without node2 node3 --accept-data-loss")]
     Recover {
-        /// Who is gone for good
+        /// Names of the permanently lost nodes
         #[arg(long, value_name = "NODE", num_args = 1..)]
         without: Vec<String>,
-        /// Do it, whatever only they had
+        /// Perform the recovery, losing any data that only the lost nodes had
         #[arg(long)]
         accept_data_loss: bool,
     },
-    /// Give up the transfers that wait or run: every copy stays where it is, nodes that were leaving stay
+    /// Cancel pending and active transfers; replicas and leaving nodes stay where they are
     Cancel,
-    /// What a commit would do: members before and after, transfers, warnings, the plan's id
+    /// Show the plan for the staged changes: its ID, membership, transfers and warnings
     Plan,
-    /// Carry the plan out
+    /// Apply the staged changes
     #[command(after_help = "\
 Example:
-  rkv cluster commit --plan 1a2b3c4d      refused if that is no longer what would happen")]
+  rkv cluster commit --plan 1a2b3c4d      Fails if the plan has changed since")]
     Commit {
-        /// The plan that was looked at
+        /// ID of the reviewed plan, from `rkv cluster plan`
         #[arg(long, value_name = "ID")]
         plan: Option<String>,
     },
-    /// Drop what is staged; a node that was joining goes on as its own cluster
+    /// Discard the staged changes; a joining node remains a cluster of its own
     Clear,
-    /// Who is in the cluster, and with which share
+    /// List the members and their shares of the ring
     Members,
-    /// Who owns what
+    /// Show the owners of the partitions
     Ring {
-        /// Only where this key lies, and who is asked for it
+        /// Show only the partition and preference list of this key
         #[arg(long, value_name = "KEY")]
         key: Option<String>,
     },
-    /// Whether the cluster is settled
+    /// Show whether the cluster is settled
     Status,
-    /// Copies on the move: how far they are, and what they wait for
+    /// Show the progress of transfers and what blocks them
     Transfers {
-        /// Again each second until there are none
+        /// Refresh every second until no transfers remain
         #[arg(long)]
         watch: bool,
     },
-    /// Hold transfers, let them go on, or bound how many run at once; without a verb: what holds now
+    /// Pause, resume or limit transfers, or show the current settings
     #[command(after_help = "\
-Holds for the whole cluster and survives restarts. Paused are moves, hints and anti-entropy; requests go on, and so does a
-copy that catches up, for reads need it.
+The settings apply to the whole cluster and survive restarts. Pausing stops ownership handoff,
+hinted handoff and anti-entropy. Requests continue, and so does replica catch-up, which reads
+depend on.
 
 Examples:
   rkv cluster handoff
   rkv cluster handoff pause
-  rkv cluster handoff limit 4          on each node 4 in and 4 out, in place of transfers.limit
-  rkv cluster handoff limit default    as each node's transfers.limit says")]
+  rkv cluster handoff limit 4          Allow 4 incoming and 4 outgoing transfers per node
+  rkv cluster handoff limit default    Use each node's transfers.limit again")]
     Handoff {
         #[command(subcommand)]
         change: Option<Handoff>,
     },
-    /// Return when settled: one ring, no transfers, no hints for a reachable member
+    /// Wait until the cluster is settled: one ring, no transfers, no hints for reachable members
     #[command(after_help = "Example:\n  rkv cluster wait --timeout 2m")]
     Wait {
-        /// How long, such as 30s or 2m; a bare number is seconds
+        /// Maximum time to wait, such as 30s or 2m; a bare number is seconds
         #[arg(long, value_name = "T", default_value = "60", value_parser = rkv_config::duration::parse_seconds)]
         timeout: Duration,
     },
-    /// Compare copies with their peers now, and mend what differs; returns when that has begun
+    /// Start anti-entropy repair now, without waiting for it to finish
     #[command(after_help = "\
 Examples:
-  rkv cluster repair                      every copy of every partition
-  rkv cluster repair --partition 3        all copies of that partition
-  rkv cluster repair --node node2         all copies of that member
-  rkv cluster repair --status             when each was compared last, and what came of it")]
+  rkv cluster repair                      Repair all replicas
+  rkv cluster repair --partition 3        Repair the replicas of one partition
+  rkv cluster repair --node node2         Repair the replicas on one member
+  rkv cluster repair --status             Show the last exchange of each replica and its result")]
     Repair {
         #[command(flatten)]
-        which: repair::Which,
+        args: repair::RepairArgs,
     },
-    /// Exit 0 when every partition keeps a quorum without NODE, else 4 and the list
+    /// Check that every partition keeps a quorum without NODE
+    ///
+    /// Exits with 0 if so. Otherwise lists the affected partitions and exits with 4.
     CanStop {
-        /// Who; without it the node that is asked
+        /// Name of the node to check [default: the contacted node]
         #[arg(value_name = "NODE")]
         name: Option<String>,
     },
 }
 
-/// What is to hold for transfers.
+/// The subcommands of `rkv cluster handoff`.
 #[derive(Debug, Subcommand)]
 enum Handoff {
-    /// Hold moves, hints and anti-entropy
+    /// Pause ownership handoff, hinted handoff and anti-entropy
     Pause,
-    /// Let them go on at once
+    /// Resume transfers immediately
     Resume,
-    /// How many transfers each node runs at once, in and out
+    /// Limit the concurrent transfers per node, in each direction
     Limit {
-        /// 1 to 1024, or `default`: as each node's transfers.limit says
+        /// 1 to 1024, or `default` to use each node's transfers.limit
         #[arg(value_name = "N", value_parser = cluster::limit)]
         limit: cluster::Limit,
     },
@@ -407,13 +428,13 @@ impl Handoff {
 
 #[derive(Debug, Subcommand)]
 enum Configuration {
-    /// Find mistakes; unknown keys are errors with a suggestion
+    /// Validate the configuration and suggest corrections for unknown keys
     #[command(after_help = "Example:\n  rkv config check --config config/node1.toml")]
     Check {
         #[command(flatten)]
         layers: Layers,
     },
-    /// Print what holds and where each value comes from, secrets as ***
+    /// Print the effective configuration and the origin of each value, with secrets masked
     #[command(
         after_help = "Example:\n  rkv config show --config config/node1.toml --set ring.partitions=32"
     )]
@@ -423,13 +444,13 @@ enum Configuration {
     },
 }
 
-/// Where configuration comes from, besides the environment.
+/// The configuration sources other than the environment.
 #[derive(Debug, Args)]
 struct Layers {
-    /// Configuration file; without it the built-in defaults
+    /// Configuration file [default: built-in defaults only]
     #[arg(long, value_name = "FILE", env = "RKV_CONFIG")]
     config: Option<PathBuf>,
-    /// One value, over all others; no secrets here
+    /// Override one key, taking precedence over all other sources; secrets are not allowed
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
 }
@@ -456,7 +477,7 @@ type RunNode = Box<dyn FnOnce(StartOptions) -> anyhow::Result<()>>;
 /// Executes the command line of this process and returns its exit code. `rkv start` calls
 /// `run_node`, which returns when the node has stopped.
 pub fn main(run_node: RunNode) -> ExitCode {
-    let code = match Cli::try_parse_from(repair::told_apart(std::env::args_os())) {
+    let code = match Cli::try_parse_from(repair::rewrite_member_flag(std::env::args_os())) {
         Ok(cli) => {
             let output = cli.global.output();
             match run(cli, run_node) {
@@ -464,13 +485,14 @@ pub fn main(run_node: RunNode) -> ExitCode {
                 Err(failure) => output.failure(&failure),
             }
         }
-        Err(error) => not_understood(&error),
+        Err(error) => report_parse_error(&error),
     };
     ExitCode::from(code)
 }
 
-/// Help and version are no errors; everything else is a usage error, as a document if one was asked for.
-fn not_understood(error: &clap::Error) -> u8 {
+/// Prints a parse result and returns the exit code. `--help` and `--version` succeed; anything else
+/// is a usage error, printed as JSON if `--json` was given.
+fn report_parse_error(error: &clap::Error) -> u8 {
     let is_wanted = matches!(
         error.kind(),
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion
@@ -480,12 +502,12 @@ fn not_understood(error: &clap::Error) -> u8 {
         let text = error.render().to_string();
         return Output::new(true, true, false).failure(&Failure::usage(text.trim()));
     }
-    // nobody left to tell is no reason to fail
+    // A closed output stream must not change the exit code.
     let _ = error.print();
     if is_wanted { 0 } else { 2 }
 }
 
-fn run(cli: Cli, run_node: RunNode) -> Result<End, Failure> {
+fn run(cli: Cli, run_node: RunNode) -> Result<Outcome, Failure> {
     let global = &cli.global;
     match cli.command {
         Command::Start {
@@ -494,23 +516,23 @@ fn run(cli: Cli, run_node: RunNode) -> Result<End, Failure> {
             small_cluster,
         } => start_node(layers, faults, small_cluster, run_node),
         Command::Demo { backend, keep } => demo::run(&global.output(), backend, keep),
-        Command::Status => look::status(global),
+        Command::Status => show::status(global),
         Command::Top { once } => top::top(global, once),
-        Command::Ping { value } => look::ping(global, value),
+        Command::Ping { value } => show::ping(global, value),
         Command::Cluster(command) => run_cluster(global, command),
-        Command::Get { key, asked } => kv::get(global, key, &asked),
-        Command::Put { key, value, asked } => kv::put(global, key, value, &asked),
-        Command::Delete { key, asked } => kv::delete(global, key, &asked),
+        Command::Get { key, args } => kv::get(global, key, &args),
+        Command::Put { key, value, args } => kv::put(global, key, value, &args),
+        Command::Delete { key, args } => kv::delete(global, key, &args),
         Command::Keyspace(command) => keyspace::run(global, command),
-        Command::Backup { asked } => backup::backup(global, &asked),
-        Command::Restore { asked } => backup::restore(global, &asked),
+        Command::Backup { args } => backup::backup(global, &args),
+        Command::Restore { args } => backup::restore(global, &args),
         Command::Export { file, keyspace } => export::export(global, &keyspace, &file),
         Command::Import {
             from,
             access,
             keyspace,
         } => import::import(global, &keyspace, from, access),
-        Command::Bench { asked } => bench::bench(global, *asked),
+        Command::Bench { args } => bench::bench(global, *args),
         Command::Configuration(Configuration::Check { layers }) => {
             configuration::check(global, &layers.sources())
         }
@@ -521,7 +543,7 @@ fn run(cli: Cli, run_node: RunNode) -> Result<End, Failure> {
     }
 }
 
-fn run_cluster(global: &Global, command: Cluster) -> Result<End, Failure> {
+fn run_cluster(global: &Global, command: Cluster) -> Result<Outcome, Failure> {
     match command {
         Cluster::Join { peer } => cluster::join(global, &peer),
         Cluster::Leave { name } => cluster::leave(global, name),
@@ -536,17 +558,17 @@ fn run_cluster(global: &Global, command: Cluster) -> Result<End, Failure> {
             accept_data_loss,
         } => cluster::recover(global, without, accept_data_loss),
         Cluster::Cancel => cluster::cancel(global),
-        Cluster::Plan => look::plan(global),
+        Cluster::Plan => show::plan(global),
         Cluster::Commit { plan } => cluster::commit(global, plan),
         Cluster::Clear => cluster::clear(global),
-        Cluster::Members => look::members(global),
-        Cluster::Ring { key } => look::ring(global, key.as_deref()),
-        Cluster::Status => look::cluster_status(global),
-        Cluster::Transfers { watch } => look::transfers(global, watch),
+        Cluster::Members => show::members(global),
+        Cluster::Ring { key } => show::ring(global, key.as_deref()),
+        Cluster::Status => show::cluster_status(global),
+        Cluster::Transfers { watch } => show::transfers(global, watch),
         Cluster::Handoff { change } => cluster::handoff(global, change.map(Handoff::request)),
-        Cluster::Wait { timeout } => look::wait(global, timeout),
-        Cluster::Repair { which } => repair::repair(global, which),
-        Cluster::CanStop { name } => look::can_stop(global, name.as_deref()),
+        Cluster::Wait { timeout } => show::wait(global, timeout),
+        Cluster::Repair { args } => repair::repair(global, args),
+        Cluster::CanStop { name } => show::can_stop(global, name.as_deref()),
     }
 }
 
@@ -555,21 +577,21 @@ fn start_node(
     faults: bool,
     small_cluster: Option<usize>,
     run_node: RunNode,
-) -> Result<End, Failure> {
+) -> Result<Outcome, Failure> {
     let mut loaded = Config::load(&layers.sources())?;
     if let Some(members) = small_cluster {
         loaded.config.cluster.small = members;
     }
     let weak = loaded.config.judge().map_err(Failure::usage)?;
-    let ends = loaded.config.judge_certificate();
-    let ends = ends.map_err(|error| Failure::usage(error.to_string()))?;
+    let expiry = loaded.config.judge_certificate();
+    let expiry = expiry.map_err(|error| Failure::usage(error.to_string()))?;
     let options = StartOptions {
         config: loaded.config,
-        warnings: loaded.notes.into_iter().chain(weak).chain(ends).collect(),
+        warnings: loaded.notes.into_iter().chain(weak).chain(expiry).collect(),
         faults,
     };
     match run_node(options) {
-        Ok(()) => Ok(End::Done),
+        Ok(()) => Ok(Outcome::Done),
         Err(error) => Err(match error.downcast::<Failure>() {
             Ok(failure) => failure,
             Err(error) => Failure::internal(format!("{error:#}")),
@@ -581,15 +603,13 @@ fn start_node(
 mod tests {
     use super::*;
 
-    /// Lost without it: two flags of one name, or an argument that can never be given, found out by a user.
     #[test]
-    fn the_tree_of_commands_is_sound() {
+    fn clap_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 
-    /// Lost without it: a command that scripts call would be gone, or one of a later issue there half done.
     #[test]
-    fn the_commands_are_those_that_are_promised() {
+    fn documented_commands_parse_and_malformed_ones_do_not() {
         for line in [
             "start --config f --set a.b=c --set d.e=f --faults",
             "demo --backend memory --keep",
@@ -652,7 +672,7 @@ mod tests {
             "bench --driver redis --target 127.0.0.1:6379 --mode rate:500 --duration 1s --workload b",
         ] {
             let words = std::iter::once("rkv").chain(line.split(' '));
-            let words = repair::told_apart(words.map(OsString::from));
+            let words = repair::rewrite_member_flag(words.map(OsString::from));
             assert!(Cli::try_parse_from(words).is_ok(), "{line}");
         }
         for line in [

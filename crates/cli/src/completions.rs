@@ -4,14 +4,14 @@ use clap_complete::Shell;
 use serde_json::json;
 
 use super::failure::Failure;
-use super::{End, Global};
+use super::{Global, Outcome};
 
 /// `rkv completions SHELL`.
 pub(crate) fn completions(
     global: &Global,
     shell: Shell,
     mut command: clap::Command,
-) -> Result<End, Failure> {
+) -> Result<Outcome, Failure> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "rkv", &mut script);
     let script = String::from_utf8_lossy(&script).into_owned();
@@ -19,5 +19,5 @@ pub(crate) fn completions(
     global
         .output()
         .result(&document.to_string(), || script.clone())?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }

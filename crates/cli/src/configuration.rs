@@ -3,18 +3,18 @@
 use serde_json::json;
 
 use super::failure::Failure;
-use super::{End, Global};
+use super::{Global, Outcome};
 use rkv_config::{Config, Loaded, Sources};
 
 /// `rkv config check`.
-pub(crate) fn check(global: &Global, sources: &Sources) -> Result<End, Failure> {
+pub(crate) fn check(global: &Global, sources: &Sources) -> Result<Outcome, Failure> {
     let loaded = Config::load(sources)?;
     let config = &loaded.config;
     let weak = config.judge().map_err(Failure::usage)?;
-    let ends = config.judge_certificate();
-    let ends = ends.map_err(|error| Failure::usage(error.to_string()))?;
+    let expiry = config.judge_certificate();
+    let expiry = expiry.map_err(|error| Failure::usage(error.to_string()))?;
     let security = config.security_warnings();
-    let notes = loaded.notes.iter().chain(&weak).chain(&ends);
+    let notes = loaded.notes.iter().chain(&weak).chain(&expiry);
     for note in notes.chain(&security) {
         global.output().note(&format!("note: {note}"));
     }
@@ -26,14 +26,14 @@ pub(crate) fn check(global: &Global, sources: &Sources) -> Result<End, Failure> 
     global
         .output()
         .result(&document.to_string(), || format!("ok: {from}\n"))?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 /// `rkv config show`.
-pub(crate) fn show(global: &Global, sources: &Sources) -> Result<End, Failure> {
+pub(crate) fn show(global: &Global, sources: &Sources) -> Result<Outcome, Failure> {
     let loaded: Loaded = Config::load(sources)?;
     global
         .output()
         .result(&loaded.document().to_string(), || loaded.text())?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }

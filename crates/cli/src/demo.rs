@@ -1,7 +1,8 @@
-//! The command `rkv demo`: shows on this machine that rkv does what it promises.
+//! The command `rkv demo`, which demonstrates rkv's guarantees on the local host.
 //!
-//! It runs three real processes of this program. Each step prints what was checked and the figure that was seen; the first
-//! that fails ends the demo with exit code 1, and the folder with the logs stays.
+//! It runs three real processes of this program. Each step prints what it checked and the observed
+//! result. The first failing step stops the demo with exit code 1 and keeps the directory with the
+//! logs.
 
 mod load;
 mod nodes;
@@ -16,12 +17,12 @@ use base64::engine::general_purpose::STANDARD;
 use rkv_storage::BackendKind;
 use serde_json::{Value, json};
 
-use crate::End;
-use crate::api::ANSWER_WITHIN;
+use crate::Outcome;
+use crate::api::RESPONSE_TIMEOUT;
 use crate::failure::{Failure, Kind};
 use crate::output::Output;
-use crate::{look, table};
-use load::{Load, Seen};
+use crate::{show, table};
+use load::{Load, LoadResults};
 use nodes::{COUNT, Nodes};
 use resp::Reply;
 use rkv_api::documents::{
@@ -29,56 +30,56 @@ use rkv_api::documents::{
     PingRequest, Plan, Pong, PutAnswer, RingTable, Status,
 };
 
-/// Keys that node1 holds before the others join.
+/// The number of keys written to node1 before the other nodes join.
 const KEYS: usize = 2000;
 
 /// The node that is killed; the load goes through the others.
 const VICTIM: usize = 1;
 
-/// How long the load runs before the kill, how long after it and how long after the return.
+/// How long the load runs before the kill, while the node is down, and after its restart.
 const BEFORE: Duration = Duration::from_millis(1500);
 const DOWN: Duration = Duration::from_secs(6);
 const AFTER: Duration = Duration::from_secs(2);
 
-/// How long after the kill errors are allowed: the time it takes to notice.
+/// Errors are tolerated for this long after the kill, while the failure is being detected.
 const DETECTION: Duration = Duration::from_secs(2);
 
-/// How long a cluster may take to settle.
-const SETTLE_WITHIN: Duration = Duration::from_secs(40);
+/// Timeout for the cluster to settle.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// How long anything else may take that is waited for.
-const SOON: Duration = Duration::from_secs(10);
+/// Timeout for every other condition that the demo polls for.
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keys whose replicas are compared one by one.
+/// The number of keys whose replicas are compared individually.
 const SAMPLE: usize = 25;
 
 /// `rkv demo`.
-pub(crate) fn run(output: &Output, backend: BackendKind, keep: bool) -> Result<End, Failure> {
-    let mut folder = tempfile::Builder::new()
+pub(crate) fn run(output: &Output, backend: BackendKind, keep: bool) -> Result<Outcome, Failure> {
+    let mut temp_dir = tempfile::Builder::new()
         .prefix("rkv-demo-")
         .tempdir()
-        .map_err(|why| Failure::internal(format!("cannot make a temporary folder: {why}")))?;
-    let dir = folder.path().to_owned();
-    let nodes = Nodes::lay_out(&dir, backend)?;
-    nodes.end_on_signal((!keep).then(|| dir.clone()))?;
+        .map_err(|why| Failure::internal(format!("cannot create a temporary directory: {why}")))?;
+    let dir = temp_dir.path().to_owned();
+    let nodes = Nodes::configure(&dir, backend)?;
+    nodes.kill_on_signal((!keep).then(|| dir.clone()))?;
     let mut demo = Demo {
         output,
         nodes,
         steps: Vec::new(),
         begun: Instant::now(),
     };
-    let outcome = demo.play(backend, &dir);
+    let outcome = demo.run_steps(backend, &dir);
     let Demo {
         steps,
         begun,
         nodes,
         ..
     } = demo;
-    // before the folder: nobody writes into what is being removed
+    // Stop the nodes first, so that none writes into the directory while it is being deleted.
     drop(nodes);
     let took = begun.elapsed();
     if keep || outcome.is_err() {
-        folder.disable_cleanup(true);
+        temp_dir.disable_cleanup(true);
         output.report(&format!("data and logs: {}", dir.display()));
     }
     outcome.map_err(|failure| {
@@ -94,14 +95,14 @@ pub(crate) fn run(output: &Output, backend: BackendKind, keep: bool) -> Result<E
     let document = json!({"ok": true, "steps": steps, "seconds": took.as_secs_f64()});
     output.result(&document.to_string(), || {
         format!(
-            "\nAll {count} steps held, in {:.1} s.\n",
+            "\nAll {count} checks passed in {:.1} s.\n",
             took.as_secs_f64()
         )
     })?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
-/// The demo as it goes.
+/// The state of a running demo.
 struct Demo<'a> {
     output: &'a Output,
     nodes: Nodes,
@@ -110,51 +111,51 @@ struct Demo<'a> {
 }
 
 impl Demo<'_> {
-    fn play(&mut self, backend: BackendKind, dir: &Path) -> Result<(), Failure> {
-        self.chapter(&format!(
+    fn run_steps(&mut self, backend: BackendKind, dir: &Path) -> Result<(), Failure> {
+        self.section(&format!(
             "Three nodes, storage {backend}, in {}",
             dir.display()
         ));
         self.start_nodes()?;
-        self.fill_the_first()?;
-        self.chapter("One cluster");
+        self.write_initial_keys()?;
+        self.section("Forming a cluster");
         self.join()?;
         self.plan_and_commit()?;
-        self.look()?;
-        self.chapter("Quorums");
+        self.check_ring()?;
+        self.section("Quorums");
         self.ping()?;
         self.put_get_delete()?;
-        self.chapter("One node is killed while reads and writes go on");
-        let seen = self.kill_and_return()?;
-        self.replicas_agree(&seen)?;
-        self.chapter("The end");
+        self.section("Killing a node under read and write load");
+        let results = self.kill_and_restart()?;
+        self.replicas_agree(&results)?;
+        self.section("Shutting down");
         self.stop_nodes()
     }
 
-    fn chapter(&self, title: &str) {
+    fn section(&self, title: &str) {
         self.output.report(&format!("\n{title}"));
     }
 
-    /// Prints what was checked and the figure seen; an error unless it held.
+    /// Prints and records a check with its observed result. Fails unless `passed` is set.
     fn check(
         &mut self,
         what: &str,
-        figure: impl std::fmt::Display,
-        held: bool,
+        observed: impl std::fmt::Display,
+        passed: bool,
     ) -> Result<(), Failure> {
-        let (figure, word) = (figure.to_string(), if held { "ok" } else { "FAILED" });
+        let (observed, word) = (observed.to_string(), if passed { "ok" } else { "FAILED" });
         let at = self.begun.elapsed().as_secs_f64();
         self.output
-            .report(&format!("  {at:5.1} s  {word:<6}  {what}: {figure}"));
+            .report(&format!("  {at:5.1} s  {word:<6}  {what}: {observed}"));
         self.steps
-            .push(json!({"check": what, "figure": figure, "held": held, "at_s": at}));
-        if held {
+            .push(json!({"check": what, "figure": observed, "held": passed, "at_s": at}));
+        if passed {
             Ok(())
         } else {
             Err(Failure::new(
                 Kind::Internal,
                 "demo",
-                format!("{what}: {figure}"),
+                format!("{what}: {observed}"),
             ))
         }
     }
@@ -162,19 +163,19 @@ impl Demo<'_> {
     fn start_nodes(&mut self) -> Result<(), Failure> {
         for i in 0..COUNT {
             let took = self.nodes.start(i)?;
-            let place = self.nodes.place(i).clone();
-            let figure = format!(
+            let info = self.nodes.info(i).clone();
+            let observed = format!(
                 "after {} ms, redis {}, peer {}",
                 took.as_millis(),
-                place.redis,
-                place.peer
+                info.redis,
+                info.peer
             );
-            self.check(&format!("{} is ready", place.name), figure, true)?;
+            self.check(&format!("{} is ready", info.name), observed, true)?;
         }
         Ok(())
     }
 
-    fn fill_the_first(&mut self) -> Result<(), Failure> {
+    fn write_initial_keys(&mut self) -> Result<(), Failure> {
         let mut redis = self.nodes.redis(0)?;
         let words: Vec<(String, String)> = (0..KEYS).map(|i| (key(i), value(i))).collect();
         let commands: Vec<[&str; 3]> = words
@@ -186,7 +187,7 @@ impl Demo<'_> {
         for part in commands.chunks(100) {
             acknowledged += redis
                 .pipeline(part)
-                .map_err(broken)?
+                .map_err(connection_failure)?
                 .iter()
                 .filter(|reply| reply.is_ok())
                 .count();
@@ -199,14 +200,14 @@ impl Demo<'_> {
     }
 
     fn join(&mut self) -> Result<(), Failure> {
-        let peer = self.nodes.place(0).peer.clone();
+        let peer = self.nodes.info(0).peer.clone();
         for i in 1..COUNT {
             let request = JoinRequest { peer: peer.clone() };
             self.nodes
                 .api(i)
-                .post("/v1/cluster/join", &request, ANSWER_WITHIN)?;
+                .post("/v1/cluster/join", &request, RESPONSE_TIMEOUT)?;
             self.check(
-                &format!("{} asks to join", self.nodes.place(i).name),
+                &format!("{} requests to join", self.nodes.info(i).name),
                 "staged",
                 true,
             )?;
@@ -216,42 +217,42 @@ impl Demo<'_> {
 
     fn plan_and_commit(&mut self) -> Result<(), Failure> {
         let api = self.nodes.api(0);
-        let plan: Plan = self.soon(
-            || api.ask("/v1/cluster/plan"),
+        let plan: Plan = self.poll_until(
+            || api.get_json("/v1/cluster/plan"),
             |plan: &Plan| plan.changes.len() == COUNT - 1,
         )?;
         self.output.report(table::plan(&plan).trim_end());
         let keys: u64 = plan.transfers.iter().map(|transfer| transfer.keys).sum();
-        let figure = format!(
+        let observed = format!(
             "{} changes, {} transfers, {keys} keys",
             plan.changes.len(),
             plan.transfers.len()
         );
         self.check(
-            "the plan",
-            figure,
+            "plan",
+            observed,
             plan.plan.is_some() && !plan.transfers.is_empty(),
         )?;
         let answer = api.post(
             "/v1/cluster/commit",
             &CommitRequest { plan: plan.plan },
-            ANSWER_WITHIN,
+            RESPONSE_TIMEOUT,
         )?;
         let committed: Committed = answer.read()?;
         self.check("committed", format!("epoch {}", committed.epoch), true)?;
         let begun = Instant::now();
-        let (status, _) = look::settled(&api, SETTLE_WITHIN, self.output)?;
-        let figure = format!(
+        let (status, _) = show::settled(&api, SETTLE_TIMEOUT, self.output)?;
+        let observed = format!(
             "epoch {} after {:.1} s",
             status.epoch,
             begun.elapsed().as_secs_f64()
         );
-        self.check("settled", figure, true)
+        self.check("settled", observed, true)
     }
 
-    fn look(&mut self) -> Result<(), Failure> {
-        let members: Members = self.nodes.api(0).ask("/v1/cluster/members")?;
-        let ring: RingTable = self.nodes.api(0).ask("/v1/cluster/ring")?;
+    fn check_ring(&mut self) -> Result<(), Failure> {
+        let members: Members = self.nodes.api(0).get_json("/v1/cluster/members")?;
+        let ring: RingTable = self.nodes.api(0).get_json("/v1/cluster/ring")?;
         let shown = table::membership(&members.members) + &table::ring(&ring);
         self.output.report(shown.trim_end());
         let valid = members
@@ -269,7 +270,7 @@ impl Demo<'_> {
             .collect();
         firsts.sort_unstable();
         self.check(
-            "first replicas by node",
+            "primary partitions per node",
             format!("{firsts:?} of {}", ring.partitions),
             firsts == [5, 5, 6],
         )?;
@@ -278,10 +279,10 @@ impl Demo<'_> {
             .iter()
             .filter(|row| row.iter().collect::<BTreeSet<_>>().len() == COUNT)
             .count();
-        let figure = format!("{distinct} of {}", ring.partitions);
+        let observed = format!("{distinct} of {}", ring.partitions);
         self.check(
-            "partitions with three copies on three nodes",
-            figure,
+            "partitions with three replicas on three nodes",
+            observed,
             distinct == usize::from(ring.partitions),
         )?;
         let mut digests = BTreeSet::new();
@@ -289,28 +290,28 @@ impl Demo<'_> {
             digests.insert(
                 self.nodes
                     .api(i)
-                    .ask::<ClusterStatus>("/v1/cluster/status")?
+                    .get_json::<ClusterStatus>("/v1/cluster/status")?
                     .ring_digest,
             );
         }
         self.check(
-            "different rings among the nodes' own",
+            "distinct ring digests across the nodes",
             digests.len(),
             digests.len() == 1,
         )?;
         for i in 0..COUNT {
-            let right = self.readable(i)?;
-            let name = self.nodes.place(i).name.clone();
+            let correct = self.readable(i)?;
+            let name = self.nodes.info(i).name.clone();
             self.check(
-                &format!("first writes readable from {name}"),
-                format!("{right} of {KEYS}"),
-                right == KEYS,
+                &format!("initial writes readable from {name}"),
+                format!("{correct} of {KEYS}"),
+                correct == KEYS,
             )?;
         }
         Ok(())
     }
 
-    /// How many of the first writes node `i` answers rightly.
+    /// Returns how many of the initial writes node `i` reads back correctly.
     fn readable(&self, i: usize) -> Result<usize, Failure> {
         let mut redis = self.nodes.redis(i)?;
         let names: Vec<String> = (0..KEYS).map(key).collect();
@@ -318,7 +319,7 @@ impl Demo<'_> {
         let commands: Vec<&[&str]> = commands.iter().map(|words| &words[..]).collect();
         let mut replies = Vec::new();
         for part in commands.chunks(100) {
-            replies.extend(redis.pipeline(part).map_err(broken)?);
+            replies.extend(redis.pipeline(part).map_err(connection_failure)?);
         }
         Ok(replies
             .iter()
@@ -330,10 +331,11 @@ impl Demo<'_> {
     fn ping(&mut self) -> Result<(), Failure> {
         let mut answers = Vec::new();
         for sent in [3, 5, 7] {
-            let answer =
-                self.nodes
-                    .api(0)
-                    .query("/v1/ping", &PingRequest { value: sent }, ANSWER_WITHIN)?;
+            let answer = self.nodes.api(0).query(
+                "/v1/ping",
+                &PingRequest { value: sent },
+                RESPONSE_TIMEOUT,
+            )?;
             let pong: Pong = answer.read()?;
             answers.push((
                 pong.pong == sent + 1,
@@ -343,9 +345,9 @@ impl Demo<'_> {
                 ),
             ));
         }
-        let held = answers.iter().all(|(held, _)| *held);
-        let figures: Vec<String> = answers.into_iter().map(|(_, figure)| figure).collect();
-        self.check("ping 3, 5, 7", figures.join("; "), held)
+        let passed = answers.iter().all(|(passed, _)| *passed);
+        let observations: Vec<String> = answers.into_iter().map(|(_, observed)| observed).collect();
+        self.check("ping 3, 5, 7", observations.join("; "), passed)
     }
 
     fn put_get_delete(&mut self) -> Result<(), Failure> {
@@ -363,7 +365,7 @@ impl Demo<'_> {
             .post(
                 "/v1/kv/put",
                 &request(None, Some(3), Some("hello")),
-                ANSWER_WITHIN,
+                RESPONSE_TIMEOUT,
             )?
             .read()?;
         let stored: BTreeSet<&str> = put
@@ -372,25 +374,29 @@ impl Demo<'_> {
             .filter(|it| it.result == "ok")
             .map(|it| it.node.as_str())
             .collect();
-        let figure = stored.iter().copied().collect::<Vec<_>>().join(" ");
+        let observed = stored.iter().copied().collect::<Vec<_>>().join(" ");
         self.check(
             "put at node1, n=3 w=3, stored by",
-            figure,
+            observed,
             stored.len() == 3,
         )?;
         let got: GetAnswer = self
             .nodes
             .api(1)
-            .query("/v1/kv/get", &request(Some(2), None, None), ANSWER_WITHIN)?
+            .query(
+                "/v1/kv/get",
+                &request(Some(2), None, None),
+                RESPONSE_TIMEOUT,
+            )?
             .read()?;
-        let figure = format!(
+        let observed = format!(
             "{:?}, {} replicas",
             got.value.as_deref().unwrap_or("nothing"),
             got.replicas.len()
         );
         self.check(
             "get at node2, n=3 r=2",
-            figure,
+            observed,
             got.value.as_deref() == Some("hello") && got.replicas.len() >= 2,
         )?;
         let gone: PutAnswer = self
@@ -399,7 +405,7 @@ impl Demo<'_> {
             .post(
                 "/v1/kv/delete",
                 &request(None, Some(3), None),
-                ANSWER_WITHIN,
+                RESPONSE_TIMEOUT,
             )?
             .read()?;
         self.check(
@@ -410,75 +416,88 @@ impl Demo<'_> {
         let got: GetAnswer = self
             .nodes
             .api(0)
-            .query("/v1/kv/get", &request(Some(2), None, None), ANSWER_WITHIN)?
+            .query(
+                "/v1/kv/get",
+                &request(Some(2), None, None),
+                RESPONSE_TIMEOUT,
+            )?
             .read()?;
-        self.check("get at node1 finds it", got.found, !got.found)?;
+        self.check(
+            "get at node1 after the delete, found",
+            got.found,
+            !got.found,
+        )?;
         let (mut one, mut two) = (self.nodes.redis(0)?, self.nodes.redis(1)?);
-        let set = one.command(&["SET", "redis", "42"]).map_err(broken)?;
-        let got = two.command(&["GET", "redis"]).map_err(broken)?.text();
-        let figure = format!("{:?}", got.as_deref().unwrap_or("nothing"));
+        let set = one
+            .command(&["SET", "redis", "42"])
+            .map_err(connection_failure)?;
+        let got = two
+            .command(&["GET", "redis"])
+            .map_err(connection_failure)?
+            .text();
+        let observed = format!("{:?}", got.as_deref().unwrap_or("nothing"));
         self.check(
             "Redis SET at node1, GET at node2",
-            figure,
+            observed,
             set.is_ok() && got.as_deref() == Some("42"),
         )
     }
 
-    /// Kills a node under load and takes it back; what the load has seen.
-    fn kill_and_return(&mut self) -> Result<Seen, Failure> {
-        let (api, victim) = (self.nodes.api(0), self.nodes.place(VICTIM).name.clone());
+    /// Kills a node under load and restarts it. Returns the results of the load.
+    fn kill_and_restart(&mut self) -> Result<LoadResults, Failure> {
+        let (api, victim) = (self.nodes.api(0), self.nodes.info(VICTIM).name.clone());
         let through: Vec<String> = (0..COUNT)
             .filter(|i| *i != VICTIM)
-            .map(|i| self.nodes.place(i).redis.clone())
+            .map(|i| self.nodes.info(i).redis.clone())
             .collect();
         let load = Load::start(&through);
         std::thread::sleep(BEFORE);
         let killed = Instant::now();
         self.nodes.kill(VICTIM)?;
         self.check(&format!("{victim} killed"), "SIGKILL", true)?;
-        let status: Status = self.soon(
-            || api.ask("/v1/status"),
+        let status: Status = self.poll_until(
+            || api.get_json("/v1/status"),
             |status: &Status| status.health != "ok",
         )?;
-        let figure = format!(
+        let observed = format!(
             "{} after {} ms",
             status.health,
             killed.elapsed().as_millis()
         );
-        self.check("health", figure, status.health == "degraded")?;
+        self.check("health", observed, status.health == "degraded")?;
         std::thread::sleep(DOWN.saturating_sub(killed.elapsed()));
-        let hints = api.ask::<ClusterStatus>("/v1/cluster/status")?.hints;
-        self.check(&format!("hints kept for {victim}"), hints, hints > 0)?;
+        let hints = api.get_json::<ClusterStatus>("/v1/cluster/status")?.hints;
+        self.check(&format!("hints stored for {victim}"), hints, hints > 0)?;
         let took = self.nodes.start(VICTIM)?;
         self.check(
-            &format!("{victim} is back"),
+            &format!("{victim} restarted"),
             format!("ready after {} ms", took.as_millis()),
             true,
         )?;
         std::thread::sleep(AFTER);
-        let seen = load.stop()?;
-        self.judge(&seen, killed)?;
-        let (status, _) = look::settled(&api, SETTLE_WITHIN, self.output)?;
-        self.check("hints left", status.hints, status.hints == 0)?;
+        let results = load.stop()?;
+        self.check_load(&results, killed)?;
+        let (status, _) = show::settled(&api, SETTLE_TIMEOUT, self.output)?;
+        self.check("hints remaining", status.hints, status.hints == 0)?;
         let health = self
-            .soon(
-                || api.ask("/v1/status"),
+            .poll_until(
+                || api.get_json("/v1/status"),
                 |status: &Status| status.health == "ok",
             )?
             .health;
         self.check("health", &health, health == "ok")?;
-        Ok(seen)
+        Ok(results)
     }
 
-    fn judge(&mut self, seen: &Seen, killed: Instant) -> Result<(), Failure> {
-        let figure = format!("{} writes, {} reads", seen.writes, seen.reads);
+    fn check_load(&mut self, results: &LoadResults, killed: Instant) -> Result<(), Failure> {
+        let observed = format!("{} writes, {} reads", results.writes, results.reads);
         self.check(
-            "requests answered meanwhile",
-            figure,
-            seen.writes > 0 && seen.reads > 0,
+            "requests served under load",
+            observed,
+            results.writes > 0 && results.reads > 0,
         )?;
         let allowed = killed..killed + DETECTION;
-        let (soon, late): (Vec<_>, Vec<_>) = seen
+        let (soon, late): (Vec<_>, Vec<_>) = results
             .errors
             .iter()
             .partition(|(begun, _)| allowed.contains(begun));
@@ -486,44 +505,48 @@ impl Demo<'_> {
             .first()
             .map(|(_, why)| format!(", first: {why}"))
             .unwrap_or_default();
-        let figure = format!(
+        let observed = format!(
             "{} (and {} within {DETECTION:?} of the kill){first}",
             late.len(),
             soon.len()
         );
-        self.check("errors", figure, late.is_empty())?;
-        let first = seen
+        self.check("errors", observed, late.is_empty())?;
+        let first = results
             .stale
             .first()
             .map(|what| format!(", first: {what}"))
             .unwrap_or_default();
         self.check(
             "reads that missed an acknowledged write",
-            format!("{}{first}", seen.stale.len()),
-            seen.stale.is_empty(),
+            format!("{}{first}", results.stale.len()),
+            results.stale.is_empty(),
         )
     }
 
-    fn replicas_agree(&mut self, seen: &Seen) -> Result<(), Failure> {
-        let counters: Vec<_> = seen.keys.iter().flat_map(|keys| keys.iter()).collect();
+    fn replicas_agree(&mut self, results: &LoadResults) -> Result<(), Failure> {
+        let counters: Vec<_> = results.keys.iter().flat_map(|keys| keys.iter()).collect();
         for i in 0..COUNT {
             let mut redis = self.nodes.redis(i)?;
-            let mut right = 0;
+            let mut correct = 0;
             for counter in &counters {
-                let held = redis
+                let current = redis
                     .command(&["GET", &counter.key])
-                    .map_err(broken)?
+                    .map_err(connection_failure)?
                     .text();
-                right += usize::from(
-                    held.and_then(|text| text.parse().ok())
+                correct += usize::from(
+                    current
+                        .and_then(|text| text.parse().ok())
                         .is_some_and(|it| counter.allows(it)),
                 );
             }
-            let what = format!("keys of the load right at {}", self.nodes.place(i).name);
+            let what = format!(
+                "load keys with the correct value at {}",
+                self.nodes.info(i).name
+            );
             self.check(
                 &what,
-                format!("{right} of {}", counters.len()),
-                right == counters.len(),
+                format!("{correct} of {}", counters.len()),
+                correct == counters.len(),
             )?;
         }
         let step = (counters.len() / SAMPLE).max(1);
@@ -536,51 +559,53 @@ impl Demo<'_> {
         let mut equal = 0;
         let mut first_unequal = String::new();
         for key in &sample {
-            let reply = redis.command(&["RKV.REPLICAS", key]).map_err(broken)?;
-            if three_equal_copies(&reply) {
+            let reply = redis
+                .command(&["RKV.REPLICAS", key])
+                .map_err(connection_failure)?;
+            if three_equal_replicas(&reply) {
                 equal += 1;
             } else if first_unequal.is_empty() {
                 first_unequal = format!(", first: {key} {reply:?}");
             }
         }
-        let figure = format!("{equal} of {}{first_unequal}", sample.len());
+        let observed = format!("{equal} of {}{first_unequal}", sample.len());
         self.check(
-            "keys with three equal copies (RKV.REPLICAS)",
-            figure,
+            "keys with three identical replicas (RKV.REPLICAS)",
+            observed,
             equal == sample.len(),
         )?;
-        let right = self.readable(VICTIM)?;
+        let correct = self.readable(VICTIM)?;
         let what = format!(
-            "first writes readable from {}",
-            self.nodes.place(VICTIM).name
+            "initial writes readable from {}",
+            self.nodes.info(VICTIM).name
         );
-        self.check(&what, format!("{right} of {KEYS}"), right == KEYS)
+        self.check(&what, format!("{correct} of {KEYS}"), correct == KEYS)
     }
 
     fn stop_nodes(&mut self) -> Result<(), Failure> {
         for i in 0..COUNT {
-            let (name, begun) = (self.nodes.place(i).name.clone(), Instant::now());
+            let (name, begun) = (self.nodes.info(i).name.clone(), Instant::now());
             let status = self.nodes.stop(i)?;
-            let figure = format!("{status} after {} ms", begun.elapsed().as_millis());
+            let observed = format!("{status} after {} ms", begun.elapsed().as_millis());
             self.check(
                 &format!("{name} stopped by SIGTERM"),
-                figure,
+                observed,
                 status.success(),
             )?;
         }
         Ok(())
     }
 
-    /// The first answer that `held` accepts, or the last one seen when that takes too long.
-    fn soon<T>(
+    /// Polls `fetch` until `passed` accepts its result. Returns the last result on timeout.
+    fn poll_until<T>(
         &self,
-        ask: impl Fn() -> Result<T, Failure>,
-        held: impl Fn(&T) -> bool,
+        fetch: impl Fn() -> Result<T, Failure>,
+        passed: impl Fn(&T) -> bool,
     ) -> Result<T, Failure> {
-        let until = Instant::now() + SOON;
+        let until = Instant::now() + POLL_TIMEOUT;
         loop {
-            let answer = ask()?;
-            if held(&answer) || Instant::now() >= until {
+            let answer = fetch()?;
+            if passed(&answer) || Instant::now() >= until {
                 return Ok(answer);
             }
             std::thread::sleep(Duration::from_millis(50));
@@ -596,12 +621,13 @@ fn value(i: usize) -> String {
     format!("value of {i}")
 }
 
-fn broken(why: std::io::Error) -> Failure {
+fn connection_failure(why: std::io::Error) -> Failure {
     Failure::internal(format!("lost the Redis connection: {why}"))
 }
 
-/// Whether `reply` of RKV.REPLICAS shows three values of one version and digest on three nodes.
-fn three_equal_copies(reply: &Reply) -> bool {
+/// Returns whether an RKV.REPLICAS reply shows three values with the same version and digest on
+/// three distinct nodes.
+fn three_equal_replicas(reply: &Reply) -> bool {
     let Reply::List(rows) = reply else {
         return false;
     };
@@ -644,11 +670,10 @@ mod tests {
         ])
     }
 
-    /// Lost without it: the demo would call replicas equal that are not.
     #[test]
-    fn only_three_values_of_one_version_are_equal() {
+    fn replicas_are_equal_only_with_three_values_of_one_version() {
         let same = |rows: &[(&str, &str, &str)]| {
-            three_equal_copies(&Reply::List(
+            three_equal_replicas(&Reply::List(
                 rows.iter()
                     .map(|(node, state, version)| row(node, state, version))
                     .collect(),
@@ -670,6 +695,6 @@ mod tests {
             ("b", "missing", ""),
             ("c", "missing", "")
         ]));
-        assert!(!three_equal_copies(&Reply::Error("ERR".into())));
+        assert!(!three_equal_replicas(&Reply::Error("ERR".into())));
     }
 }

@@ -1,4 +1,4 @@
-//! The command `rkv export`, and how a node is asked for all keys of a keyspace.
+//! The command `rkv export`, and the resumable export stream that `rkv backup` also uses.
 
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
@@ -11,39 +11,40 @@ use serde_json::json;
 
 use super::api::Node;
 use super::failure::{Failure, Kind};
-use super::{End, Global, table};
+use super::{Global, Outcome, table};
 use rkv_api::records::json;
 
-/// A node tells something at least this often, or has stopped answering.
-const SILENT_FOR: Duration = Duration::from_secs(60);
-/// So long the same is asked for again before it counts as failed.
-const TRIED_FOR: Duration = Duration::from_secs(60);
-const ASK_AGAIN: Duration = Duration::from_millis(500);
-/// How often people are told how far it is.
-const TOLD_EVERY: Duration = Duration::from_secs(5);
-/// Of an answer, as it is read.
+/// A node that sends nothing for this long is considered unresponsive.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Retries stop once the export has made no progress for this long.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Interval between progress messages.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Size of the buffer for each read of the response.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// What a node tells of a keyspace.
+/// An item of an export stream.
 #[derive(Debug, PartialEq)]
-pub(crate) enum Told<'a> {
-    /// A key, or a piece of one, with its line end.
+pub(crate) enum ExportItem<'a> {
+    /// One line, including its newline: a key, or a chunk of a large key.
     Record(&'a [u8]),
-    /// All keys before this position were told; none: all there are.
+    /// All keys before this position have been sent. `None` marks the end of the export.
     Next(Option<u64>),
-    /// The connection broke: what was told since the last position comes again.
-    Again,
+    /// The request failed and is being retried. Records since the last position will be resent.
+    Retry,
 }
 
-/// All keys of a keyspace, in the order of `records::place`. Where a node fails for a while they go on from the last position.
-pub(crate) struct Keys<'a> {
+/// Streams all keys of a keyspace, sorted by `records::place`. After a transient failure it resumes
+/// from the last position.
+pub(crate) struct ExportStream<'a> {
     node: &'a Node,
     keyspace: &'a str,
     next: u64,
-    answer: Option<BufReader<Awaited>>,
+    response: Option<BufReader<IdleTimeoutReader>>,
     line: Vec<u8>,
-    /// When something new was told last.
-    moved: Instant,
+    /// When the node last reported a position.
+    last_progress: Instant,
 }
 
 #[derive(Deserialize)]
@@ -51,59 +52,59 @@ struct Mark {
     next: Option<u64>,
 }
 
-impl<'a> Keys<'a> {
-    /// Those from a position on; 0: all.
-    pub(crate) fn from(node: &'a Node, keyspace: &'a str, next: u64) -> Keys<'a> {
-        Keys {
+impl<'a> ExportStream<'a> {
+    /// Creates a stream that starts at position `next`; 0 is the beginning.
+    pub(crate) fn from(node: &'a Node, keyspace: &'a str, next: u64) -> ExportStream<'a> {
+        ExportStream {
             node,
             keyspace,
             next,
-            answer: None,
+            response: None,
             line: Vec::new(),
-            moved: Instant::now(),
+            last_progress: Instant::now(),
         }
     }
 
-    /// What comes next.
-    pub(crate) fn tell(&mut self) -> Result<Told<'_>, Failure> {
+    /// Returns the next item. Fails on a permanent error, or when retries time out.
+    pub(crate) fn next_item(&mut self) -> Result<ExportItem<'_>, Failure> {
         let failure = match self.read() {
             Ok(()) if self.line.starts_with(b"{\"next\":") => {
-                let mark: Mark = serde_json::from_slice(&self.line).map_err(not_understood)?;
-                self.moved = Instant::now();
+                let mark: Mark = serde_json::from_slice(&self.line).map_err(parse_failure)?;
+                self.last_progress = Instant::now();
                 self.next = mark.next.unwrap_or(self.next);
-                return Ok(Told::Next(mark.next));
+                return Ok(ExportItem::Next(mark.next));
             }
             Ok(()) if self.line.starts_with(b"{\"error\":") => {
                 let text = String::from_utf8_lossy(&self.line);
                 Failure::from_document(&text).unwrap_or_else(|| Failure::internal(text))
             }
-            Ok(()) => return Ok(Told::Record(&self.line)),
+            Ok(()) => return Ok(ExportItem::Record(&self.line)),
             Err(failure) => failure,
         };
-        self.answer = None;
-        if !may_pass(&failure) || self.moved.elapsed() > TRIED_FOR {
+        self.response = None;
+        if !is_transient(&failure) || self.last_progress.elapsed() > RETRY_TIMEOUT {
             return Err(failure);
         }
-        std::thread::sleep(ASK_AGAIN);
-        Ok(Told::Again)
+        std::thread::sleep(RETRY_DELAY);
+        Ok(ExportItem::Retry)
     }
 
-    /// Reads a line.
+    /// Reads the next line into `self.line`, sending the request first if necessary.
     fn read(&mut self) -> Result<(), Failure> {
-        let answer = match &mut self.answer {
-            Some(answer) => answer,
+        let response = match &mut self.response {
+            Some(response) => response,
             none => {
                 let from = self.next.to_string();
                 let query = [("keyspace", self.keyspace), ("from", &from)];
                 let stream = self.node.stream("/v1/export", &query)?;
-                none.insert(BufReader::new(Awaited::new(stream)))
+                none.insert(BufReader::new(IdleTimeoutReader::new(stream)))
             }
         };
         self.line.clear();
-        let read = answer.read_until(b'\n', &mut self.line);
+        let read = response.read_until(b'\n', &mut self.line);
         let why = match read {
             Ok(_) if self.line.ends_with(b"\n") => return Ok(()),
-            Ok(_) => "it ended too early".to_owned(),
+            Ok(_) => "the response was truncated".to_owned(),
             Err(why) => why.to_string(),
         };
         let text = format!("lost the connection to the node: {why}");
@@ -111,17 +112,18 @@ impl<'a> Keys<'a> {
     }
 }
 
-fn not_understood(why: serde_json::Error) -> Failure {
-    Failure::internal(format!("the node's answer is not understood: {why}"))
+fn parse_failure(why: serde_json::Error) -> Failure {
+    Failure::internal(format!("failed to parse the node's response: {why}"))
 }
 
-/// Whether the same may succeed in a while.
-pub(crate) fn may_pass(failure: &Failure) -> bool {
+/// Returns whether retrying the request may succeed.
+pub(crate) fn is_transient(failure: &Failure) -> bool {
     match failure.kind {
         Kind::Unreachable | Kind::Timeout | Kind::Busy | Kind::QuorumNotMet | Kind::NoReplicas => {
             true
         }
-        // The owners do not tell their keys now; the node's clock seems off, as that of a busy machine does at times.
+        // `not_listed`: the owners cannot list their keys right now. `clock_drift`: an overloaded
+        // node's clock can briefly appear to be off.
         Kind::Refused => ["not_listed", "clock_drift"].iter().any(|reason| {
             failure
                 .document()
@@ -131,16 +133,16 @@ pub(crate) fn may_pass(failure: &Failure) -> bool {
     }
 }
 
-/// An answer whose reading ends when nothing comes any more.
-struct Awaited {
+/// A reader that fails when its source has been idle for [`IDLE_TIMEOUT`].
+struct IdleTimeoutReader {
     chunks: Receiver<io::Result<Vec<u8>>>,
     chunk: io::Cursor<Vec<u8>>,
 }
 
-impl Awaited {
-    fn new(mut stream: impl Read + Send + 'static) -> Awaited {
-        let (tell, chunks) = sync_channel(16);
-        // It ends with the answer, or when nobody listens.
+impl IdleTimeoutReader {
+    fn new(mut stream: impl Read + Send + 'static) -> IdleTimeoutReader {
+        let (sender, chunks) = sync_channel(16);
+        // The thread exits at the end of the response, or once the receiver is dropped.
         std::thread::spawn(move || {
             loop {
                 let mut chunk = vec![0; CHUNK_BYTES];
@@ -149,23 +151,23 @@ impl Awaited {
                     chunk
                 });
                 let is_last = read.as_ref().map_or(true, Vec::is_empty);
-                if tell.send(read).is_err() || is_last {
+                if sender.send(read).is_err() || is_last {
                     return;
                 }
             }
         });
         let chunk = io::Cursor::default();
-        Awaited { chunks, chunk }
+        IdleTimeoutReader { chunks, chunk }
     }
 }
 
-impl Read for Awaited {
+impl Read for IdleTimeoutReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.chunk.position() == self.chunk.get_ref().len() as u64 {
-            self.chunk = match self.chunks.recv_timeout(SILENT_FOR) {
+            self.chunk = match self.chunks.recv_timeout(IDLE_TIMEOUT) {
                 Ok(chunk) => io::Cursor::new(chunk?),
                 Err(RecvTimeoutError::Timeout) => {
-                    let text = format!("nothing came for {} s", SILENT_FOR.as_secs());
+                    let text = format!("no data received for {} s", IDLE_TIMEOUT.as_secs());
                     return Err(io::Error::new(io::ErrorKind::TimedOut, text));
                 }
                 Err(RecvTimeoutError::Disconnected) => return Ok(0),
@@ -175,23 +177,27 @@ impl Read for Awaited {
     }
 }
 
-/// Tells people how far something long is.
+/// Periodically prints the progress of a long operation.
 pub(crate) struct Progress<'a> {
     global: &'a Global,
     what: String,
-    told: Instant,
+    last_report: Instant,
 }
 
 impl Progress<'_> {
     pub(crate) fn of(global: &Global, what: String) -> Progress<'_> {
-        let told = Instant::now();
-        Progress { global, what, told }
+        let last_report = Instant::now();
+        Progress {
+            global,
+            what,
+            last_report,
+        }
     }
 
-    /// So many keys and bytes are done.
+    /// Reports the total keys and bytes processed so far.
     pub(crate) fn at(&mut self, keys: u64, bytes: u64) {
-        if self.told.elapsed() >= TOLD_EVERY {
-            self.told = Instant::now();
+        if self.last_report.elapsed() >= PROGRESS_INTERVAL {
+            self.last_report = Instant::now();
             let (what, size) = (&self.what, table::bytes(bytes));
             self.global
                 .output()
@@ -201,22 +207,22 @@ impl Progress<'_> {
 }
 
 /// `rkv export [FILE]`; `-` is standard output.
-pub(crate) fn export(global: &Global, keyspace: &str, file: &Path) -> Result<End, Failure> {
+pub(crate) fn export(global: &Global, keyspace: &str, file: &Path) -> Result<Outcome, Failure> {
     let node = global.node()?;
     node.check_reachable()?;
-    let mut told = Keys::from(&node, keyspace, 0);
+    let mut stream = ExportStream::from(&node, keyspace, 0);
     // The file may hold an earlier export: keep it if the node rejects the request.
-    let mut next = told.tell()?;
+    let mut next = stream.next_item()?;
     let cannot = |why: io::Error| {
         let text = match why.kind() {
-            // Whoever reads has seen enough (`| head`): nothing to say to them.
+            // The reader closed the pipe (`| head`), which needs no error message.
             io::ErrorKind::BrokenPipe => String::new(),
             _ => format!("cannot write to {}: {why}", file.display()),
         };
         Failure::new(Kind::Internal, "output", text)
     };
-    let is_standard = file == Path::new("-");
-    let mut out: Box<dyn Write> = match is_standard {
+    let is_stdout = file == Path::new("-");
+    let mut out: Box<dyn Write> = match is_stdout {
         true => Box::new(BufWriter::new(io::stdout().lock())),
         false => Box::new(BufWriter::new(
             permissions::create_file(file).map_err(cannot)?,
@@ -226,17 +232,17 @@ pub(crate) fn export(global: &Global, keyspace: &str, file: &Path) -> Result<End
     let (mut keys, mut bytes) = (0, 0);
     loop {
         match next {
-            Told::Record(line) => {
+            ExportItem::Record(line) => {
                 out.write_all(line).map_err(cannot)?;
                 keys += u64::from(!json::continues(line));
                 bytes += line.len() as u64;
             }
-            Told::Next(None) => break,
-            // What comes again replaces what came before, when it is imported.
-            Told::Next(Some(_)) | Told::Again => {}
+            ExportItem::Next(None) => break,
+            // Resent records are harmless: on import, they overwrite their duplicates.
+            ExportItem::Next(Some(_)) | ExportItem::Retry => {}
         }
         progress.at(keys, bytes);
-        next = told.tell()?;
+        next = stream.next_item()?;
     }
     out.flush().map_err(cannot)?;
     drop(out);
@@ -245,22 +251,21 @@ pub(crate) fn export(global: &Global, keyspace: &str, file: &Path) -> Result<End
         "exported {keys} keys, {} from keyspace {keyspace}",
         table::bytes(bytes)
     );
-    if is_standard {
+    if is_stdout {
         output.note(&text);
-        return Ok(End::Done);
+        return Ok(Outcome::Done);
     }
     let document = json!({"ok": true, "keyspace": keyspace, "file": PathBuf::from(file), "keys": keys, "bytes": bytes});
     output.result(&document.to_string(), || format!("{text}\n"))?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Lost without it: a restore of an hour ends because a node was busy for a moment; or a mistake is repeated for a minute.
     #[test]
-    fn what_passes_is_tried_again() {
+    fn only_transient_failures_are_retried() {
         for (kind, reason, passes) in [
             ("refused", "clock_drift", true),
             ("refused", "not_listed", true),
@@ -272,7 +277,7 @@ mod tests {
             let text =
                 format!(r#"{{"error":{{"kind":"{kind}","reason":"{reason}","message":""}}}}"#);
             let failure = Failure::from_document(&text).unwrap();
-            assert_eq!(may_pass(&failure), passes, "{reason}");
+            assert_eq!(is_transient(&failure), passes, "{reason}");
         }
     }
 }

@@ -5,29 +5,28 @@ use serde_json::{Value, json};
 
 use rkv_api::documents::Replica;
 
-/// The kinds of errors that scripts can test, each with its exit code.
+/// The error kinds that scripts can test for. Each maps to an exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Yours: the request itself is wrong.
+    /// The command line or the request is invalid.
     Usage,
     /// The node cannot be reached.
     Unreachable,
-    /// Unsafe, or not the state it needs.
+    /// The operation was rejected because it is unsafe or a precondition does not hold.
     Refused,
-    /// Too few nodes for what was asked.
+    /// Too few nodes are available for the request.
     NoReplicas,
-    /// Not done in time.
+    /// The operation timed out.
     Timeout,
-    /// Too few answers.
+    /// Too few replicas replied.
     QuorumNotMet,
-    /// Overload: not applied.
+    /// The node is overloaded and did not apply the request.
     Busy,
     /// Anything else.
     Internal,
 }
 
 impl Kind {
-    /// All of them.
     pub(crate) const ALL: [Kind; 8] = [
         Kind::Usage,
         Kind::Unreachable,
@@ -39,7 +38,7 @@ impl Kind {
         Kind::Internal,
     ];
 
-    /// Its name in documents.
+    /// Returns the name used in JSON error documents.
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Kind::Usage => "usage",
@@ -53,14 +52,14 @@ impl Kind {
         }
     }
 
-    /// The kind of that name; one that a newer node made up counts as internal.
+    /// Parses a name. Unknown names, such as those from a newer node, map to `Internal`.
     pub(crate) fn named(name: &str) -> Kind {
         let mut all = Kind::ALL.into_iter();
         all.find(|kind| kind.as_str() == name)
             .unwrap_or(Kind::Internal)
     }
 
-    /// What the process exits with.
+    /// Returns the exit code of the process.
     pub(crate) fn exit_code(self) -> u8 {
         match self {
             Kind::Usage => 2,
@@ -72,24 +71,24 @@ impl Kind {
     }
 }
 
-/// Why a command came to nothing.
+/// The error of a failed command.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Failure {
-    /// Which exit code.
+    /// Determines the exit code.
     pub(crate) kind: Kind,
-    /// What a person is told.
+    /// The human-readable message.
     pub message: String,
-    /// Whether what was asked for may have been done all the same: a write, a change of the cluster.
+    /// Whether the write or cluster change may have been applied despite the error.
     pub(crate) maybe_applied: bool,
-    /// The replicas that answered, if it was a request.
+    /// The replicas that replied, for a data request.
     pub(crate) replicas: Vec<Replica>,
-    /// The document for scripts.
+    /// The JSON error document, printed with `--json`.
     document: String,
 }
 
-/// The inside of an error document, as far as it is read here.
+/// The fields of an error document that the command line uses.
 #[derive(Deserialize)]
-struct Inside {
+struct ErrorBody {
     kind: String,
     message: String,
     #[serde(default)]
@@ -100,16 +99,16 @@ struct Inside {
 
 #[derive(Deserialize)]
 struct Document {
-    error: Inside,
+    error: ErrorBody,
 }
 
 impl Failure {
-    /// One that arose here.
+    /// Creates a failure that originates in the command line rather than in a node.
     pub(crate) fn new(kind: Kind, reason: &str, message: impl Into<String>) -> Failure {
         Failure::with(kind, reason, message, json!({}))
     }
 
-    /// One that arose here, with more fields in its document.
+    /// Like [`Failure::new`], with additional fields in the JSON document.
     pub(crate) fn with(
         kind: Kind,
         reason: &str,
@@ -130,17 +129,17 @@ impl Failure {
         }
     }
 
-    /// The command line itself is wrong.
+    /// Creates a usage error.
     pub(crate) fn usage(message: impl Into<String>) -> Failure {
         Failure::new(Kind::Usage, "usage", message)
     }
 
-    /// Something that should not happen.
+    /// Creates an internal error.
     pub(crate) fn internal(message: impl Into<String>) -> Failure {
         Failure::new(Kind::Internal, "internal", message)
     }
 
-    /// The error that a node's answer holds, if it is an error document.
+    /// Parses a node's error response. Returns `None` if `text` is not an error document.
     pub(crate) fn from_document(text: &str) -> Option<Failure> {
         let inside = serde_json::from_str::<Document>(text).ok()?.error;
         Some(Failure {
@@ -152,7 +151,7 @@ impl Failure {
         })
     }
 
-    /// The same, said of one line or key among many.
+    /// Returns this failure with its message prefixed by the line or key that caused it.
     pub(crate) fn about(&self, which: &str, line: Option<u64>) -> Failure {
         let message = format!("{which}: {}", self.message);
         let mut document: Value = serde_json::from_str(&self.document).unwrap_or_default();
@@ -167,12 +166,12 @@ impl Failure {
         }
     }
 
-    /// The document for scripts.
+    /// Returns the JSON error document.
     pub(crate) fn document(&self) -> &str {
         &self.document
     }
 
-    /// The lines for people.
+    /// Renders the failure as human-readable text.
     pub(crate) fn text(&self) -> String {
         let mut text = format!("error: {}", self.message);
         if !self.replicas.is_empty() {
@@ -180,7 +179,7 @@ impl Failure {
             text.push_str(super::table::replicas(&self.replicas).trim_end());
         }
         if self.maybe_applied {
-            text.push_str("\nit may have been done all the same: look before you ask for it again");
+            text.push_str("\nthe operation may have been applied: check before retrying");
         }
         text
     }
@@ -209,9 +208,8 @@ impl From<rkv_config::ConfigError> for Failure {
 mod tests {
     use super::*;
 
-    /// Lost without it: scripts would take a refusal for a crash, or a lost quorum for a wrong flag.
     #[test]
-    fn kinds_have_the_exit_codes_that_are_promised() {
+    fn error_kinds_map_to_documented_exit_codes() {
         for (name, code) in [
             ("usage", 2),
             ("unreachable", 3),
@@ -227,9 +225,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: what a node says of an error would not reach scripts word for word, nor people at all.
     #[test]
-    fn a_nodes_error_is_passed_on() {
+    fn node_error_is_passed_through_verbatim() {
         let text = r#"{"error":{"kind":"quorum_not_met","reason":"timeout","message":"1 of 2 answered","maybe_applied":true,
             "replicas":[{"node":"node1","partition":3,"replica":0,"role":"primary","result":"ok"}],"extra":1}}"#;
         let failure = Failure::from_document(text).unwrap();

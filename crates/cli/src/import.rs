@@ -1,7 +1,10 @@
-//! The command `rkv import`, and how keys are sent to a node: [`sending`]. [`redis`] reads those of a running Redis.
+//! The command `rkv import`.
+//!
+//! - [`sender`]: sends records to a node in batches
+//! - [`redis`]: reads the keys of a running Redis server
 
 mod redis;
-pub(crate) mod sending;
+pub(crate) mod sender;
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -14,22 +17,23 @@ use serde_json::json;
 
 use super::export::Progress;
 use super::failure::{Failure, Kind};
-use super::{End, Global};
-use sending::Sending;
+use super::{Global, Outcome};
+use sender::Sender;
 
-/// No line is longer: it would be refused anyway.
-const LINE_BYTES: u64 = 256 << 20;
-/// What some programs put in front of a text.
+/// Maximum length of an input line. The node would reject a longer one anyway.
+const MAX_LINE_BYTES: u64 = 256 << 20;
+/// The UTF-8 byte-order mark, which some editors write at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Where the keys come from.
+/// The source of the keys.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-pub(crate) struct From {
-    /// Lines of JSON; `-` is standard input
+pub(crate) struct ImportSource {
+    /// File of JSON lines, or `-` for stdin
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// All keys of a running Redis: redis://[USER@]HOST[:PORT][/DATABASE], or rediss:// over TLS
+    /// Redis server to copy all keys from: redis://[USER@]HOST[:PORT][/DATABASE], or rediss:// for
+    /// TLS
     #[arg(long, value_name = "URL")]
     redis: Option<String>,
 }
@@ -37,16 +41,16 @@ pub(crate) struct From {
 /// The password and certificates for the Redis server.
 #[derive(Debug, Args)]
 pub(crate) struct RedisAccess {
-    /// File that holds the Redis password [env: RKV_IMPORT_PASSWORD, the password itself]
+    /// File containing the Redis password [env: RKV_IMPORT_PASSWORD, the password itself]
     #[arg(long, value_name = "FILE", requires = "redis", conflicts_with = "file")]
     redis_password_file: Option<PathBuf>,
-    /// Who signed that Redis's certificate; otherwise whoever the system trusts
+    /// CA certificates for verifying the Redis server [default: the system trust store]
     #[arg(long, value_name = "FILE", requires = "redis", conflicts_with = "file")]
     redis_ca_file: Option<PathBuf>,
-    /// A certificate to show it, where it asks for one
+    /// Client certificate, if the Redis server requires one
     #[arg(long, value_name = "FILE", requires_all = ["redis", "redis_key_file"], conflicts_with = "file")]
     redis_cert_file: Option<PathBuf>,
-    /// The certificate's key
+    /// Private key of the client certificate
     #[arg(long, value_name = "FILE", requires = "redis_cert_file")]
     redis_key_file: Option<PathBuf>,
 }
@@ -94,29 +98,29 @@ impl RedisAccess {
 pub(crate) fn import(
     global: &Global,
     keyspace: &str,
-    from: From,
+    from: ImportSource,
     access: RedisAccess,
-) -> Result<End, Failure> {
+) -> Result<Outcome, Failure> {
     let node = global.node()?;
-    let mut sending = Sending::to(&node, keyspace);
+    let mut sender = Sender::to(&node, keyspace);
     let mut progress = Progress::of(global, format!("imported into {keyspace}"));
     let skipped = match (from.file, from.redis) {
         (_, Some(url)) => {
             let mut address = redis::Address::parse(&url)
-                .map_err(|why| Failure::usage(format!("--redis is no address: {why}")))?;
+                .map_err(|why| Failure::usage(format!("invalid --redis URL: {why}")))?;
             address.password = access.password(global, address.password.take())?;
             node.check_reachable()?;
-            redis::read(&address, &access.files(), &mut sending, &mut progress)?
+            redis::read(&address, &access.files(), &mut sender, &mut progress)?
         }
         (file, None) => {
             let file = file.unwrap_or_else(|| PathBuf::from("-"));
             let input = open(&file)?;
             node.check_reachable()?;
-            read_file(&file, input, &mut sending, &mut progress)?;
+            read_file(&file, input, &mut sender, &mut progress)?;
             None
         }
     };
-    let sent = sending.finish()?;
+    let sent = sender.finish()?;
     let output = global.output();
     let document = json!({
         "ok": true, "keyspace": keyspace, "keys": sent.keys, "ended": sent.ended,
@@ -125,17 +129,17 @@ pub(crate) fn import(
     output.result(&document.to_string(), || {
         let mut text = format!("imported {} keys into keyspace {keyspace}", sent.keys);
         if sent.ended > 0 {
-            text.push_str(&format!("; left out {} whose time had come", sent.ended));
+            text.push_str(&format!("; skipped {} expired", sent.ended));
         }
         text + "\n"
     })?;
     if let Some(skipped) = skipped {
         output.note(&format!(
-            "left out {} keys of types that only modules of Redis know, such as '{}'",
+            "skipped {} keys with Redis module types, such as '{}'",
             skipped.count, skipped.first
         ));
     }
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 fn unreadable(path: &Path, why: &io::Error) -> Failure {
@@ -154,21 +158,21 @@ fn open(path: &Path) -> Result<Box<dyn BufRead>, Failure> {
 fn read_file(
     path: &Path,
     mut input: impl BufRead,
-    sending: &mut Sending,
+    sender: &mut Sender,
     progress: &mut Progress,
 ) -> Result<(), Failure> {
     let cannot = |why: io::Error| unreadable(path, &why);
     let (mut line, mut number) = (Vec::new(), 0);
     loop {
         line.clear();
-        let mut within = input.by_ref().take(LINE_BYTES);
-        if within.read_until(b'\n', &mut line).map_err(cannot)? == 0 {
+        let mut limited = input.by_ref().take(MAX_LINE_BYTES);
+        if limited.read_until(b'\n', &mut line).map_err(cannot)? == 0 {
             return Ok(());
         }
         number += 1;
-        if !line.ends_with(b"\n") && line.len() as u64 == LINE_BYTES {
+        if !line.ends_with(b"\n") && line.len() as u64 == MAX_LINE_BYTES {
             let text = format!(
-                "line {number} is longer than {LINE_BYTES} bytes: these are no lines of JSON"
+                "line {number} is longer than {MAX_LINE_BYTES} bytes: the input is not JSON lines"
             );
             return Err(Failure::usage(text));
         }
@@ -178,8 +182,8 @@ fn read_file(
         };
         let text = text.trim_ascii();
         if !text.is_empty() {
-            sending.push(Some(number), text)?;
-            progress.at(sending.sent().keys, sending.sent().bytes);
+            sender.push(Some(number), text)?;
+            progress.at(sender.sent().keys, sender.sent().bytes);
         }
     }
 }

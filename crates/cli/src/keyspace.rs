@@ -1,73 +1,79 @@
-//! The commands about keyspaces.
+//! The `rkv keyspace` commands.
 
 use std::collections::BTreeMap;
 
 use clap::Subcommand;
 use serde_json::json;
 
-use super::api::ANSWER_WITHIN;
+use super::api::RESPONSE_TIMEOUT;
 use super::failure::Failure;
-use super::{End, Global, table};
+use super::{Global, Outcome, table};
 use rkv_api::documents::{Keyspace, KeyspaceChanged, KeyspaceDropped, KeyspaceRequest, Keyspaces};
 
-/// What to do with which keyspace.
+/// The subcommands of `rkv keyspace`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// All keyspaces, with their keys and properties
+    /// List all keyspaces with their key counts and properties
     List,
-    /// One more keyspace, on all nodes at once
+    /// Create a keyspace on all nodes
     #[command(after_help = "\
-Properties, each optional; what is not set is each node's `default.*`:
-  n                  replicas that take part
-  r, w               answers that a read or a write waits for
-  pr, pw             how many of these must be owners
-  quorum=strict      every read and write needs a majority of the owners; with sloppy, the default, fallbacks count too
-  notfound_ok        whether an owner's word that it holds nothing counts for r
-  ttl_ms             how long a value lives whose writer names no end
-  collections=true   it may hold hashes, sets and sorted sets; the first of them sets it, and nothing takes it back
-  counters=true      INCR and its kin add up at all nodes at once; nothing takes it back
-  rule=lww           the last write wins; fixed at birth
-  rule=siblings      values that were written side by side stay, until somebody who has seen them writes one over them
-  rule=strong        every command takes effect at one moment, and a majority has it; this one has other properties:
-  shards=1..16       at least and at most so many shards; above 1 the keys of one command share a slot
-  keys_per_shard     a shard with more is split, as with bytes_per_shard and load_per_shard (commands a second)
-  merge_ratio        neighbours are merged that together use less of these than this part (0.5)
-  stale_reads=false  only leaders answer: no replica answers whoever does not mind an old answer
+Properties (all optional; unset ones use each node's `default.*` configuration):
+  n                  Number of replicas
+  r, w               Read and write quorums
+  pr, pw             How many of those replies must come from primary replicas
+  quorum=strict      Require a majority of the primary replicas for every read and write. With
+                     sloppy, the default, fallbacks count too
+  notfound_ok        Whether a primary replica's \"not found\" counts towards r
+  ttl_ms             TTL of values that are written without one
+  collections=true   Allow hashes, sets and sorted sets. Set by their first use; irreversible
+  counters=true      Make INCR and related commands add up across nodes (CRDT); irreversible
+  rule=lww           Last write wins. The rule cannot be changed after creation
+  rule=siblings      Keep concurrent writes until a client that has read them overwrites them
+  rule=strong        Make commands atomic and linearizable, replicated to a majority by Raft
+
+Properties of rule=strong, which replace the above:
+  shards=1..16       Minimum and maximum number of shards. Above 1, the keys of a command must
+                     share a hash slot
+  keys_per_shard     Split a shard that has more keys. bytes_per_shard and load_per_shard
+                     (commands per second) work the same way
+  merge_ratio        Merge adjacent shards that together stay below this fraction of those
+                     limits (default 0.5)
+  stale_reads=false  Serve reads from leaders only, even to clients that accept stale data
 
 Examples:
   rkv keyspace create orders
   rkv keyspace create accounts rule=strong shards=1..16 keys_per_shard=100000
   rkv keyspace create sessions ttl_ms=60000 n=3 w=2")]
     Create {
-        /// 1 to 64 letters, digits and `-_.@`
+        /// Name of the keyspace: 1 to 64 letters, digits and `-_.@`
         name: String,
-        /// Such as ttl_ms=60000
+        /// Properties, such as ttl_ms=60000
         #[arg(value_name = "PROP=VALUE", value_parser = property)]
         properties: Vec<(String, String)>,
     },
-    /// One keyspace
+    /// Show a keyspace and its shards
     Show {
-        /// Which
+        /// Name of the keyspace
         name: String,
     },
-    /// Change properties, on all nodes at once
+    /// Change the properties of a keyspace on all nodes
     #[command(after_help = "\
 Examples:
-  rkv keyspace set orders w=3 ttl_ms=default      default: as each node's configuration says
-  rkv keyspace set default quorum=strict          no stale reads on database 0 during a partition")]
+  rkv keyspace set orders w=3 ttl_ms=default      `default` reverts to each node's configuration
+  rkv keyspace set default quorum=strict          No stale reads on database 0 during a partition")]
     Set {
-        /// Whose
+        /// Name of the keyspace
         name: String,
-        /// Such as w=2
+        /// Properties to change, such as w=2
         #[arg(value_name = "PROP=VALUE", value_parser = property, required = true)]
         properties: Vec<(String, String)>,
     },
-    /// Drop a keyspace with all its keys; there is no way back
+    /// Permanently delete a keyspace and all its keys
     #[command(after_help = "Example:\n  rkv keyspace drop orders --yes")]
     Drop {
-        /// Which
+        /// Name of the keyspace
         name: String,
-        /// Yes, with all its keys
+        /// Confirm the deletion
         #[arg(long)]
         yes: bool,
     },
@@ -76,12 +82,12 @@ Examples:
 fn property(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err("a property is NAME=VALUE, such as w=2".to_owned()),
+        _ => Err("expected NAME=VALUE, such as w=2".to_owned()),
     }
 }
 
 /// `rkv keyspace ...`.
-pub(crate) fn run(global: &Global, command: Command) -> Result<End, Failure> {
+pub(crate) fn run(global: &Global, command: Command) -> Result<Outcome, Failure> {
     match command {
         Command::List => list(global),
         Command::Show { name } => show(global, &name),
@@ -91,18 +97,19 @@ pub(crate) fn run(global: &Global, command: Command) -> Result<End, Failure> {
     }
 }
 
-fn list(global: &Global) -> Result<End, Failure> {
+fn list(global: &Global) -> Result<Outcome, Failure> {
     let answer = global.node()?.get("/v1/keyspaces", &[])?;
     let all: Keyspaces = answer.read()?;
     let output = global.output();
     output.result(&answer.0, || table::keyspaces(&all.keyspaces))?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
-fn show(global: &Global, name: &str) -> Result<End, Failure> {
-    // What no keyspace can be called is no path either.
+fn show(global: &Global, name: &str) -> Result<Outcome, Failure> {
+    // An invalid name must not become part of the URL path.
     if !rkv_ring::keyspace::is_name(name) {
-        let text = format!("there is no keyspace {name:?}: `rkv keyspace list` has them all");
+        let text =
+            format!("there is no keyspace {name:?}: `rkv keyspace list` lists all keyspaces");
         return Err(Failure::usage(text));
     }
     let answer = global.node()?.get(&format!("/v1/keyspaces/{name}"), &[])?;
@@ -116,7 +123,7 @@ fn show(global: &Global, name: &str) -> Result<End, Failure> {
         }
         text
     })?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 fn change(
@@ -124,7 +131,7 @@ fn change(
     verb: &str,
     name: String,
     given: Vec<(String, String)>,
-) -> Result<End, Failure> {
+) -> Result<Outcome, Failure> {
     let mut properties = BTreeMap::new();
     for (property, value) in given {
         if properties.contains_key(&property) {
@@ -135,7 +142,7 @@ fn change(
     let (node, output) = (global.node()?, global.output());
     let request = KeyspaceRequest { name, properties };
     let path = format!("/v1/keyspaces/{verb}");
-    let answer = node.post(&path, &request, ANSWER_WITHIN)?;
+    let answer = node.post(&path, &request, RESPONSE_TIMEOUT)?;
     let changed: KeyspaceChanged = answer.read()?;
     let done = if verb == "create" {
         "created"
@@ -145,20 +152,23 @@ fn change(
     output.result(&answer.0, || {
         format!("Success: {done} keyspace {}\n", changed.keyspace.name)
     })?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
-fn drop(global: &Global, name: &str, yes: bool) -> Result<End, Failure> {
+fn drop(global: &Global, name: &str, yes: bool) -> Result<Outcome, Failure> {
     if !yes {
-        let text =
-            format!("this deletes all keys of {name} on every node; if that is meant, add --yes");
+        let text = format!("this deletes all keys of {name} on every node; add --yes to confirm");
         return Err(Failure::usage(text));
     }
     let (node, output) = (global.node()?, global.output());
-    let answer = node.post("/v1/keyspaces/drop", &json!({"name": name}), ANSWER_WITHIN)?;
+    let answer = node.post(
+        "/v1/keyspaces/drop",
+        &json!({"name": name}),
+        RESPONSE_TIMEOUT,
+    )?;
     let dropped: KeyspaceDropped = answer.read()?;
     output.result(&answer.0, || {
         format!("Success: dropped keyspace {}\n", dropped.dropped)
     })?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }

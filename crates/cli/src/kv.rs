@@ -9,65 +9,66 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 
-use super::api::{ANSWER_WITHIN, SLACK};
+use super::api::{RESPONSE_TIMEOUT, TIMEOUT_MARGIN};
 use super::failure::{Failure, Kind};
-use super::{End, Global, table};
+use super::{Global, Outcome, table};
 use rkv_api::documents::{GetAnswer, KvRequest, PutAnswer};
 use rkv_config::duration::parse_millis;
 
-/// What get, put and delete share.
+/// The flags shared by get, put and delete.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Common {
-    /// Keyspace, instead of `default`
+pub(crate) struct CommonArgs {
+    /// Keyspace to use [default: default]
     #[arg(long, value_name = "K")]
     keyspace: Option<String>,
-    /// Copies asked
+    /// Number of replicas to send the request to
     #[arg(long, value_name = "N")]
     n: Option<u32>,
-    /// Time for it all, such as 250ms or 5s; a bare number is milliseconds [default: request.timeout_ms of the node]
+    /// Request timeout, such as 250ms or 5s; a bare number is milliseconds [default: the node's
+    /// request.timeout_ms]
     #[arg(long, value_name = "T", value_parser = parse_millis)]
     timeout: Option<Duration>,
 }
 
-/// What a get may ask for.
+/// The flags of get.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Reads {
+pub(crate) struct ReadArgs {
     #[command(flatten)]
-    common: Common,
-    /// Answers to wait for
+    common: CommonArgs,
+    /// Read quorum: number of replies to wait for
     #[arg(long, value_name = "R")]
     r: Option<u32>,
-    /// Of these, how many must be owners'
+    /// Number of those replies that must come from primary replicas
     #[arg(long, value_name = "R")]
     pr: Option<u32>,
-    /// What an earlier answer gave as its context
+    /// Causal context from an earlier reply
     #[arg(long, value_name = "C", hide = true)]
     context: Option<String>,
-    /// The value's bytes and nothing else, no line end added
+    /// Print only the bytes of the value, without adding a newline
     #[arg(long)]
     raw: bool,
-    /// Exit with 1 when the key is absent, instead of 0
+    /// Exit with 1 instead of 0 if the key is not found
     #[arg(long)]
     exit_code: bool,
 }
 
-/// What a put or delete may ask for.
+/// The flags of put and delete.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Writes {
+pub(crate) struct WriteArgs {
     #[command(flatten)]
-    common: Common,
-    /// Copies to wait for
+    common: CommonArgs,
+    /// Write quorum: number of acknowledgements to wait for
     #[arg(long, value_name = "W")]
     w: Option<u32>,
-    /// Of these, how many must be owners'
+    /// Number of those acknowledgements that must come from primary replicas
     #[arg(long, value_name = "W")]
     pw: Option<u32>,
-    /// What an earlier answer gave as its context
+    /// Causal context from an earlier reply
     #[arg(long, value_name = "C")]
     context: Option<String>,
 }
 
-impl Common {
+impl CommonArgs {
     fn request(&self, key: OsString) -> KvRequest {
         let (key, key_base64) = match key.into_string() {
             Ok(key) => (Some(key), None),
@@ -83,13 +84,13 @@ impl Common {
         }
     }
 
-    fn answer_within(&self) -> Duration {
+    fn response_timeout(&self) -> Duration {
         self.timeout
-            .map_or(ANSWER_WITHIN, |timeout| timeout + SLACK)
+            .map_or(RESPONSE_TIMEOUT, |timeout| timeout + TIMEOUT_MARGIN)
     }
 }
 
-impl Writes {
+impl WriteArgs {
     fn request(&self, key: OsString) -> KvRequest {
         KvRequest {
             w: self.w,
@@ -99,68 +100,69 @@ impl Writes {
         }
     }
 
-    /// Who asks for a quorum wants to see it.
-    fn asks_for_a_quorum(&self) -> bool {
+    /// Returns whether a quorum flag was given, in which case the replicas are listed.
+    fn has_quorum_flags(&self) -> bool {
         self.common.n.or(self.w).or(self.pw).is_some()
     }
 }
 
-/// `rkv get KEY`: the value to stdout; an absent key leaves it empty.
-pub(crate) fn get(global: &Global, key: OsString, asked: &Reads) -> Result<End, Failure> {
+/// `rkv get KEY`. Prints the value to stdout, or nothing if the key is not found.
+pub(crate) fn get(global: &Global, key: OsString, args: &ReadArgs) -> Result<Outcome, Failure> {
     let output = global.output();
     let request = KvRequest {
-        r: asked.r,
-        pr: asked.pr,
-        context: asked.context.clone(),
-        ..asked.common.request(key)
+        r: args.r,
+        pr: args.pr,
+        context: args.context.clone(),
+        ..args.common.request(key)
     };
     let answer = global
         .node()?
-        .query("/v1/kv/get", &request, asked.common.answer_within())?;
+        .query("/v1/kv/get", &request, args.common.response_timeout())?;
     let got: GetAnswer = answer.read()?;
-    let absent = match asked.exit_code {
-        true => End::Failed,
-        false => End::Done,
+    let absent = match args.exit_code {
+        true => Outcome::Failed,
+        false => Outcome::Done,
     };
     if output.is_json() {
         output.result(&answer.0, String::new)?;
-        return Ok(if got.found { End::Done } else { absent });
+        return Ok(if got.found { Outcome::Done } else { absent });
     }
-    let asks_for_a_quorum = asked.common.n.or(asked.r).or(asked.pr).is_some();
+    let has_quorum_flags = args.common.n.or(args.r).or(args.pr).is_some();
     let list = table::replicas(&got.replicas);
     if !got.found {
         output.note("not found");
-        if asks_for_a_quorum || output.is_verbose() {
+        if has_quorum_flags || output.is_verbose() {
             output.note(list.trim_end());
         }
         return Ok(absent);
     }
-    output.bytes(&shown(value(&got)?, asked.raw))?;
+    output.bytes(&shown(value(&got)?, args.raw))?;
     if got.siblings.len() > 1 {
         output.note(&format!(
-            "the latest of {} values that were written side by side: --json shows all, and the context for the one that is to replace them",
+            "showing the latest of {} siblings: --json shows all of them and the context needed to \
+             replace them",
             got.siblings.len()
         ));
     }
-    if asks_for_a_quorum && !asked.raw {
+    if has_quorum_flags && !args.raw {
         output.bytes(list.as_bytes())?;
     } else if output.is_verbose() {
         output.note(list.trim_end());
     }
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 fn value(got: &GetAnswer) -> Result<Vec<u8>, Failure> {
     match (&got.value_base64, &got.value) {
         (Some(encoded), _) => STANDARD
             .decode(encoded)
-            .map_err(|why| Failure::internal(format!("the node's answer holds no base64: {why}"))),
+            .map_err(|why| Failure::internal(format!("invalid base64 in the response: {why}"))),
         (None, Some(text)) => Ok(text.clone().into_bytes()),
-        (None, None) => Err(Failure::internal("the node's answer holds no value")),
+        (None, None) => Err(Failure::internal("the response contains no value")),
     }
 }
 
-/// A text gets a line end when it has none, so that values stay apart; binary values are left as they are.
+/// Appends a newline to text that lacks one, unless `raw` is set. Binary values are unchanged.
 fn shown(mut value: Vec<u8>, raw: bool) -> Vec<u8> {
     if !raw && !value.ends_with(b"\n") && std::str::from_utf8(&value).is_ok() {
         value.push(b'\n');
@@ -173,8 +175,8 @@ pub(crate) fn put(
     global: &Global,
     key: OsString,
     value: OsString,
-    asked: &Writes,
-) -> Result<End, Failure> {
+    args: &WriteArgs,
+) -> Result<Outcome, Failure> {
     let value = if value == "-" {
         stdin()?
     } else {
@@ -182,31 +184,36 @@ pub(crate) fn put(
     };
     let request = KvRequest {
         value_base64: Some(STANDARD.encode(value)),
-        ..asked.request(key)
+        ..args.request(key)
     };
-    write(global, "/v1/kv/put", &request, asked)
+    write(global, "/v1/kv/put", &request, args)
 }
 
 /// `rkv delete KEY`.
-pub(crate) fn delete(global: &Global, key: OsString, asked: &Writes) -> Result<End, Failure> {
-    write(global, "/v1/kv/delete", &asked.request(key), asked)
+pub(crate) fn delete(global: &Global, key: OsString, args: &WriteArgs) -> Result<Outcome, Failure> {
+    write(global, "/v1/kv/delete", &args.request(key), args)
 }
 
-fn write(global: &Global, path: &str, request: &KvRequest, asked: &Writes) -> Result<End, Failure> {
+fn write(
+    global: &Global,
+    path: &str,
+    request: &KvRequest,
+    args: &WriteArgs,
+) -> Result<Outcome, Failure> {
     let output = global.output();
     let answer = global
         .node()?
-        .post(path, request, asked.common.answer_within())?;
+        .post(path, request, args.common.response_timeout())?;
     let put: PutAnswer = answer.read()?;
     output.result(&answer.0, || {
-        let list = if asked.asks_for_a_quorum() || output.is_verbose() {
+        let list = if args.has_quorum_flags() || output.is_verbose() {
             table::replicas(&put.replicas)
         } else {
             String::new()
         };
         format!("ok\n{list}")
     })?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 fn stdin() -> Result<Vec<u8>, Failure> {
@@ -225,15 +232,14 @@ fn stdin() -> Result<Vec<u8>, Failure> {
 mod tests {
     use super::*;
 
-    /// Lost without it: keys and values that are no text would be changed on their way.
     #[test]
-    fn bytes_stay_as_they_are() {
-        let request = Common::default().request(OsString::from_vec(vec![0xff, 0]));
+    fn binary_keys_and_values_are_preserved() {
+        let request = CommonArgs::default().request(OsString::from_vec(vec![0xff, 0]));
         assert_eq!(
             (request.key, request.key_base64),
             (None, Some("/wA=".into()))
         );
-        let request = Common::default().request("k".into());
+        let request = CommonArgs::default().request("k".into());
         assert_eq!((request.key, request.key_base64), (Some("k".into()), None));
         for (value, raw, out) in [
             (&b"v"[..], false, &b"v\n"[..]),

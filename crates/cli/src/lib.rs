@@ -7,10 +7,11 @@
 //!
 //! - `command_line`: all commands and flags, and their dispatch
 //! - `api`: the HTTP client; `trust`: its TLS setup
-//! - `output`: JSON or text output; `table` and `standing` render text
+//! - `output`: JSON or text output; `table` and `status` render text
 //! - `failure`: errors and the exit codes that scripts rely on
-//! - one module per group of commands: `cluster`, `look` (read-only commands), `top`, `repair`,
-//!   `kv`, `keyspace`, `configuration`, `export`, `import`, `backup`, `bench`, `completions`, `demo`
+//! - one module per group of commands: `cluster`, `show` (read-only commands), `top`, `repair`,
+//!   `kv`, `keyspace`, `configuration`, `export`, `import`, `backup`, `bench`, `completions`,
+//!   `demo`
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
@@ -22,25 +23,25 @@ mod command_line;
 mod completions;
 mod configuration;
 mod demo;
+#[cfg(test)]
+mod docs_tests;
 mod export;
 pub mod failure;
 mod import;
 mod keyspace;
 mod kv;
-mod look;
 mod output;
 #[cfg(test)]
-mod packages;
-#[cfg(test)]
-mod pages;
+mod packaging_tests;
 mod port;
 mod repair;
-mod standing;
+mod show;
+mod status;
 mod table;
+mod time_format;
 mod top;
 mod trust;
 mod watch;
-mod when;
 
 use std::path::PathBuf;
 
@@ -53,32 +54,32 @@ use output::Output;
 use rkv_tls::Source;
 use rkv_tls::client::Files;
 
-/// How a command that did not fail ends.
+/// The outcome of a command that ran to completion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
-    /// What was asked is done.
+pub(crate) enum Outcome {
+    /// Success (exit code 0).
     Done,
-    /// The answer to what was asked is no (exit 4).
+    /// The command answered a question with no (exit code 4).
     No,
-    /// What was asked was done, and told, and it was found to fail (exit 1).
+    /// The command has already printed a negative result (exit code 1).
     Failed,
 }
 
-impl End {
-    /// What the process exits with.
+impl Outcome {
+    /// Returns the exit code of the process.
     pub(crate) fn exit_code(self) -> u8 {
         match self {
-            End::Done => 0,
-            End::No => 4,
-            End::Failed => 1,
+            Outcome::Done => 0,
+            Outcome::No => 4,
+            Outcome::Failed => 1,
         }
     }
 }
 
-/// Flags that every command takes.
+/// The flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
-    /// HTTP address of the node to talk to
+    /// HTTP address of the node to contact
     #[arg(
         long = "node",
         id = "node_url",
@@ -89,26 +90,26 @@ pub(crate) struct Global {
         display_order = 100
     )]
     pub(crate) node_url: String,
-    /// File that holds the node's http.token [env: RKV_TOKEN, the token itself]
+    /// File containing the node's http.token [env: RKV_TOKEN, the token itself]
     #[arg(long, value_name = "F", global = true, display_order = 101)]
     pub(crate) token_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) trust: Trust,
-    /// Print the JSON document, error or not, and nothing else, to stdout
+    /// Print only the JSON result or error to stdout
     #[arg(long, global = true, display_order = 102)]
     pub(crate) json: bool,
-    /// No progress on stderr
+    /// Suppress progress messages on stderr
     #[arg(short, long, global = true, display_order = 103)]
     pub(crate) quiet: bool,
-    /// More detail
+    /// Print more detail
     #[arg(short, long, global = true, display_order = 104)]
     pub(crate) verbose: bool,
 }
 
-/// Whom a command trusts at an `https://` address.
+/// The TLS flags for `https://` addresses.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Trust {
-    /// Who signs the certificates of nodes, for https:// [default: whoever the system trusts]
+    /// CA certificates for verifying nodes over https:// [default: the system trust store]
     #[arg(
         long,
         value_name = "F",
@@ -118,7 +119,7 @@ pub(crate) struct Trust {
         display_order = 101
     )]
     ca_file: Option<PathBuf>,
-    /// A certificate of one's own, where nodes ask for one (tls.auth_clients)
+    /// Client certificate, if nodes require one (tls.auth_clients)
     #[arg(
         long,
         value_name = "F",
@@ -128,7 +129,7 @@ pub(crate) struct Trust {
         display_order = 101
     )]
     cert_file: Option<PathBuf>,
-    /// Its private key
+    /// Private key of the client certificate
     #[arg(
         long,
         value_name = "F",
@@ -150,14 +151,14 @@ impl Trust {
         let key = source("--key-file", &self.key_file);
         Files {
             authorities: source("--ca-file", &self.ca_file),
-            // One file may hold both.
+            // One file may contain both the certificate and the key.
             own: certificate.clone().or(key.clone()).zip(key.or(certificate)),
         }
     }
 }
 
 impl Global {
-    /// The node that the command talks to.
+    /// Returns a client for the node given by `--node`.
     pub(crate) fn node(&self) -> Result<Node, Failure> {
         let token = match &self.token_file {
             Some(path) => {
@@ -173,7 +174,7 @@ impl Global {
         Node::at(&self.node_url, token, &self.trust.files())
     }
 
-    /// Where what the command has to say goes.
+    /// Returns the output configured by `--json`, `--quiet` and `--verbose`.
     pub(crate) fn output(&self) -> Output {
         Output::new(self.json, self.quiet, self.verbose)
     }

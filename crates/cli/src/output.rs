@@ -1,12 +1,12 @@
-//! Writes text and documents to stdout, progress and errors to stderr.
+//! Writes results to stdout, and progress and errors to stderr.
 //!
-//! With `--json` the document is all that stdout holds.
+//! With `--json`, stdout contains only the JSON document.
 
 use std::io::{ErrorKind, IsTerminal, Write};
 
 use super::failure::{Failure, Kind};
 
-/// What a colour means: a heading, ill, well, beware; each is its number on terminals.
+/// A text style for headings, errors, success or warnings. The values are ANSI SGR codes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Colour {
     Bold = 1,
@@ -15,7 +15,7 @@ pub(crate) enum Colour {
     Yellow = 33,
 }
 
-/// Where what a command has to say goes.
+/// The output settings of a command.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Output {
     json: bool,
@@ -25,7 +25,7 @@ pub(crate) struct Output {
 }
 
 impl Output {
-    /// As the flags say; colour only on a terminal that wants it.
+    /// Enables colour only if stdout is a terminal and `NO_COLOR` is unset or empty.
     pub(crate) fn new(json: bool, quiet: bool, verbose: bool) -> Output {
         let is_unwanted = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
         Output {
@@ -36,22 +36,22 @@ impl Output {
         }
     }
 
-    /// Whether documents are wanted instead of text.
+    /// Returns whether `--json` was given.
     pub(crate) fn is_json(&self) -> bool {
         self.json
     }
 
-    /// Whether more detail is wanted.
+    /// Returns whether `--verbose` was given without `--quiet`.
     pub(crate) fn is_verbose(&self) -> bool {
         self.verbose && !self.quiet
     }
 
-    /// Whether stdout is read by a person.
+    /// Returns whether stdout is a terminal.
     pub(crate) fn is_terminal(&self) -> bool {
         std::io::stdout().is_terminal()
     }
 
-    /// The result: the node's document, or the text that is made of it.
+    /// Prints the result: `document` with `--json`, otherwise the output of `text`.
     pub(crate) fn result(
         &self,
         document: &str,
@@ -64,20 +64,20 @@ impl Output {
         }
     }
 
-    /// Bytes to stdout as they are.
+    /// Writes raw bytes to stdout.
     pub(crate) fn bytes(&self, bytes: &[u8]) -> Result<(), Failure> {
         raw(bytes)
     }
 
-    /// Progress.
+    /// Prints a progress message to stderr, unless `--quiet` was given.
     pub(crate) fn note(&self, text: &str) {
         if !self.quiet {
-            // nobody left to tell is no reason to fail
+            // A closed stderr must not fail the command.
             let _ = writeln!(std::io::stderr(), "{text}");
         }
     }
 
-    /// A line of the report that a long command gives as it goes: stdout, or stderr when stdout is for the document.
+    /// Prints a line of a running report: to stdout, or to stderr with `--json`.
     pub(crate) fn report(&self, text: &str) {
         let _ = if self.json {
             writeln!(std::io::stderr(), "{text}")
@@ -86,7 +86,7 @@ impl Output {
         };
     }
 
-    /// The failure, and what the process exits with.
+    /// Prints a failure and returns its exit code.
     pub(crate) fn failure(&self, failure: &Failure) -> u8 {
         if self.json {
             let _ = line(failure.document());
@@ -96,7 +96,7 @@ impl Output {
         failure.kind.exit_code()
     }
 
-    /// A health word, coloured for who looks at a terminal.
+    /// Returns a health state in its colour.
     pub(crate) fn health(&self, word: &str) -> String {
         let colour = match word {
             "ok" => Colour::Green,
@@ -106,7 +106,7 @@ impl Output {
         self.paint(colour, word)
     }
 
-    /// `text`, coloured for who looks at a terminal.
+    /// Returns `text` in `colour`, if colour is enabled.
     pub(crate) fn paint(&self, colour: Colour, text: &str) -> String {
         match self.colour {
             true => format!("\x1b[{}m{text}\x1b[0m", colour as u8),
@@ -125,7 +125,7 @@ fn raw(bytes: &[u8]) -> Result<(), Failure> {
         .write_all(bytes)
         .and_then(|()| stdout.flush())
         .map_err(|why| match why.kind() {
-            // whoever reads has seen enough (`| head`): nothing to say to them
+            // The reader closed the pipe (`| head`), which needs no error message.
             ErrorKind::BrokenPipe => Failure::new(Kind::Internal, "output", ""),
             _ => Failure::new(
                 Kind::Internal,

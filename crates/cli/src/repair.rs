@@ -1,36 +1,36 @@
-//! The commands that repair copies.
+//! The command `rkv cluster repair`.
 
 use std::ffi::OsString;
 use std::fmt::Write;
 
 use clap::Args;
 
-use super::api::ANSWER_WITHIN;
+use super::api::RESPONSE_TIMEOUT;
 use super::failure::Failure;
 use super::output::Output;
 use super::table::{rule, title};
-use super::{End, Global};
+use super::{Global, Outcome};
 use rkv_api::documents::{RepairBegun, RepairRequest, Repairs};
 
-/// Which copies.
+/// The flags of `rkv cluster repair`.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Which {
-    /// Only of this partition
+pub(crate) struct RepairArgs {
+    /// Select only the replicas of this partition
     #[arg(long, value_name = "P")]
     partition: Option<u16>,
-    /// Only copies of this member; `--node NODE` says the same here, unless NODE is a URL
+    /// Select only the replicas on this member; `--node NODE` is an alias here unless NODE is a URL
     #[arg(long, value_name = "NODE")]
     member: Option<String>,
-    /// Begin nothing; show when each copy was last compared with its peers, and what came of it
+    /// Show the last anti-entropy exchange of each replica instead of starting a repair
     #[arg(long)]
     status: bool,
 }
 
-/// The words of a command line, where the `--node` of a repair names a member.
+/// Rewrites `--node NAME` after `cluster repair` to `--member NAME`.
 ///
-/// The flag stands for two things: everywhere it is the address of the node to talk to, and behind `cluster repair` the member whose
-/// copies are meant. Names have no `://` and no `:PORT`.
-pub(crate) fn told_apart(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+/// Everywhere else `--node` is the address of the node to contact. After `cluster repair` it may
+/// also select a member. Member names never contain `:`, whereas addresses do.
+pub(crate) fn rewrite_member_flag(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<OsString> = words.into_iter().collect();
     let pair = words
         .windows(2)
@@ -54,54 +54,55 @@ pub(crate) fn told_apart(words: impl IntoIterator<Item = OsString>) -> Vec<OsStr
 }
 
 /// `rkv cluster repair [--partition P] [--node NODE] [--status]`.
-pub(crate) fn repair(global: &Global, which: Which) -> Result<End, Failure> {
-    if which.status {
-        return status(global, &which);
+pub(crate) fn repair(global: &Global, args: RepairArgs) -> Result<Outcome, Failure> {
+    if args.status {
+        return status(global, &args);
     }
     let (node, output) = (global.node()?, global.output());
     let request = RepairRequest {
-        partition: which.partition,
-        node: which.member,
+        partition: args.partition,
+        node: args.member,
     };
-    let answer = node.post("/v1/cluster/repair", &request, ANSWER_WITHIN)?;
+    let answer = node.post("/v1/cluster/repair", &request, RESPONSE_TIMEOUT)?;
     let begun: RepairBegun = answer.read()?;
     output.result(&answer.0, || {
         if begun.begun == 0 {
-            return "Nothing to compare: no copy asked about has a peer that is up\n".to_owned();
+            return "Nothing to repair: no selected replica has a reachable peer\n".to_owned();
         }
-        let copies = if begun.begun == 1 { "copy" } else { "copies" };
-        format!(
-            "Repair has begun: {} {copies} compared with their peers\n",
-            begun.begun
-        )
+        let noun = if begun.begun == 1 {
+            "replica"
+        } else {
+            "replicas"
+        };
+        format!("Started anti-entropy repair of {} {noun}\n", begun.begun)
     })?;
-    tell_absent(&output, &begun.unreachable);
-    output.note("see what comes of it: rkv cluster repair --status");
-    Ok(End::Done)
+    report_unreachable(&output, &begun.unreachable);
+    output.note("check the results: rkv cluster repair --status");
+    Ok(Outcome::Done)
 }
 
-fn status(global: &Global, which: &Which) -> Result<End, Failure> {
+fn status(global: &Global, args: &RepairArgs) -> Result<Outcome, Failure> {
     let (node, output) = (global.node()?, global.output());
-    let partition = which.partition.map(|partition| partition.to_string());
+    let partition = args.partition.map(|partition| partition.to_string());
     let partition = partition
         .as_deref()
         .map(|partition| ("partition", partition));
-    let member = which.member.as_deref().map(|member| ("node", member));
+    let member = args.member.as_deref().map(|member| ("node", member));
     let query: Vec<(&str, &str)> = partition.into_iter().chain(member).collect();
     let answer = node.get("/v1/cluster/repair", &query)?;
     let repairs: Repairs = answer.read()?;
     output.result(&answer.0, || table(&repairs))?;
-    tell_absent(&output, &repairs.unreachable);
-    Ok(End::Done)
+    report_unreachable(&output, &repairs.unreachable);
+    Ok(Outcome::Done)
 }
 
-fn tell_absent(output: &Output, names: &[String]) {
+fn report_unreachable(output: &Output, names: &[String]) {
     if !names.is_empty() {
-        output.note(&format!("did not answer: {}", names.join(", ")));
+        output.note(&format!("no response from: {}", names.join(", ")));
     }
 }
 
-/// The block `Repair`.
+/// Renders the `Repair` table.
 fn table(repairs: &Repairs) -> String {
     let mut text = title("Repair");
     let _ = writeln!(
@@ -134,7 +135,7 @@ fn table(repairs: &Repairs) -> String {
     }
     text += &rule();
     text + &format!(
-        "Copies:{} / Repaired:{repaired} / Differing slots:{differ}\n",
+        "Replicas:{} / Repaired:{repaired} / Differing slots:{differ}\n",
         repairs.repairs.len()
     )
 }
@@ -143,16 +144,15 @@ fn table(repairs: &Repairs) -> String {
 mod tests {
     use super::*;
 
-    fn apart(line: &str) -> String {
-        let words = told_apart(line.split(' ').map(OsString::from));
+    fn rewritten(line: &str) -> String {
+        let words = rewrite_member_flag(line.split(' ').map(OsString::from));
         let words: Vec<&str> = words.iter().filter_map(|word| word.to_str()).collect();
         words.join(" ")
     }
 
-    /// Lost without it: a repair of one member asks a host of that name, which is not there.
     #[test]
-    fn the_node_of_a_repair_is_a_member_unless_it_is_an_address() {
-        for (line, as_said) in [
+    fn node_flag_selects_a_member_unless_it_is_an_address() {
+        for (line, expected) in [
             (
                 "rkv cluster repair --node node2",
                 "rkv cluster repair --member node2",
@@ -179,13 +179,12 @@ mod tests {
             ),
             ("rkv cluster repair --node", "rkv cluster repair --node"),
         ] {
-            assert_eq!(apart(line), as_said);
+            assert_eq!(rewritten(line), expected);
         }
     }
 
-    /// Lost without it: a copy that was never compared, or that differs, looks like the others.
     #[test]
-    fn a_table_says_when_and_what() {
+    fn table_shows_last_exchange_divergence_and_error() {
         let text = r#"{"repairs": [{"node": "node1", "partition": 3, "state": "exchanging", "with": "node2",
             "last_full_exchange_s_ago": null, "keys_repaired": 7, "divergence": 2, "last_error": "node3 is busy"}],
             "unreachable": []}"#;
@@ -197,7 +196,7 @@ mod tests {
             "    3  node1            exchanging with node2            never        7       2"
         );
         assert_eq!(lines[4], "       last error: node3 is busy");
-        assert_eq!(lines[6], "Copies:1 / Repaired:7 / Differing slots:2");
+        assert_eq!(lines[6], "Replicas:1 / Repaired:7 / Differing slots:2");
         assert!(lines.iter().all(|line| line.len() <= 79), "{text}");
     }
 }

@@ -1,31 +1,31 @@
-//! Draws documents as tables for people.
+//! Renders API responses as text tables.
 //!
-//! The layout is that of Riak's console, 79 columns.
+//! The layout follows Riak's console and is 79 columns wide.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use rkv_ring::handoff::PAUSED;
 
-use super::standing::wrapped;
+use super::status::wrapped;
 use rkv_api::documents::{
     CanStop, Change, ClusterStatus, HandoffSetting, KeyPlace, Keyspace, Member, Plan,
     PlannedTransfer, Replica, RingTable, Shard, Transfer,
 };
 
-/// Columns of every block.
+/// The width of every table, in columns.
 pub(crate) const WIDTH: usize = 79;
 
-/// Partitions in a line of the ring.
+/// The number of partitions per line of the ring.
 const RING_LINE: usize = 32;
 
-/// Partitions that are listed by number; the others are counted.
-const PARTITIONS: usize = 8;
+/// Maximum number of partitions that `can-stop` lists. The rest are only counted.
+const MAX_LISTED_PARTITIONS: usize = 8;
 
-/// Letters that stand for nodes in the ring, in order; who comes after them is `?`.
+/// The letters that represent nodes in the ring. Any further nodes are shown as `?`.
 const LETTERS: &str = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789";
 
-/// A block's first line.
+/// Renders the title line of a table.
 pub(crate) fn title(text: &str) -> String {
     format!("{:=^WIDTH$}\n", format!(" {text} "))
 }
@@ -34,12 +34,12 @@ pub(crate) fn rule() -> String {
     format!("{}\n", "-".repeat(WIDTH))
 }
 
-/// Halves up, as Riak's console does: 31.25 is 31.3.
+/// Rounds to one decimal, with halves rounded up as in Riak's console: 31.25 becomes 31.3.
 fn percent(share: f64) -> f64 {
     (share * 10.0).round() / 10.0
 }
 
-/// The block `Membership`.
+/// Renders the `Membership` table.
 pub(crate) fn membership(members: &[Member]) -> String {
     let mut text = title("Membership") + "Status     Ring    Pending    Node\n" + &rule();
     let mut sorted: Vec<&Member> = members.iter().collect();
@@ -76,7 +76,7 @@ pub(crate) fn membership(members: &[Member]) -> String {
     text + &counts.join(" / ") + "\n"
 }
 
-/// The blocks `Nodes` and `Ring`: the legend, and the owner of each partition's first replica.
+/// Renders a legend of the nodes, then the owner of each partition's first replica.
 pub(crate) fn ring(ring: &RingTable) -> String {
     let firsts: Vec<&str> = ring
         .owners
@@ -115,7 +115,7 @@ pub(crate) fn ring(ring: &RingTable) -> String {
     text
 }
 
-/// Where a key lies.
+/// Renders the slot, partition and preference list of a key.
 pub(crate) fn key_place(place: &KeyPlace) -> String {
     let mut text = format!(
         "key {:?} slot {} partition {}\n",
@@ -128,7 +128,7 @@ pub(crate) fn key_place(place: &KeyPlace) -> String {
     text
 }
 
-/// Who answered a request.
+/// Renders the replicas that replied to a request.
 pub(crate) fn replicas(replicas: &[Replica]) -> String {
     let mut text = format!(
         "{:<20} {:>9}  {:>7}  {:<8}  Result\n",
@@ -144,7 +144,7 @@ pub(crate) fn replicas(replicas: &[Replica]) -> String {
     text
 }
 
-/// What a commit would do.
+/// Renders the staged changes and the effect of committing them.
 pub(crate) fn plan(plan: &Plan) -> String {
     let Some(id) = &plan.plan else {
         return "There are no staged changes\n".to_owned();
@@ -171,7 +171,7 @@ pub(crate) fn plan(plan: &Plan) -> String {
             "\nPartitions reassigned from cluster changes: {}\n",
             plan.refills.len()
         );
-        text += &refilled(&plan.refills);
+        text += &rebuilds(&plan.refills);
     }
     let _ = write!(
         text,
@@ -186,7 +186,7 @@ pub(crate) fn plan(plan: &Plan) -> String {
     text
 }
 
-/// Whom a change is about, and what more there is to say.
+/// Returns the node that a change applies to, and the change's arguments.
 fn details(change: &Change) -> String {
     if let Some(partitions) = change.partitions {
         return format!("to {partitions} partitions");
@@ -207,8 +207,8 @@ fn details(change: &Change) -> String {
     }
 }
 
-/// Lost copies, summed by who had them and who fills them again.
-fn refilled(refills: &[PlannedTransfer]) -> String {
+/// Renders the replicas to rebuild, counted by previous and new owner.
+fn rebuilds(refills: &[PlannedTransfer]) -> String {
     let mut sums: BTreeMap<(&str, &str), usize> = BTreeMap::new();
     for refill in refills {
         *sums.entry((&refill.from, &refill.to)).or_default() += 1;
@@ -220,7 +220,7 @@ fn refilled(refills: &[PlannedTransfer]) -> String {
     text
 }
 
-/// Planned transfers, summed by source and target.
+/// Renders the planned transfers, summed by source and target.
 fn planned(transfers: &[PlannedTransfer]) -> String {
     let mut sums: BTreeMap<(&str, &str), (u64, u64, u64)> = BTreeMap::new();
     for transfer in transfers {
@@ -239,7 +239,7 @@ fn planned(transfers: &[PlannedTransfer]) -> String {
     text
 }
 
-/// The block `Transfers`: what waits and what runs.
+/// Renders the `Transfers` table of waiting and active transfers.
 pub(crate) fn transfers(transfers: &[Transfer]) -> String {
     let mut text = title("Transfers");
     if transfers.is_empty() {
@@ -291,7 +291,7 @@ pub(crate) fn transfers(transfers: &[Transfer]) -> String {
     text + &format!("Active:{active} / Waiting:{}\n", transfers.len() - active)
 }
 
-/// What a transfer waits for, in words; one that is held waits for whoever holds it.
+/// Describes what a transfer waits for. The reason for a pause is already a complete phrase.
 pub(crate) fn waits(why: &str) -> String {
     match why == PAUSED {
         true => why.to_owned(),
@@ -299,16 +299,19 @@ pub(crate) fn waits(why: &str) -> String {
     }
 }
 
-/// The block `Handoff`: what holds for transfers.
+/// Renders the handoff settings.
 pub(crate) fn handoff(setting: &HandoffSetting) -> String {
     let state = if setting.paused { PAUSED } else { "running" };
-    let whose = match setting.limit_is_set {
+    let scope = match setting.limit_is_set {
         true => "on each node (rkv cluster handoff limit)",
-        false => "on this node (transfers.limit of its configuration)",
+        false => "on this node (its transfers.limit)",
     };
     let rows = [
         ("Transfers", state.to_owned()),
-        ("At once", format!("{} in, {0} out, {whose}", setting.limit)),
+        (
+            "Concurrency",
+            format!("{} in, {0} out, {scope}", setting.limit),
+        ),
     ];
     let mut text = title("Handoff");
     for (name, value) in rows {
@@ -317,7 +320,7 @@ pub(crate) fn handoff(setting: &HandoffSetting) -> String {
     text
 }
 
-/// Keyspaces, a line each.
+/// Renders one line per keyspace.
 pub(crate) fn keyspaces(all: &[Keyspace]) -> String {
     let longest = all.iter().map(|keyspace| keyspace.name.len()).max();
     let width = longest.unwrap_or(0).max("Keyspace".len()) + 2;
@@ -348,7 +351,7 @@ pub(crate) fn keyspaces(all: &[Keyspace]) -> String {
     text
 }
 
-/// The shards of a strong keyspace.
+/// Renders the shards of a strong keyspace.
 pub(crate) fn shards(all: &[Shard]) -> String {
     let mut text = title("Shards");
     let _ = writeln!(
@@ -373,7 +376,7 @@ pub(crate) fn shards(all: &[Shard]) -> String {
     text
 }
 
-/// How far the cluster is from settled.
+/// Renders `rkv cluster status`.
 pub(crate) fn cluster_status(status: &ClusterStatus) -> String {
     let yes = |it| if it { "yes" } else { "no" };
     let unreachable = match status.unreachable.as_slice() {
@@ -396,23 +399,23 @@ pub(crate) fn cluster_status(status: &ClusterStatus) -> String {
         ("Hints", status.hints.to_string()),
         ("Unreachable", unreachable),
     ];
-    let held = status
+    let paused = status
         .handoff_paused
         .then(|| ("Handoff", PAUSED.to_owned()));
     let waits = status.waits_for.iter();
     let waits = waits.map(|why| ("Waits for", why.clone()));
-    for (name, value) in rows.into_iter().chain(held).chain(waits) {
+    for (name, value) in rows.into_iter().chain(paused).chain(waits) {
         let _ = writeln!(text, "{:<14}{value}", format!("{name}:"));
     }
     text
 }
 
-/// What a cluster still waits for, in one line.
+/// Summarizes in one line why the cluster is not settled.
 pub(crate) fn unsettled(status: &ClusterStatus) -> String {
     let mut reasons = Vec::new();
     reasons.extend(status.waits_for.iter().cloned());
     if !status.ring_ready && reasons.is_empty() {
-        reasons.push("members hold different rings".to_owned());
+        reasons.push("members disagree on the ring".to_owned());
     }
     if status.transfers_pending + status.transfers_active > 0 {
         reasons.push(format!(
@@ -435,7 +438,7 @@ pub(crate) fn unsettled(status: &ClusterStatus) -> String {
     format!("epoch {}: {}", status.epoch, reasons.join("; "))
 }
 
-/// Whether a node may be stopped.
+/// Renders whether a node can be stopped safely.
 pub(crate) fn can_stop(answer: &CanStop) -> String {
     let node = &answer.node;
     if answer.can_stop {
@@ -447,11 +450,15 @@ pub(crate) fn can_stop(answer: &CanStop) -> String {
         .unwrap_or("partitions would lose their quorum");
     let mut text = wrapped("", "  ", &format!("{node} cannot stop: {reason}"));
     if !answer.partitions.is_empty() {
-        let shown = answer.partitions.iter().take(PARTITIONS);
+        let shown = answer.partitions.iter().take(MAX_LISTED_PARTITIONS);
         let list: Vec<String> = shown.map(u16::to_string).collect();
-        let more = match answer.partitions.len().saturating_sub(PARTITIONS) {
+        let more = match answer
+            .partitions
+            .len()
+            .saturating_sub(MAX_LISTED_PARTITIONS)
+        {
             0 => String::new(),
-            more => format!(" and {more} more (--json has all)"),
+            more => format!(" and {more} more (--json lists all)"),
         };
         let list = list.join(", ");
         let _ = writeln!(text, "partitions without a quorum: {list}{more}");
@@ -459,7 +466,7 @@ pub(crate) fn can_stop(answer: &CanStop) -> String {
     text
 }
 
-/// A size with a unit that a person can take in.
+/// Formats a size in B, kB, MB or GB.
 pub(crate) fn bytes(size: u64) -> String {
     let units = [(1_000_000_000, "GB"), (1_000_000, "MB"), (1_000, "kB")];
     match units.into_iter().find(|(unit, _)| size >= *unit) {
@@ -485,9 +492,8 @@ mod tests {
             .into()
     }
 
-    /// Lost without it: the table's columns, which people compare with Riak's console.
     #[test]
-    fn membership_looks_like_in_riaks_console() {
+    fn membership_matches_riak_console() {
         let shown = membership(&three());
         assert_eq!(
             shown,
@@ -505,9 +511,8 @@ Valid:3 / Leaving:0 / Exiting:0 / Joining:0 / Down:0
         assert!(shown.lines().all(|line| line.len() <= WIDTH));
     }
 
-    /// Lost without it: pending shares, zones and nodes that are away would not line up or not show.
     #[test]
-    fn membership_shows_what_is_pending_and_who_is_away() {
+    fn membership_shows_pending_shares_zones_and_unreachable_nodes() {
         let mut away = member("b", "valid", 0.0, Some(50.0));
         (away.reachable, away.zone) = (false, Some("rack-1".into()));
         let shown = membership(&[away, member("a", "joining", 100.0, Some(50.0))]);
@@ -523,9 +528,8 @@ Valid:3 / Leaving:0 / Exiting:0 / Joining:0 / Down:0
         );
     }
 
-    /// Lost without it: the ring as people know it from Riak's console, letter by letter.
     #[test]
-    fn the_ring_looks_like_in_riaks_console() {
+    fn ring_matches_riak_console() {
         let owners: Vec<Vec<String>> = "abcabcabcabcabca"
             .chars()
             .map(|first| {
@@ -563,9 +567,8 @@ abca|bcab|cabc|abca|
         assert!(ring(&large).lines().all(|line| line.len() <= WIDTH));
     }
 
-    /// Lost without it: a plan that people cannot read is committed unread.
     #[test]
-    fn a_plan_says_what_moves_and_how_to_commit_it() {
+    fn plan_shows_transfers_and_commit_command() {
         let transfer = |partition, to: &str| json!({"kind": "ownership", "partition": partition, "from": "node1", "to": to, "keys": 60, "bytes": 4500});
         let it = json!({
             "plan": "1a2b", "epoch": 3, "changes": [{"action": "join", "node": "node2"}],
@@ -613,9 +616,8 @@ Commit it with: rkv cluster commit --plan 1a2b
         assert_eq!(plan(&empty), "There are no staged changes\n");
     }
 
-    /// Lost without it: transfers that wait would not say why.
     #[test]
-    fn transfers_say_how_far_they_are_and_why_they_wait() {
+    fn transfers_show_progress_and_wait_reason() {
         let list: Vec<Transfer> = serde_json::from_value(json!([
             {"kind": "ownership", "partition": 3, "from": "node1", "to": "node2", "state": "active", "keys_done": 60,
              "keys_total": 120, "bytes_done": 4500, "bytes_total": 9000, "keys_per_s": 30, "eta_s": 2},

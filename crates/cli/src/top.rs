@@ -1,9 +1,10 @@
-//! `rkv top`: the cluster on one screen, again each second.
+//! The command `rkv top`: a full-screen view of the cluster, refreshed every second.
 //!
-//! One thread asks and one draws, so that keys are heard at once whatever a node does. The node of `--node` tells of the cluster, and each
-//! member of its own requests. When that node does not answer, another member is asked for all.
+//! One thread polls and another draws, so that a slow node never delays key presses. Cluster state
+//! comes from the node given by `--node`, and request metrics from each member. If that node stops
+//! responding, the poller switches to another member.
 
-mod figures;
+mod metrics;
 mod page;
 mod screen;
 
@@ -17,42 +18,42 @@ use serde_json::json;
 use super::api::Node;
 use super::failure::{Failure, Kind};
 use super::output::Output;
-use super::{End, Global};
+use super::{Global, Outcome};
 use rkv_api::documents::{Keyspace, Keyspaces, Status};
 
-use figures::{Figures, Reading};
+use metrics::{MemberStats, Scrape};
 use page::{Cell, Order};
 use screen::{Key, Screen};
 
-/// How often everything is asked.
-const EVERY: Duration = Duration::from_secs(1);
-/// How long a node may take to tell of the cluster: it waits a second for members itself.
-const STATUS_WITHIN: Duration = Duration::from_secs(3);
-/// How long a member may take to tell of itself.
-const FIGURES_WITHIN: Duration = Duration::from_secs(1);
+/// Interval between polls.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Timeout for cluster-wide requests. The node itself waits up to a second for other members.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a member's `/metrics`.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What is shown.
-struct Seen {
+/// The result of one poll.
+struct Snapshot {
     status: Status,
     keyspaces: Vec<Keyspace>,
-    /// By member.
-    figures: BTreeMap<String, Figures>,
-    /// What is to be known of the asking itself.
+    /// Keyed by member name.
+    stats: BTreeMap<String, MemberStats>,
+    /// A message about the polling itself, such as an error or a switch to another member.
     note: Option<String>,
 }
 
-/// Whoever is asked.
-struct Asked {
+/// Polls the cluster, and keeps the previous metrics to compute rates.
+struct Poller {
     node: Node,
     /// The HTTP addresses of the members.
     members: BTreeMap<String, String>,
-    before: BTreeMap<String, Reading>,
+    before: BTreeMap<String, Scrape>,
     note: Option<String>,
 }
 
-impl Asked {
-    fn new(node: Node) -> Asked {
-        Asked {
+impl Poller {
+    fn new(node: Node) -> Poller {
+        Poller {
             node,
             members: BTreeMap::new(),
             before: BTreeMap::new(),
@@ -60,37 +61,37 @@ impl Asked {
         }
     }
 
-    fn look(&mut self) -> Result<Seen, Failure> {
+    fn poll(&mut self) -> Result<Snapshot, Failure> {
         let status = self.status()?;
         let mut keyspaces = Vec::new();
         if !status.awaits_join {
-            let answer = self.node.get_within("/v1/keyspaces", STATUS_WITHIN)?;
+            let answer = self.node.get_within("/v1/keyspaces", STATUS_TIMEOUT)?;
             keyspaces = answer.read::<Keyspaces>()?.keyspaces;
         }
         let reachable = status.members.iter().filter(|member| member.reachable);
         let addresses = reachable.filter_map(|it| Some((it.name.clone(), it.http.clone()?)));
         self.members = addresses.collect();
-        let now = self.readings();
-        let figures = now.iter().filter_map(|(name, reading)| {
-            let figures = Figures::between(self.before.get(name)?, reading)?;
-            Some((name.clone(), figures))
+        let now = self.scrape_members();
+        let stats = now.iter().filter_map(|(name, scrape)| {
+            let stats = MemberStats::between(self.before.get(name)?, scrape)?;
+            Some((name.clone(), stats))
         });
-        let figures = figures.collect();
+        let stats = stats.collect();
         self.before = now;
-        Ok(Seen {
+        Ok(Snapshot {
             status,
             keyspaces,
-            figures,
+            stats,
             note: self.note.clone(),
         })
     }
 
-    /// From the node, or from the first member that answers in its place.
+    /// Fetches the status from the current node, or else from the first member that responds.
     fn status(&mut self) -> Result<Status, Failure> {
-        let ask = |node: &Node| -> Result<Status, Failure> {
-            node.get_within("/v1/status", STATUS_WITHIN)?.read()
+        let fetch = |node: &Node| -> Result<Status, Failure> {
+            node.get_within("/v1/status", STATUS_TIMEOUT)?.read()
         };
-        let failure = match ask(&self.node) {
+        let failure = match fetch(&self.node) {
             Ok(status) => return Ok(status),
             Err(failure) => failure,
         };
@@ -98,10 +99,10 @@ impl Asked {
             return Err(failure);
         }
         for (name, address) in &self.members {
-            let other = self.node.beside(address);
-            if let Ok(status) = ask(&other) {
+            let other = self.node.with_address(address);
+            if let Ok(status) = fetch(&other) {
                 self.note = Some(format!(
-                    "{} did not answer: {name} is asked",
+                    "{} did not respond: switched to {name}",
                     self.node.url()
                 ));
                 self.node = other;
@@ -111,58 +112,57 @@ impl Asked {
         Err(failure)
     }
 
-    /// What all members say of themselves; none of those that do not answer.
-    fn readings(&self) -> BTreeMap<String, Reading> {
+    /// Fetches the metrics of all members concurrently, omitting those that do not respond.
+    fn scrape_members(&self) -> BTreeMap<String, Scrape> {
         std::thread::scope(|scope| {
-            let asked = self.members.iter().map(|(name, address)| {
-                let node = self.node.beside(address);
-                let ask = move || node.get_within("/metrics", FIGURES_WITHIN);
-                (name, scope.spawn(move || (ask(), Instant::now())))
+            let requests = self.members.iter().map(|(name, address)| {
+                let node = self.node.with_address(address);
+                let fetch = move || node.get_within("/metrics", METRICS_TIMEOUT);
+                (name, scope.spawn(move || (fetch(), Instant::now())))
             });
-            let asked: Vec<_> = asked.collect();
-            let told = asked.into_iter().filter_map(|(name, thread)| {
+            let requests: Vec<_> = requests.collect();
+            let results = requests.into_iter().filter_map(|(name, thread)| {
                 let (answer, at) = thread.join().ok()?;
-                Some((name.clone(), Reading::new(&answer.ok()?.0, at)))
+                Some((name.clone(), Scrape::new(&answer.ok()?.0, at)))
             });
-            told.collect()
+            results.collect()
         })
     }
 }
 
 /// `rkv top [--once]`.
-pub(crate) fn top(global: &Global, once: bool) -> Result<End, Failure> {
-    let (mut asked, output) = (Asked::new(global.node()?), global.output());
-    // Whoever asks a node that is not there reads that, and sees no empty screen.
-    let first = asked.look()?;
-    if once || output.is_json() || !screen::is_there() {
-        std::thread::sleep(EVERY);
-        return print(&asked.look()?, &output);
+pub(crate) fn top(global: &Global, once: bool) -> Result<Outcome, Failure> {
+    let (mut poller, output) = (Poller::new(global.node()?), global.output());
+    // Poll before taking over the terminal, so that an unreachable node yields a plain error.
+    let first = poller.poll()?;
+    if once || output.is_json() || !screen::is_available() {
+        std::thread::sleep(POLL_INTERVAL);
+        return print(&poller.poll()?, &output);
     }
-    // Before another thread begins: it leaves signals to the one that waits for them.
+    // Must precede the polling thread, which has to inherit the signal mask.
     let mut screen = Screen::open()?;
-    let (tell, told) = sync_channel(1);
+    let (sender, results) = sync_channel(1);
     std::thread::spawn(move || {
-        while tell.send(asked.look()).is_ok() {
-            std::thread::sleep(EVERY);
+        while sender.send(poller.poll()).is_ok() {
+            std::thread::sleep(POLL_INTERVAL);
         }
     });
-    show(&mut screen, first, &told, &output);
-    Ok(End::Done)
+    show(&mut screen, first, &results, &output);
+    Ok(Outcome::Done)
 }
 
-fn print(seen: &Seen, output: &Output) -> Result<End, Failure> {
-    let document =
-        json!({"status": seen.status, "keyspaces": seen.keyspaces, "figures": seen.figures});
+fn print(snapshot: &Snapshot, output: &Output) -> Result<Outcome, Failure> {
+    let document = json!({"status": snapshot.status, "keyspaces": snapshot.keyspaces, "figures": snapshot.stats});
     output.result(&document.to_string(), || {
         let (width, _) = screen::size();
         let mut text = String::new();
-        for line in page::page(seen, Order::default(), width, None) {
+        for line in page::page(snapshot, Order::default(), width, None) {
             let line: String = line.into_iter().map(|cell| cell.text).collect();
             let _ = writeln!(text, "{}", line.trim_end());
         }
         text
     })?;
-    Ok(End::Done)
+    Ok(Outcome::Done)
 }
 
 fn painted(line: &[Cell], output: &Output) -> String {
@@ -173,22 +173,22 @@ fn painted(line: &[Cell], output: &Output) -> String {
     cells.collect()
 }
 
-/// Until somebody ends it.
+/// Runs the display loop until the user quits.
 fn show(
     screen: &mut Screen,
-    mut seen: Seen,
-    told: &Receiver<Result<Seen, Failure>>,
+    mut snapshot: Snapshot,
+    results: &Receiver<Result<Snapshot, Failure>>,
     output: &Output,
 ) {
     let (mut order, mut size) = (Order::default(), screen::size());
     loop {
         let (width, height) = size;
-        // What stands in the last column would be erased with the rest of its line.
+        // A character in the last column would be removed by the erase-to-end-of-line sequence.
         let width = width.saturating_sub(1);
-        let page = page::page(&seen, order, width, Some(height.saturating_sub(1)));
+        let page = page::page(&snapshot, order, width, Some(height.saturating_sub(1)));
         let mut lines: Vec<String> = page.iter().map(|line| painted(line, output)).collect();
         lines.resize(height.saturating_sub(1), String::new());
-        let keys = format!("q: end  s: sort, by {} now  r: reverse", order.name());
+        let keys = format!("q: quit  s: sort (by {})  r: reverse", order.name());
         lines.push(keys.chars().take(width).collect());
         screen.draw(&lines);
         match screen.key() {
@@ -197,9 +197,9 @@ fn show(
             Some(Key::Letter('r')) => order = order.reversed(),
             Some(Key::Letter(_)) | None => {}
         }
-        match told.try_recv() {
-            Ok(Ok(news)) => seen = news,
-            Ok(Err(failure)) => seen.note = Some(failure.message),
+        match results.try_recv() {
+            Ok(Ok(update)) => snapshot = update,
+            Ok(Err(failure)) => snapshot.note = Some(failure.message),
             Err(_) => {}
         }
         let now = screen::size();

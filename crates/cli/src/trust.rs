@@ -1,4 +1,4 @@
-//! Whom the command line trusts at an `https://` address, and why it did not come to a connection.
+//! TLS configuration and error messages for `https://` addresses.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -8,15 +8,14 @@ use rkv_tls::rustls::{CertificateError, Error, InvalidMessage};
 use rkv_tls::{Unusable, provider, why};
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
-/// What the HTTP client is told.
+/// Builds the TLS configuration of the HTTP client.
 pub(crate) fn tls(files: &Files) -> Result<TlsConfig, Unusable> {
     let trust = files.read()?;
     let certificate = |der: &[u8]| Certificate::from_der(der).to_owned();
     let authorities = trust.authorities.iter().map(|it| certificate(it));
     let own = trust.own.map(|(chain, key)| {
         let chain: Vec<_> = chain.iter().map(|it| certificate(it)).collect();
-        let key =
-            PrivateKey::from_pem(text(&key).as_bytes()).expect("it was read from such a text");
+        let key = PrivateKey::from_pem(text(&key).as_bytes()).expect("the key was parsed from PEM");
         ClientCert::new_with_certs(&chain, key)
     });
     Ok(TlsConfig::builder()
@@ -26,7 +25,7 @@ pub(crate) fn tls(files: &Files) -> Result<TlsConfig, Unusable> {
         .build())
 }
 
-/// The only form in which the HTTP client takes a key.
+/// Encodes a key as PEM, the only format that the HTTP client accepts.
 fn text(key: &PrivateKeyDer<'_>) -> String {
     let kind = match key {
         PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
@@ -37,8 +36,8 @@ fn text(key: &PrivateKeyDer<'_>) -> String {
     format!("-----BEGIN {kind}-----\n{bytes}\n-----END {kind}-----\n")
 }
 
-/// Why there is no connection over TLS, if that is what failed.
-pub(crate) fn refusal(error: &ureq::Error) -> Option<String> {
+/// Describes a TLS error with its remedy. Returns `None` for any other error.
+pub(crate) fn describe_error(error: &ureq::Error) -> Option<String> {
     let error = match error {
         ureq::Error::Rustls(error) => error,
         ureq::Error::Io(error) => error.get_ref()?.downcast_ref()?,
@@ -46,12 +45,12 @@ pub(crate) fn refusal(error: &ureq::Error) -> Option<String> {
     };
     let advice = match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "; --ca-file (or RKV_CA_FILE) names the file of the one who signed it"
+            "; specify the CA certificate with --ca-file (or RKV_CA_FILE)"
         }
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            ": write http:// in place of https://"
+            ": use http:// instead of https://"
         }
-        Error::AlertReceived(_) => "; --cert-file and --key-file show a certificate of one's own",
+        Error::AlertReceived(_) => "; specify a client certificate with --cert-file and --key-file",
         _ => "",
     };
     Some(why(error) + advice)

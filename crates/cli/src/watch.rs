@@ -1,7 +1,9 @@
-//! Shows transfers to somebody who watches them: a line each, as many as fit the terminal, and the rate at which all of them move.
+//! Renders `rkv cluster transfers --watch`: one line per transfer, as many as fit the terminal, and
+//! the overall rate.
 //!
-//! The rate is made of what has moved between two looks: copies that are done between them count, and each key counts once. On a terminal the
-//! block is drawn over the one before; elsewhere each follows the last.
+//! Rates are computed from the progress between polls. Transfers that finish between two polls are
+//! included, and each key counts once. On a terminal each frame overwrites the previous one;
+//! otherwise frames are appended.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::Write;
@@ -14,90 +16,91 @@ use super::output::{Colour, Output};
 use super::table::{WIDTH, bytes, rule, title};
 use rkv_api::documents::Transfer;
 
-/// Most columns of a transfer's two nodes.
+/// Maximum width of the `from -> to` column.
 const ROUTE: usize = 22;
-/// Columns of a bar.
+/// Width of a progress bar.
 const BAR: usize = 10;
-/// Lines beside those of transfers: title, how many more, rule, sum, and the one that the cursor is on.
+/// Lines not available to transfers: title, overflow count, rule, summary and cursor line.
 const FRAME: usize = 5;
-/// The height of a terminal that does not say it.
+/// The assumed height of a terminal that does not report one.
 const HEIGHT: usize = 24;
-/// Rates are those of so many seconds.
+/// The window over which rates are averaged, in seconds.
 const WINDOW_S: f64 = 10.0;
 
-/// Blocks, one after the other.
+/// The state kept between frames.
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// Lines of the block before, to be drawn over.
+    /// The height of the previous frame, which the next one overwrites.
     lines: usize,
     began: Option<Instant>,
-    pace: Pace,
+    rates: RateTracker,
 }
 
 impl Watch {
-    /// What to print for `transfers` now.
+    /// Returns the next frame.
     pub(crate) fn draw(&mut self, transfers: &[Transfer], output: &Output) -> String {
         let now_s = self.began.get_or_insert_with(Instant::now).elapsed();
-        self.pace.look(transfers, now_s.as_secs_f64());
+        self.rates.record(transfers, now_s.as_secs_f64());
         let paint = |colour, text: &str| output.paint(colour, text);
         if !output.is_terminal() {
-            return block(transfers, usize::MAX, &self.pace, paint);
+            return block(transfers, usize::MAX, &self.rates, paint);
         }
         let height = terminal_size().map_or(HEIGHT, |(_, Height(rows))| usize::from(rows));
-        let most = height.saturating_sub(FRAME).max(1);
-        let text = block(transfers, most, &self.pace, paint);
+        let max = height.saturating_sub(FRAME).max(1);
+        let text = block(transfers, max, &self.rates, paint);
         let above = std::mem::replace(&mut self.lines, text.lines().count());
-        over(above, &text)
+        overwrite(above, &text)
     }
 }
 
-/// What was moved, in keys and bytes.
+/// An amount of transferred data.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 struct Moved {
     keys: f64,
     bytes: f64,
 }
 
-/// One transfer: kind, partition, from, to.
-type Which = (String, u16, String, String);
+/// Identifies a transfer by kind, partition, source and target.
+type TransferId = (String, u16, String, String);
 
-/// How quickly all moves, and each.
+/// Tracks the overall rate and the rate of each transfer.
 #[derive(Debug, Default)]
-struct Pace {
+struct RateTracker {
     all: Rate,
-    each: BTreeMap<Which, Rate>,
-    /// How much each had still to move when it was looked at last, and has moved.
-    seen: BTreeMap<Which, (Moved, Moved)>,
+    each: BTreeMap<TransferId, Rate>,
+    /// The remaining and the completed amount of each transfer at the last poll.
+    seen: BTreeMap<TransferId, (Moved, Moved)>,
 }
 
-/// What was moved up to some moments, the oldest first.
+/// Samples of time and cumulative amount, oldest first.
 #[derive(Debug, Default)]
 struct Rate {
-    marks: VecDeque<(f64, Moved)>,
+    samples: VecDeque<(f64, Moved)>,
 }
 
 impl Rate {
     fn add(&mut self, now_s: f64, moved: Moved) {
-        let before = self.marks.back().map(|(_, moved)| *moved);
+        let before = self.samples.back().map(|(_, moved)| *moved);
         let before = before.unwrap_or_default();
         let sum = Moved {
             keys: before.keys + moved.keys,
             bytes: before.bytes + moved.bytes,
         };
-        self.marks.push_back((now_s, sum));
-        while self.marks.len() > 2
+        self.samples.push_back((now_s, sum));
+        while self.samples.len() > 2
             && self
-                .marks
+                .samples
                 .front()
                 .is_some_and(|(at, _)| now_s - at > WINDOW_S)
         {
-            self.marks.pop_front();
+            self.samples.pop_front();
         }
     }
 
-    /// What moves in a second; nothing before the second look.
+    /// Returns the amount per second, which is zero until there are two samples.
     fn per_s(&self) -> Moved {
-        let (Some((from_s, first)), Some((to_s, last))) = (self.marks.front(), self.marks.back())
+        let (Some((from_s, first)), Some((to_s, last))) =
+            (self.samples.front(), self.samples.back())
         else {
             return Moved::default();
         };
@@ -112,7 +115,7 @@ impl Rate {
     }
 }
 
-fn which(it: &Transfer) -> Which {
+fn transfer_id(it: &Transfer) -> TransferId {
     (
         it.kind.clone(),
         it.partition,
@@ -135,16 +138,17 @@ fn left(it: &Transfer) -> Moved {
     }
 }
 
-impl Pace {
-    fn look(&mut self, transfers: &[Transfer], now_s: f64) {
-        // An old copy that its owner only checks moves nothing.
+impl RateTracker {
+    fn record(&mut self, transfers: &[Transfer], now_s: f64) {
+        // A settled transfer only verifies an old replica against its owner, and moves no data.
         let moving = transfers.iter().filter(|it| !it.settled);
-        let now: BTreeMap<Which, (Moved, Moved)> =
-            moving.map(|it| (which(it), (left(it), done(it)))).collect();
+        let now: BTreeMap<TransferId, (Moved, Moved)> = moving
+            .map(|it| (transfer_id(it), (left(it), done(it))))
+            .collect();
         let mut all = Moved::default();
-        for (which, (was_left, was_done)) in &self.seen {
-            // One that is gone has moved the rest meanwhile.
-            let moved = match now.get(which) {
+        for (transfer_id, (was_left, was_done)) in &self.seen {
+            // A transfer that has disappeared has sent its remainder.
+            let moved = match now.get(transfer_id) {
                 Some((_, done)) => Moved {
                     keys: (done.keys - was_done.keys).max(0.0),
                     bytes: (done.bytes - was_done.bytes).max(0.0),
@@ -154,16 +158,17 @@ impl Pace {
             all.keys += moved.keys;
             all.bytes += moved.bytes;
             self.each
-                .entry(which.clone())
+                .entry(transfer_id.clone())
                 .or_default()
                 .add(now_s, moved);
         }
         self.all.add(now_s, all);
-        self.each.retain(|which, _| now.contains_key(which));
+        self.each
+            .retain(|transfer_id, _| now.contains_key(transfer_id));
         for it in transfers.iter().filter(|it| !it.settled) {
-            let rate = self.each.entry(which(it)).or_default();
-            // Its time counts from when it begins.
-            if rate.marks.is_empty() || it.state != "active" {
+            let rate = self.each.entry(transfer_id(it)).or_default();
+            // Measure from when the transfer becomes active.
+            if rate.samples.is_empty() || it.state != "active" {
                 *rate = Rate::default();
                 rate.add(now_s, Moved::default());
             }
@@ -172,8 +177,9 @@ impl Pace {
     }
 }
 
-/// `text` in place of the `above` lines before it: what is left of longer lines, and of more lines, goes.
-fn over(above: usize, text: &str) -> String {
+/// Returns `text` with escape sequences that overwrite the previous `above` lines and erase any
+/// leftovers.
+fn overwrite(above: usize, text: &str) -> String {
     let mut drawn = match above {
         0 => String::new(),
         above => format!("\x1b[{above}A\r"),
@@ -184,11 +190,11 @@ fn over(above: usize, text: &str) -> String {
     drawn + "\x1b[J"
 }
 
-/// At most `most` of them, the first first, and a line about all.
+/// Renders the first `max` transfers and a summary of all.
 fn block(
     transfers: &[Transfer],
-    most: usize,
-    pace: &Pace,
+    max: usize,
+    rates: &RateTracker,
     paint: impl Fn(Colour, &str) -> String,
 ) -> String {
     let mut text = title("Transfers");
@@ -197,18 +203,18 @@ fn block(
     }
     let routes = transfers
         .iter()
-        .take(most)
+        .take(max)
         .map(|it| route(it).chars().count());
     let width = routes.max().unwrap_or(0).min(ROUTE);
-    for it in transfers.iter().take(most) {
-        let rate = pace.each.get(&which(it)).map(Rate::per_s);
+    for it in transfers.iter().take(max) {
+        let rate = rates.each.get(&transfer_id(it)).map(Rate::per_s);
         text += &one(it, width, rate.unwrap_or_default().keys, &paint);
     }
-    if let Some(more @ 1..) = transfers.len().checked_sub(most) {
+    if let Some(more @ 1..) = transfers.len().checked_sub(max) {
         let _ = writeln!(text, "and {more} more");
     }
     text += &rule();
-    text + &sum(transfers, pace.all.per_s())
+    text + &sum(transfers, rates.all.per_s())
 }
 
 fn route(it: &Transfer) -> String {
@@ -224,17 +230,17 @@ fn one(
     let (kind, partition) = (&it.kind, it.partition);
     let route = route(it);
     let start = format!("{kind:<9} {partition:>5}  {route:<width$.width$}  ");
-    let room = WIDTH - start.chars().count();
+    let available = WIDTH - start.chars().count();
     if let Some(why) = &it.last_error {
-        return start + &paint(Colour::Red, &cut(&format!("failed: {why}"), room)) + "\n";
+        return start + &paint(Colour::Red, &cut(&format!("failed: {why}"), available)) + "\n";
     }
     if it.state != "active" {
         let why = match it.waiting_for.as_deref() {
             Some(PAUSED) => PAUSED.to_owned(),
-            Some(why) => format!("waits: {why}"),
-            None => "waits".to_owned(),
+            Some(why) => format!("waiting: {why}"),
+            None => "waiting".to_owned(),
         };
-        return start + &paint(Colour::Yellow, &cut(&why, room)) + "\n";
+        return start + &paint(Colour::Yellow, &cut(&why, available)) + "\n";
     }
     let filled = match it.keys_total {
         0 => 0,
@@ -249,11 +255,11 @@ fn one(
     format!("{start}|{bar}| {done:>4} {keys_per_s:>7.0}/s {left:>8}\n")
 }
 
-/// The start of a text that is too long.
-fn cut(text: &str, most: usize) -> String {
-    match text.chars().count() <= most {
+/// Truncates `text` to `max` characters, with an ellipsis.
+fn cut(text: &str, max: usize) -> String {
+    match text.chars().count() <= max {
         true => text.to_owned(),
-        false => text.chars().take(most - 3).collect::<String>() + "...",
+        false => text.chars().take(max - 3).collect::<String>() + "...",
     }
 }
 
@@ -264,7 +270,7 @@ fn percent(it: &Transfer) -> String {
     }
 }
 
-/// All of them in one line.
+/// Summarizes all transfers in one line.
 fn sum(transfers: &[Transfer], per_s: Moved) -> String {
     let active = transfers.iter().filter(|it| it.state == "active").count();
     let keys: f64 = transfers.iter().map(|it| left(it).keys).sum();
@@ -280,7 +286,7 @@ fn sum(transfers: &[Transfer], per_s: Moved) -> String {
     text + "\n"
 }
 
-/// How long, short: 12s, 3m05s, 2h10m.
+/// Formats a duration compactly: 12s, 3m05s, 2h10m.
 fn time(seconds: f64) -> String {
     let seconds = seconds.ceil() as u64;
     match seconds {
@@ -314,19 +320,18 @@ mod tests {
         serde_json::from_value(it).unwrap()
     }
 
-    /// Lost without it: the rates of copies that take a moment each are summed up as if all went on at once, and an operator
-    /// expects the end three times too soon.
+    /// Summing the rates of short sequential transfers would overestimate the overall rate.
     #[test]
-    fn the_rate_is_what_has_moved() {
-        let mut pace = Pace::default();
+    fn overall_rate_is_measured_from_progress() {
+        let mut rates = RateTracker::default();
         // 500 keys a second, one partition after the other, each in two seconds.
         for second in 0..20_u16 {
             let at = u64::from(second % 2) * 500;
             let mut now = vec![moving(second / 2, at)];
             now.extend((second / 2 + 1..10).map(|partition| moving(partition, 0)));
-            pace.look(&now, f64::from(second));
+            rates.record(&now, f64::from(second));
         }
-        let per_s = pace.all.per_s();
+        let per_s = rates.all.per_s();
         assert_eq!(
             per_s,
             Moved {
@@ -334,57 +339,55 @@ mod tests {
                 bytes: 50_000.0
             }
         );
-        // What its owner only checks once more moves nothing.
+        // A settled transfer does not count.
         let old = Transfer {
             settled: true,
             ..moving(3, 900)
         };
-        let mut pace = Pace::default();
-        pace.look(std::slice::from_ref(&old), 0.0);
-        pace.look(
+        let mut rates = RateTracker::default();
+        rates.record(std::slice::from_ref(&old), 0.0);
+        rates.record(
             &[Transfer {
                 keys_done: 1000,
                 ..old
             }],
             1.0,
         );
-        assert_eq!(pace.all.per_s(), Moved::default());
+        assert_eq!(rates.all.per_s(), Moved::default());
     }
 
-    /// Lost without it: who watches does not see how far, how fast, how long or why not; or lines that wrap.
     #[test]
-    fn a_line_each_and_the_rest_counted() {
-        let mut pace = Pace::default();
-        pace.look(&[moving(3, 100), waiting()], 0.0);
+    fn frame_has_one_line_per_transfer_and_counts_the_overflow() {
+        let mut rates = RateTracker::default();
+        rates.record(&[moving(3, 100), waiting()], 0.0);
         let now = [moving(3, 400), waiting()];
-        pace.look(&now, 2.0);
+        rates.record(&now, 2.0);
         assert_eq!(
-            block(&now, usize::MAX, &pace, plain),
+            block(&now, usize::MAX, &rates, plain),
             "\
 ================================== Transfers ==================================
 ownership     3  node1 -> node2  |====      |  40%     150/s       4s
-hinted        4  node1 -> node3  waits: node3, which is not reachable
+hinted        4  node1 -> node3  waiting: node3, which is not reachable
 -------------------------------------------------------------------------------
 Active:1 / Waiting:1   150 keys/s, 15.0 kB/s, 600 keys left, 4s
 "
         );
-        assert!(block(&[], 8, &pace, plain).ends_with("No transfers active\n"));
+        assert!(block(&[], 8, &rates, plain).ends_with("No transfers active\n"));
         let mut long = vec![waiting(); 48];
         long[0].last_error = Some("a very long reason ".repeat(9));
         long[1].from = "a-host-with-a-long-name.example".to_owned();
-        let text = block(&long, 19, &pace, plain);
+        let text = block(&long, 19, &rates, plain);
         assert!(text.contains("and 29 more") && text.contains("..."));
-        assert_eq!(text.lines().count(), 24 - 1, "a line is for the cursor");
+        assert_eq!(text.lines().count(), 24 - 1, "the cursor needs a line");
         assert!(
             text.lines().all(|line| line.chars().count() <= WIDTH),
             "{text}"
         );
     }
 
-    /// Lost without it: a block that got shorter leaves lines of the one before on the screen.
     #[test]
-    fn a_block_is_drawn_over_the_one_before() {
-        assert_eq!(over(0, "a\nb\n"), "a\x1b[K\nb\x1b[K\n\x1b[J");
-        assert_eq!(over(2, "c\n"), "\x1b[2A\rc\x1b[K\n\x1b[J");
+    fn frame_overwrites_the_previous_one() {
+        assert_eq!(overwrite(0, "a\nb\n"), "a\x1b[K\nb\x1b[K\n\x1b[J");
+        assert_eq!(overwrite(2, "c\n"), "\x1b[2A\rc\x1b[K\n\x1b[J");
     }
 }

@@ -1,7 +1,7 @@
-//! Reads and writes keys during the demo, and checks what is read.
+//! Generates read and write load during the demo, and checks the values read.
 //!
-//! Each key has one writer, which counts upwards; so a reader must see at least the number that was acknowledged before the
-//! read began, and at most the last that was tried.
+//! Each key has a single writer, which writes increasing numbers. A read must therefore return at
+//! least the number acknowledged before it started, and at most the last number attempted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,67 +11,69 @@ use std::time::{Duration, Instant};
 use super::resp::{Redis, Reply};
 use crate::failure::Failure;
 
-/// Keys of each writer.
+/// The number of keys per writer.
 const KEYS: usize = 50;
 
-/// Between two requests of one thread, so that the machine is not the bottleneck.
+/// Delay between the requests of a thread, so that the load does not saturate the host.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// After an error, before the next try.
+/// Delay after an error.
 const BACK_OFF: Duration = Duration::from_millis(20);
 
-/// Threads that read and write until they are told to stop.
+/// Threads that read and write until stopped.
 pub(super) struct Load {
     stop: Arc<AtomicBool>,
     keys: Vec<Arc<Vec<Counter>>>,
     threads: Vec<JoinHandle<Tally>>,
 }
 
-/// One key, as its writer and all readers know it.
+/// The state of one key, shared by its writer and its readers.
 #[derive(Debug)]
 pub(super) struct Counter {
     /// The key.
     pub(super) key: String,
-    tried: AtomicU64,
+    attempted: AtomicU64,
     acknowledged: AtomicU64,
 }
 
-/// What one thread has seen.
+/// The results of one thread.
 #[derive(Debug, Default)]
 struct Tally {
     reads: u64,
     writes: u64,
-    /// When each request that failed was begun, and what it was told.
+    /// The start time and error of each failed request.
     errors: Vec<(Instant, String)>,
-    /// Reads that did not see what had been acknowledged.
+    /// Reads that missed an acknowledged write.
     stale: Vec<String>,
 }
 
-/// What all threads have seen.
+/// The combined results of all threads.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
-    /// Reads that were answered.
+pub(super) struct LoadResults {
+    /// Successful reads.
     pub(super) reads: u64,
     /// Writes that were acknowledged.
     pub(super) writes: u64,
-    /// When each request that failed was begun, and what it was told.
+    /// The start time and error of each failed request.
     pub(super) errors: Vec<(Instant, String)>,
-    /// Reads that did not see what had been acknowledged.
+    /// Reads that missed an acknowledged write.
     pub(super) stale: Vec<String>,
     /// The keys written.
     pub(super) keys: Vec<Arc<Vec<Counter>>>,
 }
 
 impl Counter {
-    /// Whether `value` can be what the key holds now: acknowledged, or tried without an answer.
+    /// Returns whether the key may currently have `value`: the last acknowledged write, or a later
+    /// one with an unknown outcome.
     pub(super) fn allows(&self, value: u64) -> bool {
-        (self.acknowledged.load(Ordering::Acquire)..=self.tried.load(Ordering::Acquire))
+        (self.acknowledged.load(Ordering::Acquire)..=self.attempted.load(Ordering::Acquire))
             .contains(&value)
     }
 }
 
 impl Load {
-    /// A writer and a reader through each of `nodes` (Redis addresses); readers read what other nodes' writers write.
+    /// Starts a writer and a reader for each Redis address in `nodes`. Each reader reads the keys
+    /// that are written through another node.
     pub(super) fn start(nodes: &[String]) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let counters = |writer: usize| -> Vec<Counter> {
@@ -79,7 +81,7 @@ impl Load {
             (0..KEYS)
                 .map(|i| Counter {
                     key: key(i),
-                    tried: 0.into(),
+                    attempted: 0.into(),
                     acknowledged: 0.into(),
                 })
                 .collect()
@@ -109,23 +111,23 @@ impl Load {
         }
     }
 
-    /// Stops the threads; what they have seen.
-    pub(super) fn stop(mut self) -> Result<Seen, Failure> {
+    /// Stops the threads and returns their results.
+    pub(super) fn stop(mut self) -> Result<LoadResults, Failure> {
         self.stop.store(true, Ordering::Release);
-        let mut seen = Seen {
+        let mut results = LoadResults {
             keys: std::mem::take(&mut self.keys),
-            ..Seen::default()
+            ..LoadResults::default()
         };
         for thread in self.threads.drain(..) {
             let tally = thread
                 .join()
-                .map_err(|_| Failure::internal("a thread of the load has panicked"))?;
-            seen.reads += tally.reads;
-            seen.writes += tally.writes;
-            seen.errors.extend(tally.errors);
-            seen.stale.extend(tally.stale);
+                .map_err(|_| Failure::internal("a load thread panicked"))?;
+            results.reads += tally.reads;
+            results.writes += tally.writes;
+            results.errors.extend(tally.errors);
+            results.stale.extend(tally.stale);
         }
-        Ok(seen)
+        Ok(results)
     }
 }
 
@@ -166,7 +168,7 @@ fn run(address: &str, keys: &[Counter], stop: &AtomicBool, request: Request) -> 
 }
 
 fn write(redis: &mut Redis, counter: &Counter, tally: &mut Tally) -> Result<(), String> {
-    let next = counter.tried.fetch_add(1, Ordering::AcqRel) + 1;
+    let next = counter.attempted.fetch_add(1, Ordering::AcqRel) + 1;
     let reply = redis
         .command(&["SET", &counter.key, &next.to_string()])
         .map_err(|why| why.to_string())?;
@@ -179,7 +181,7 @@ fn write(redis: &mut Redis, counter: &Counter, tally: &mut Tally) -> Result<(), 
 }
 
 fn read(redis: &mut Redis, counter: &Counter, tally: &mut Tally) -> Result<(), String> {
-    let least = counter.acknowledged.load(Ordering::Acquire);
+    let min = counter.acknowledged.load(Ordering::Acquire);
     let reply = redis
         .command(&["GET", &counter.key])
         .map_err(|why| why.to_string())?;
@@ -188,10 +190,10 @@ fn read(redis: &mut Redis, counter: &Counter, tally: &mut Tally) -> Result<(), S
         Reply::Bulk(Some(_)) => reply.text().and_then(|text| text.parse().ok()).unwrap_or(0),
         _ => return Err(format!("GET {}: {reply:?}", counter.key)),
     };
-    let most = counter.tried.load(Ordering::Acquire);
-    if !(least..=most).contains(&value) {
+    let max = counter.attempted.load(Ordering::Acquire);
+    if !(min..=max).contains(&value) {
         tally.stale.push(format!(
-            "{} was {value}, and {least} had been acknowledged",
+            "{} was {value} after {min} had been acknowledged",
             counter.key
         ));
     }

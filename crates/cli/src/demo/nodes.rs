@@ -1,7 +1,7 @@
-//! Runs the demo's three nodes and ends them.
+//! Starts and stops the demo's three nodes.
 //!
-//! **Invariant:** no node outlives the demo. A normal end and a panic drop [`Nodes`]; a signal is caught by
-//! [`Nodes::end_on_signal`].
+//! **Invariant:** no node outlives the demo. A normal exit or a panic drops [`Nodes`], and
+//! [`Nodes::kill_on_signal`] handles signals.
 
 use std::fs::{self, File};
 use std::net::{TcpListener, UdpSocket};
@@ -19,38 +19,37 @@ use super::resp::Redis;
 use crate::api::Node;
 use crate::failure::Failure;
 
-/// How many nodes the demo has.
+/// The number of nodes in the demo.
 pub(super) const COUNT: usize = 3;
 
-/// How long a node may take until it is ready.
-const READY_WITHIN: Duration = Duration::from_secs(20);
+/// Timeout for a node to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a node may take to stop in an orderly way.
-const STOP_WITHIN: Duration = Duration::from_secs(10);
+/// Timeout for a graceful shutdown.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often a node is asked whether it is ready or gone.
+/// Interval for polling whether a node is ready or has exited.
 const POLL: Duration = Duration::from_millis(20);
 
-/// Below the range from which systems draw the ports of outgoing connections, so that nobody takes a node's port while
-/// it is down.
+/// Below the ephemeral port range, so that no outgoing connection takes a node's port while the
+/// node is down.
 const PORTS: std::ops::Range<u16> = 20_000..30_000;
 
-/// Three nodes on this machine, in a folder of their own.
+/// Three local nodes that share a temporary directory.
 pub(super) struct Nodes {
-    nodes: Vec<Place>,
+    nodes: Vec<NodeInfo>,
     running: Running,
 }
 
 type Running = Arc<Mutex<[Option<Child>; COUNT]>>;
 
-/// Where one node is found.
+/// The name, addresses and files of one node.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
-    /// Its name.
+pub(super) struct NodeInfo {
     pub(super) name: String,
-    /// Its Redis listener.
+    /// The address of the Redis listener.
     pub(super) redis: String,
-    /// Its peer listener.
+    /// The address of the peer listener.
     pub(super) peer: String,
     http: String,
     config: PathBuf,
@@ -58,12 +57,12 @@ pub(super) struct Place {
 }
 
 impl Nodes {
-    /// Writes the configurations of three nodes into `dir`; nothing runs yet.
-    pub(super) fn lay_out(dir: &Path, backend: BackendKind) -> Result<Nodes, Failure> {
+    /// Writes the configuration files of three nodes into `dir`, without starting them.
+    pub(super) fn configure(dir: &Path, backend: BackendKind) -> Result<Nodes, Failure> {
         let ports = free_ports(3 * COUNT)?;
         let nodes = ports.chunks(3).enumerate().map(|(i, ports)| {
             let name = format!("node{}", i + 1);
-            let place = Place {
+            let info = NodeInfo {
                 redis: format!("127.0.0.1:{}", ports[0]),
                 peer: format!("127.0.0.1:{}", ports[1]),
                 http: format!("127.0.0.1:{}", ports[2]),
@@ -71,9 +70,9 @@ impl Nodes {
                 log: dir.join(format!("{name}.log")),
                 name,
             };
-            let text = place.configuration(&dir.join(&place.name), backend);
-            fs::write(&place.config, text).map_err(|why| cannot("write", &place.config, &why))?;
-            Ok(place)
+            let text = info.configuration(&dir.join(&info.name), backend);
+            fs::write(&info.config, text).map_err(|why| cannot("write", &info.config, &why))?;
+            Ok(info)
         });
         Ok(Nodes {
             nodes: nodes.collect::<Result<_, Failure>>()?,
@@ -81,31 +80,31 @@ impl Nodes {
         })
     }
 
-    /// Where node `i` is found.
-    pub(super) fn place(&self, i: usize) -> &Place {
+    /// Returns the name and addresses of node `i`.
+    pub(super) fn info(&self, i: usize) -> &NodeInfo {
         &self.nodes[i]
     }
 
-    /// Node `i`, to be asked over HTTP.
+    /// Returns an HTTP client for node `i`.
     pub(super) fn api(&self, i: usize) -> Node {
         Node::plain(&self.nodes[i].http, None)
     }
 
-    /// Node `i`, to be asked as Redis.
+    /// Opens a Redis connection to node `i`.
     pub(super) fn redis(&self, i: usize) -> Result<Redis, Failure> {
-        let place = &self.nodes[i];
-        Redis::connect(&place.redis).map_err(|why| {
+        let info = &self.nodes[i];
+        Redis::connect(&info.redis).map_err(|why| {
             Failure::internal(format!(
                 "cannot connect to {} at {}: {why}",
-                place.name, place.redis
+                info.name, info.redis
             ))
         })
     }
 
-    /// Starts node `i` and waits until it is ready; how long that took.
+    /// Starts node `i`, waits until it is ready and returns the time that took.
     pub(super) fn start(&self, i: usize) -> Result<Duration, Failure> {
-        let (place, begun) = (&self.nodes[i], Instant::now());
-        self.running.lock()[i] = Some(place.spawn()?);
+        let (info, begun) = (&self.nodes[i], Instant::now());
+        self.running.lock()[i] = Some(info.spawn()?);
         let api = self.api(i);
         loop {
             if api.get("/health/ready", &[]).is_ok() {
@@ -116,10 +115,10 @@ impl Nodes {
                 None => None,
             };
             if let Some(status) = gone {
-                return Err(place.failed(&format!("ended at its start ({status})")));
+                return Err(info.failed(&format!("exited during startup ({status})")));
             }
-            if begun.elapsed() > READY_WITHIN {
-                return Err(place.failed(&format!("was not ready within {READY_WITHIN:?}")));
+            if begun.elapsed() > READY_TIMEOUT {
+                return Err(info.failed(&format!("was not ready within {READY_TIMEOUT:?}")));
             }
             std::thread::sleep(POLL);
         }
@@ -128,20 +127,19 @@ impl Nodes {
     /// Kills node `i` with SIGKILL.
     pub(super) fn kill(&self, i: usize) -> Result<(), Failure> {
         match self.running.lock()[i].take() {
-            Some(child) => {
-                end(child).map_err(|why| Failure::internal(format!("cannot kill a node: {why}")))
-            }
+            Some(child) => kill_and_wait(child)
+                .map_err(|why| Failure::internal(format!("cannot kill a node: {why}"))),
             None => Ok(()),
         }
     }
 
-    /// Stops node `i` with SIGTERM; how it ended.
+    /// Stops node `i` with SIGTERM and returns its exit status.
     pub(super) fn stop(&self, i: usize) -> Result<ExitStatus, Failure> {
-        let place = &self.nodes[i];
+        let info = &self.nodes[i];
         let begun = Instant::now();
         if let Some(child) = &self.running.lock()[i] {
             let pid = i32::try_from(child.id())
-                .map_err(|_| Failure::internal("a process id beyond i32"))?;
+                .map_err(|_| Failure::internal("process ID out of range"))?;
             kill(Pid::from_raw(pid), Signal::SIGTERM)
                 .map_err(|why| Failure::internal(why.to_string()))?;
         }
@@ -153,17 +151,17 @@ impl Nodes {
             {
                 return Ok(status);
             }
-            if begun.elapsed() > STOP_WITHIN {
-                return Err(place.failed(&format!(
-                    "has not stopped within {STOP_WITHIN:?} of SIGTERM"
-                )));
+            if begun.elapsed() > STOP_TIMEOUT {
+                return Err(
+                    info.failed(&format!("did not stop within {STOP_TIMEOUT:?} of SIGTERM"))
+                );
             }
             std::thread::sleep(POLL);
         }
     }
 
-    /// From now on a signal that ends the demo ends the nodes first; `dir` goes too unless it is to be kept.
-    pub(super) fn end_on_signal(&self, dir: Option<PathBuf>) -> Result<(), Failure> {
+    /// Installs a signal handler that kills the nodes, deletes `dir` if given, and exits.
+    pub(super) fn kill_on_signal(&self, dir: Option<PathBuf>) -> Result<(), Failure> {
         let running = self.running.clone();
         let failed =
             |why: std::io::Error| Failure::internal(format!("cannot listen for signals: {why}"));
@@ -174,15 +172,15 @@ impl Nodes {
         std::thread::Builder::new()
             .name("signals".to_owned())
             .spawn(move || {
-                let Ok(code) = runtime.block_on(ending_signal()) else {
+                let Ok(code) = runtime.block_on(termination_signal()) else {
                     return;
                 };
-                // never unlocked again: nobody starts another node
+                // The lock is held until exit, so that no other thread can start a node.
                 let mut running = running.lock();
                 running
                     .iter_mut()
                     .filter_map(Option::take)
-                    .for_each(|child| drop(end(child)));
+                    .for_each(|child| drop(kill_and_wait(child)));
                 if let Some(dir) = dir {
                     let _ = fs::remove_dir_all(dir);
                 }
@@ -196,13 +194,13 @@ impl Nodes {
 impl Drop for Nodes {
     fn drop(&mut self) {
         for child in self.running.lock().iter_mut().filter_map(Option::take) {
-            let _ = end(child);
+            let _ = kill_and_wait(child);
         }
     }
 }
 
-/// What the process exits with after the first signal that is to end it.
-async fn ending_signal() -> std::io::Result<i32> {
+/// Waits for SIGINT, SIGTERM or SIGHUP and returns the conventional exit code for it.
+async fn termination_signal() -> std::io::Result<i32> {
     use tokio::signal::unix::{SignalKind, signal};
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -214,21 +212,21 @@ async fn ending_signal() -> std::io::Result<i32> {
     })
 }
 
-fn end(mut child: Child) -> std::io::Result<()> {
+fn kill_and_wait(mut child: Child) -> std::io::Result<()> {
     child.kill()?;
     child.wait().map(drop)
 }
 
-impl Place {
+impl NodeInfo {
     fn configuration(&self, data: &Path, backend: BackendKind) -> String {
-        let Place {
+        let NodeInfo {
             name,
             redis,
             peer,
             http,
             ..
         } = self;
-        // a path as a TOML string: JSON's escapes are a part of TOML's
+        // A JSON string is a valid TOML string, including its escapes.
         let data = serde_json::Value::from(data.to_string_lossy());
         format!(
             "[node]\nname = \"{name}\"\ndata_dir = {data}\n\n[ring]\npartitions = 16\n\n[listen]\nredis = \"{redis}\"\n\
@@ -237,14 +235,13 @@ impl Place {
     }
 
     fn spawn(&self) -> Result<Child, Failure> {
-        let program = std::env::current_exe().map_err(|why| {
-            Failure::internal(format!("cannot find this program's own file: {why}"))
-        })?;
+        let program = std::env::current_exe()
+            .map_err(|why| Failure::internal(format!("cannot locate the rkv executable: {why}")))?;
         let log = File::options().create(true).append(true).open(&self.log);
         let log = log.map_err(|why| cannot("write", &self.log, &why))?;
         let mut command = Command::new(program);
         command.arg("start").arg("--config").arg(&self.config);
-        // the configuration of who runs the demo is none of its nodes'
+        // The user's own configuration must not affect the demo's nodes.
         for (name, _) in std::env::vars_os() {
             if name.to_string_lossy().starts_with("RKV_") {
                 command.env_remove(name);
@@ -259,13 +256,13 @@ impl Place {
             .map_err(|why| Failure::internal(format!("cannot start {}: {why}", self.name)))
     }
 
-    /// The last lines of its log say why.
+    /// Returns a failure that includes the last lines of the node's log.
     fn failed(&self, what: &str) -> Failure {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         let tail = lines[lines.len().saturating_sub(10)..].join("\n  ");
         Failure::internal(format!(
-            "{} {what}; the end of {}:\n  {tail}",
+            "{} {what}; last lines of {}:\n  {tail}",
             self.name,
             self.log.display()
         ))
@@ -276,19 +273,19 @@ fn cannot(what: &str, path: &Path, why: &std::io::Error) -> Failure {
     Failure::internal(format!("cannot {what} {}: {why}", path.display()))
 }
 
-/// Ports of this machine's loopback that nobody uses, TCP and UDP.
+/// Returns `count` loopback ports that are free for both TCP and UDP.
 fn free_ports(count: usize) -> Result<Vec<u16>, Failure> {
     let mut random = [0; 2];
     getrandom::fill(&mut random)
-        .map_err(|why| Failure::internal(format!("no randomness: {why}")))?;
+        .map_err(|why| Failure::internal(format!("cannot get random bytes: {why}")))?;
     let first = usize::from(u16::from_le_bytes(random)) % PORTS.len();
-    // two demos at once begin at different places
+    // Start at a random port, so that concurrent demos are unlikely to collide.
     let around = PORTS.skip(first).chain(PORTS.take(first));
     let ports: Vec<u16> = around.filter(|port| is_free(*port)).take(count).collect();
     if ports.len() == count {
         Ok(ports)
     } else {
-        Err(Failure::internal("this machine has no free ports"))
+        Err(Failure::internal("not enough free ports on this host"))
     }
 }
 

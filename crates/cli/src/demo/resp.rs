@@ -4,28 +4,27 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-/// How long connecting may take.
-const CONNECT_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long a reply may take: longer than a request may.
-const REPLY_WITHIN: Duration = Duration::from_secs(8);
+/// Longer than the node's request timeout.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A connection to a Redis listener, RESP2.
 #[derive(Debug)]
 pub(super) struct Redis(BufReader<TcpStream>);
 
-/// What a Redis listener replies.
+/// A RESP2 reply.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Reply {
-    /// `+OK` and the like.
+    /// A simple string, such as `+OK`.
     Status(String),
-    /// An error, its first word first.
+    /// An error, starting with its code.
     Error(String),
-    /// A number.
+    /// An integer.
     Number(i64),
-    /// A value, or none.
+    /// A bulk string, or nil.
     Bulk(Option<Vec<u8>>),
-    /// Several of these.
+    /// An array.
     List(Vec<Reply>),
 }
 
@@ -36,14 +35,14 @@ impl Redis {
             .to_socket_addrs()?
             .next()
             .ok_or(io::ErrorKind::AddrNotAvailable)?;
-        let stream = TcpStream::connect_timeout(&address, CONNECT_WITHIN)?;
+        let stream = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(REPLY_WITHIN))?;
-        stream.set_write_timeout(Some(REPLY_WITHIN))?;
+        stream.set_read_timeout(Some(REPLY_TIMEOUT))?;
+        stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
         Ok(Redis(BufReader::new(stream)))
     }
 
-    /// One command and its reply.
+    /// Sends one command and returns its reply.
     pub(super) fn command(&mut self, words: &[&str]) -> io::Result<Reply> {
         let mut replies = self.pipeline(&[words])?;
         replies
@@ -51,7 +50,7 @@ impl Redis {
             .ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 
-    /// Several commands in one write, and their replies.
+    /// Sends several commands in one write and returns their replies.
     pub(super) fn pipeline(&mut self, commands: &[&[&str]]) -> io::Result<Vec<Reply>> {
         let mut bytes = Vec::new();
         for words in commands {
@@ -98,7 +97,7 @@ fn read(from: &mut impl BufRead) -> io::Result<Reply> {
 }
 
 impl Reply {
-    /// The text of a value, if it is one.
+    /// Returns a string or integer reply as text, and `None` for any other reply.
     pub(super) fn text(&self) -> Option<String> {
         match self {
             Reply::Bulk(Some(bytes)) => Some(String::from_utf8_lossy(bytes).into_owned()),
@@ -108,7 +107,7 @@ impl Reply {
         }
     }
 
-    /// Whether it is `OK`.
+    /// Returns whether the reply is `+OK`.
     pub(super) fn is_ok(&self) -> bool {
         *self == Reply::Status("OK".to_owned())
     }
@@ -118,9 +117,8 @@ impl Reply {
 mod tests {
     use super::*;
 
-    /// Lost without it: the demo would misread a node and call it broken, or whole.
     #[test]
-    fn replies_are_read() {
+    fn parses_every_reply_type() {
         let mut bytes =
             &b"+OK\r\n-TRYAGAIN later\r\n:-3\r\n$2\r\n\r\n\r\n$-1\r\n*2\r\n$1\r\na\r\n*0\r\n"[..];
         let replies: Vec<Reply> = (0..6).map(|_| read(&mut bytes).unwrap()).collect();

@@ -1,7 +1,8 @@
-//! Reads all keys of a running Redis: SCAN, then each by its type, with what is left of its time.
+//! Reads all keys of a running Redis server: SCAN, then each key's type, TTL and value.
 //!
-//! Keys that are written meanwhile come as they were before or after; a long list that moves may come with gaps, so its writers are to
-//! stand still.
+//! The result is not a snapshot. A key that is written during the import is read in its old or its
+//! new state. A long list that changes while it is read may have gaps, so its writers should be
+//! paused.
 
 use std::io::{self, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
@@ -16,31 +17,31 @@ use rkv_tls::rustls::{CertificateError, ClientConnection, Error, StreamOwned};
 
 use super::super::export::Progress;
 use super::super::failure::{Failure, Kind};
-use super::sending::Sending;
+use super::sender::Sender;
 use rkv_api::records::by_command::{Kind as Type, Reading, Stop, text};
 use rkv_api::records::{Content, PIECE_BYTES, Record};
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(5);
-/// A server that says nothing for so long has stopped answering.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
-/// Keys that are looked at together.
-const KEYS: usize = 500;
-/// Parts of a collection that are read at once.
-const PARTS: usize = 500;
-/// How often a key is read anew that becomes something else meanwhile.
-const TRIES: usize = 8;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for each read from and write to the server.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The COUNT argument of SCAN.
+const SCAN_COUNT: usize = 500;
+/// The number of collection elements requested per command.
+const ELEMENTS_PER_READ: usize = 500;
+/// Maximum attempts to read a key whose type keeps changing.
+const MAX_ATTEMPTS: usize = 8;
 
-/// Keys that were left out.
+/// Keys that were skipped because of an unsupported type.
 pub(super) struct Skipped {
     pub(super) count: u64,
-    /// One of them.
+    /// The first skipped key.
     pub(super) first: String,
 }
 
-/// `redis://[USER[:PASSWORD]@]HOST[:PORT][/DATABASE]`, taken apart.
+/// A parsed `redis://[USER[:PASSWORD]@]HOST[:PORT][/DATABASE]` URL.
 #[derive(Debug, PartialEq)]
 pub(super) struct Address {
-    /// It began with `rediss://`.
+    /// Whether the scheme is `rediss://`.
     is_tls: bool,
     host: String,
     user: Option<String>,
@@ -55,7 +56,7 @@ impl Address {
         let is_tls = match scheme.to_ascii_lowercase().as_str() {
             "redis" => false,
             "rediss" => true,
-            _ => return Err("it begins with redis://, or with rediss:// for TLS".to_owned()),
+            _ => return Err("the scheme must be redis://, or rediss:// for TLS".to_owned()),
         };
         let (login, rest) = match rest.rsplit_once('@') {
             Some((login, rest)) => (Some(login), rest),
@@ -64,7 +65,7 @@ impl Address {
         let (host, database) = rest.split_once('/').unwrap_or((rest, ""));
         let database = match database {
             "" => 0,
-            number => number.parse().map_err(|_| "its database is not a number")?,
+            number => number.parse().map_err(|_| "the database is not a number")?,
         };
         let port = host.rsplit_once(':').map(|(_, port)| port);
         let port = port.filter(|port| !port.ends_with(']'));
@@ -72,15 +73,15 @@ impl Address {
             return Err("query parameters are not supported".to_owned());
         }
         if port.is_some_and(|port| port.parse::<u16>().is_err()) {
-            return Err("its port is not a number up to 65535".to_owned());
+            return Err("the port is not a number up to 65535".to_owned());
         }
         let host = match (host, port.is_some()) {
-            ("", _) => return Err("it names no host".to_owned()),
+            ("", _) => return Err("the host is missing".to_owned()),
             (host, true) => host.to_owned(),
             (host, false) => format!("{host}:6379"),
         };
         let (user, password) = match login.map(|it| it.split_once(':').unwrap_or((it, ""))) {
-            Some((user, password)) => (decoded(user)?, decoded(password)?),
+            Some((user, password)) => (percent_decode(user)?, percent_decode(password)?),
             None => (None, None),
         };
         Ok(Address {
@@ -92,15 +93,15 @@ impl Address {
         })
     }
 
-    /// The host as a certificate names it.
+    /// Returns the host without port or brackets, as it appears in a certificate.
     fn name(&self) -> &str {
         let host = self.host.rsplit_once(':').map_or("", |(host, _)| host);
         host.trim_matches(['[', ']'])
     }
 }
 
-/// What stands for other characters as `%40`; nothing is none.
-fn decoded(text: &str) -> Result<Option<String>, String> {
+/// Decodes percent-encoding, such as `%40`. Returns `None` for an empty string.
+fn percent_decode(text: &str) -> Result<Option<String>, String> {
     let (mut bytes, mut rest) = (Vec::new(), text.as_bytes());
     while let [first, behind @ ..] = rest {
         let (byte, behind) = match (first, behind) {
@@ -108,52 +109,52 @@ fn decoded(text: &str) -> Result<Option<String>, String> {
                 let digits = [*high, *low];
                 let digits = std::str::from_utf8(&digits).ok();
                 let byte = digits.and_then(|it| u8::from_str_radix(it, 16).ok());
-                (byte.ok_or("a % is followed by two digits")?, behind)
+                (byte.ok_or("% must be followed by two hex digits")?, behind)
             }
-            (b'%', _) => return Err("a % is followed by two digits".to_owned()),
+            (b'%', _) => return Err("% must be followed by two hex digits".to_owned()),
             (byte, behind) => (*byte, behind),
         };
         bytes.push(byte);
         rest = behind;
     }
-    let text = String::from_utf8(bytes).map_err(|_| "its login is no UTF-8")?;
+    let text = String::from_utf8(bytes).map_err(|_| "the credentials are not valid UTF-8")?;
     Ok(Some(text).filter(|it| !it.is_empty()))
 }
 
-/// Plain, or over TLS.
+/// A plaintext or TLS connection.
 trait Stream: Read + Write {}
 
 impl<T: Read + Write> Stream for T {}
 
-/// Why a connection failed, and which flag helps.
-fn why(error: &io::Error) -> String {
+/// Describes a connection error. For TLS errors, adds the flag that may fix it.
+fn describe_error(error: &io::Error) -> String {
     let Some(error) = error.get_ref().and_then(|it| it.downcast_ref::<Error>()) else {
         return error.to_string();
     };
     let advice = match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer) => {
-            "; --redis-ca-file names the file of the one who signed it"
+            "; specify the CA certificate with --redis-ca-file"
         }
         Error::InvalidCertificate(CertificateError::Other(_)) => {
-            ", or name its own file with --redis-ca-file"
+            ", or pass the certificate itself to --redis-ca-file"
         }
         Error::AlertReceived(_) => {
-            "; --redis-cert-file and --redis-key-file show it a certificate of one's own"
+            "; specify a client certificate with --redis-cert-file and --redis-key-file"
         }
         _ => "",
     };
     rkv_tls::why(error) + advice
 }
 
-/// A connection over TLS, once the server has shown who it is.
-fn secured(
+/// Performs the TLS handshake and verifies the server's certificate.
+fn connect_tls(
     address: &Address,
     files: &Files,
     mut stream: TcpStream,
 ) -> Result<Box<dyn Stream>, Failure> {
     let refused = |why: String| {
         let text = format!(
-            "no connection over TLS to the Redis at {}: {why}",
+            "TLS connection to the Redis server at {} failed: {why}",
             address.host
         );
         Failure::new(Kind::Unreachable, "tls", text)
@@ -167,12 +168,12 @@ fn secured(
     let mut connection = connection.map_err(|why| refused(rkv_tls::why(&why)))?;
     while connection.is_handshaking() {
         let done = connection.complete_io(&mut stream);
-        done.map_err(|error| refused(why(&error)))?;
+        done.map_err(|error| refused(describe_error(&error)))?;
     }
     Ok(Box::new(StreamOwned::new(connection, stream)))
 }
 
-/// A connection to a Redis.
+/// A connection to a Redis server.
 struct Redis {
     host: String,
     stream: Box<dyn Stream>,
@@ -184,13 +185,13 @@ impl Redis {
     fn connect(address: &Address, files: &Files) -> Result<Redis, Failure> {
         let host = address.host.clone();
         let unreachable = |why: io::Error| {
-            let text = format!("cannot reach the Redis at {host}: {why}");
+            let text = format!("cannot reach the Redis server at {host}: {why}");
             Failure::new(Kind::Unreachable, "connect", text)
         };
         let mut last = io::Error::from(io::ErrorKind::NotFound);
         let mut connected = None;
-        for place in host.to_socket_addrs().map_err(unreachable)? {
-            match TcpStream::connect_timeout(&place, CONNECT_WITHIN) {
+        for socket_address in host.to_socket_addrs().map_err(unreachable)? {
+            match TcpStream::connect_timeout(&socket_address, CONNECT_TIMEOUT) {
                 Ok(stream) => {
                     connected = Some(stream);
                     break;
@@ -199,12 +200,12 @@ impl Redis {
             }
         }
         let stream = connected.ok_or(last).map_err(unreachable)?;
-        let within = Some(ANSWER_WITHIN);
-        stream.set_read_timeout(within).map_err(unreachable)?;
-        stream.set_write_timeout(within).map_err(unreachable)?;
+        let timeout = Some(RESPONSE_TIMEOUT);
+        stream.set_read_timeout(timeout).map_err(unreachable)?;
+        stream.set_write_timeout(timeout).map_err(unreachable)?;
         stream.set_nodelay(true).map_err(unreachable)?;
         let stream = match address.is_tls {
-            true => secured(address, files, stream)?,
+            true => connect_tls(address, files, stream)?,
             false => Box::new(stream),
         };
         let mut redis = Redis {
@@ -216,33 +217,36 @@ impl Redis {
         let login = [&address.user, &address.password];
         let login: Vec<&str> = login.into_iter().flatten().map(String::as_str).collect();
         if address.password.is_some() {
-            redis.say(&[&["AUTH"][..], &login].concat())?;
+            redis.call(&[&["AUTH"][..], &login].concat())?;
         }
         if address.database != 0 {
-            redis.say(&["SELECT", &address.database.to_string()])?;
+            redis.call(&["SELECT", &address.database.to_string()])?;
         }
         Ok(redis)
     }
 
-    /// Says something that is not to be refused.
-    fn say(&mut self, words: &[&str]) -> Result<Reply, Failure> {
+    /// Sends one command. Fails if the reply is an error.
+    fn call(&mut self, words: &[&str]) -> Result<Reply, Failure> {
         let words = words
             .iter()
             .map(|word| Bytes::copy_from_slice(word.as_bytes()));
-        let reply = self.ask(&[words.collect()])?.pop().unwrap_or(Reply::Null);
+        let reply = self
+            .pipeline(&[words.collect()])?
+            .pop()
+            .unwrap_or(Reply::Null);
         match reply {
             Reply::Error(text) => {
-                // The error for an unknown command goes on to quote its arguments, AUTH's too.
+                // The error for an unknown command quotes its arguments, which may be a password.
                 let text = text.split(", with args").next().unwrap_or(&text);
-                let text = format!("the Redis at {} says: {text}", self.host);
+                let text = format!("the Redis server at {} replied: {text}", self.host);
                 Err(Failure::new(Kind::Refused, "redis", text))
             }
             reply => Ok(reply),
         }
     }
 
-    /// Sends commands together, and returns their replies.
-    fn ask(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>, Failure> {
+    /// Sends commands as one pipeline and returns their replies.
+    fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Reply>, Failure> {
         let mut out = BytesMut::new();
         for command in commands {
             let words: Vec<&[u8]> = command.iter().map(|word| &word[..]).collect();
@@ -250,7 +254,7 @@ impl Redis {
         }
         let written = self.stream.write_all(&out);
         let written = written.and_then(|()| self.stream.flush());
-        written.map_err(|error| self.lost(why(&error)))?;
+        written.map_err(|error| self.lost(describe_error(&error)))?;
         let mut replies = Vec::with_capacity(commands.len());
         let mut chunk = vec![0; 64 << 10];
         while replies.len() < commands.len() {
@@ -259,9 +263,9 @@ impl Redis {
             match reply {
                 Some(reply) => replies.push(reply),
                 None => match self.stream.read(&mut chunk) {
-                    Ok(0) => return Err(self.lost("it closed the connection")),
+                    Ok(0) => return Err(self.lost("the server closed the connection")),
                     Ok(length) => self.input.extend_from_slice(&chunk[..length]),
-                    Err(error) => return Err(self.lost(why(&error))),
+                    Err(error) => return Err(self.lost(describe_error(&error))),
                 },
             }
         }
@@ -269,16 +273,19 @@ impl Redis {
     }
 
     fn lost(&self, why: impl std::fmt::Display) -> Failure {
-        let text = format!("lost the connection to the Redis at {}: {why}", self.host);
+        let text = format!(
+            "lost the connection to the Redis server at {}: {why}",
+            self.host
+        );
         Failure::new(Kind::Unreachable, "connection", text)
     }
 
-    /// Sends all pieces of a key; `first` is the reply to the first question about it.
+    /// Reads the rest of a key and sends all its chunks. `first` is the reply to the first read.
     fn send_key(
         &mut self,
         (key, kind, ends_ms): (&Bytes, Type, Option<u64>),
         first: &Reply,
-        sending: &mut Sending,
+        sender: &mut Sender,
     ) -> Result<Result<(), Stop>, Failure> {
         let mut record = Record {
             key: key.clone(),
@@ -288,7 +295,7 @@ impl Redis {
         };
         let (mut reading, mut reply) = (Reading::begin(kind, false), first.clone());
         loop {
-            let (content, next) = match reading.take(&reply, PARTS) {
+            let (content, next) = match reading.take(&reply, ELEMENTS_PER_READ) {
                 Ok(piece) => piece,
                 Err(stop) => return Ok(Err(stop)),
             };
@@ -307,15 +314,15 @@ impl Redis {
                 for piece in std::mem::replace(&mut record, behind).in_pieces() {
                     let mut line = Vec::new();
                     piece.write_line(&mut line);
-                    sending.push(None, &line)?;
+                    sender.push(None, &line)?;
                 }
             }
             match next {
                 None => return Ok(Ok(())),
                 Some(next) => reading = next,
             }
-            let command = reading.command(key, PARTS);
-            reply = self.ask(&[command])?.pop().unwrap_or(Reply::Null);
+            let command = reading.command(key, ELEMENTS_PER_READ);
+            reply = self.pipeline(&[command])?.pop().unwrap_or(Reply::Null);
         }
     }
 }
@@ -329,29 +336,29 @@ fn command(name: &'static str, key: &Bytes) -> Vec<Bytes> {
     vec![Bytes::from_static(name.as_bytes()), key.clone()]
 }
 
-/// Sends all keys of the Redis at `address`.
+/// Sends all keys of the Redis server at `address`. Returns the skipped keys, if any.
 pub(super) fn read(
     address: &Address,
     files: &Files,
-    sending: &mut Sending,
+    sender: &mut Sender,
     progress: &mut Progress,
 ) -> Result<Option<Skipped>, Failure> {
     let mut redis = Redis::connect(address, files)?;
     let (mut cursor, mut skipped) = ("0".to_owned(), None::<Skipped>);
     loop {
-        let page = redis.say(&["SCAN", &cursor, "COUNT", &KEYS.to_string()])?;
+        let page = redis.call(&["SCAN", &cursor, "COUNT", &SCAN_COUNT.to_string()])?;
         let (next, keys) = match &page {
             Reply::Array(page) => match &page[..] {
                 [next, Reply::Array(keys)] => (text(next), keys),
-                _ => return Err(redis.lost("SCAN is answered with something else")),
+                _ => return Err(redis.lost("unexpected reply to SCAN")),
             },
-            _ => return Err(redis.lost("SCAN is answered with something else")),
+            _ => return Err(redis.lost("unexpected reply to SCAN")),
         };
         let keys: Vec<Bytes> = keys.iter().filter_map(text).collect();
-        // However many SCAN returns, their values are held for a few at once.
+        // Bound memory use, however many keys SCAN returns.
         for keys in keys.chunks(32) {
-            read_keys(&mut redis, keys, sending, &mut skipped)?;
-            progress.at(sending.sent().keys, sending.sent().bytes);
+            read_keys(&mut redis, keys, sender, &mut skipped)?;
+            progress.at(sender.sent().keys, sender.sent().bytes);
         }
         cursor = String::from_utf8_lossy(&next.unwrap_or_default()).into_owned();
         if cursor == "0" || cursor.is_empty() {
@@ -363,16 +370,16 @@ pub(super) fn read(
 fn read_keys(
     redis: &mut Redis,
     keys: &[Bytes],
-    sending: &mut Sending,
+    sender: &mut Sender,
     skipped: &mut Option<Skipped>,
 ) -> Result<(), Failure> {
     let mut left: Vec<Bytes> = keys.to_vec();
-    for _ in 0..TRIES {
-        let looks = left
+    for _ in 0..MAX_ATTEMPTS {
+        let probes = left
             .iter()
             .flat_map(|key| [command("TYPE", key), command("PTTL", key)]);
-        let looks: Vec<_> = looks.collect();
-        let (replies, now_ms) = (redis.ask(&looks)?, now_ms());
+        let probes: Vec<_> = probes.collect();
+        let (replies, now_ms) = (redis.pipeline(&probes)?, now_ms());
         let mut known = Vec::new();
         for (key, replies) in left.drain(..).zip(replies.chunks(2)) {
             let ends_ms = match replies.get(1) {
@@ -390,15 +397,15 @@ fn read_keys(
         }
         let firsts = known
             .iter()
-            .map(|(key, kind, _)| Reading::begin(*kind, false).command(key, PARTS));
-        let replies = redis.ask(&firsts.collect::<Vec<_>>())?;
+            .map(|(key, kind, _)| Reading::begin(*kind, false).command(key, ELEMENTS_PER_READ));
+        let replies = redis.pipeline(&firsts.collect::<Vec<_>>())?;
         for ((key, kind, ends_ms), first) in known.into_iter().zip(replies) {
-            match redis.send_key((&key, kind, ends_ms), &first, sending)? {
+            match redis.send_key((&key, kind, ends_ms), &first, sender)? {
                 Ok(()) => {}
                 Err(Stop::Changed) => left.push(key),
                 Err(Stop::Refused(text)) => {
                     let text = format!(
-                        "the Redis at {} says of key '{}': {text}",
+                        "the Redis server at {} failed to read key '{}': {text}",
                         redis.host,
                         key.escape_ascii()
                     );
@@ -411,7 +418,7 @@ fn read_keys(
         }
     }
     let text = format!(
-        "key '{}' changes its type all the time",
+        "key '{}' kept changing its type during the import",
         left[0].escape_ascii()
     );
     Err(Failure::new(Kind::Refused, "redis", text))
@@ -421,9 +428,8 @@ fn read_keys(
 mod tests {
     use super::*;
 
-    /// Lost without it: a password with an @ in it, or a server on another port, cannot be named.
     #[test]
-    fn addresses_are_those_of_redis_clients() {
+    fn parses_redis_urls() {
         let address = |host: &str, login: [Option<&str>; 2], database| {
             let [user, password] = login.map(|it| it.map(str::to_owned));
             Ok(Address {

@@ -1,23 +1,25 @@
-//! What `rkv top` shows, made for any size: what is wrong first, then rates, members, transfers, keyspaces and busy partitions.
+//! Lays out `rkv top` for any terminal size: rates, alarms, members, transfers, keyspaces and busy
+//! partitions.
 //!
-//! Where there is no room for all, each part keeps its first lines and says how many there are more. Wide terminals have two columns.
+//! If space is short, each section keeps its first lines and says how many it omits. Wide terminals
+//! get two columns.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::super::output::Colour;
 use super::super::table::bytes;
-use super::super::when::span;
-use super::Seen;
-use super::figures::Figures;
+use super::super::time_format::span;
+use super::Snapshot;
+use super::metrics::MemberStats;
 use rkv_api::documents::{Member, Status, Transfer};
 
-/// From so many columns on there are two of everything.
-const WIDE: usize = 150;
-/// Between them.
+/// Minimum terminal width for the two-column layout.
+const MIN_TWO_COLUMN_WIDTH: usize = 150;
+/// Space between the two columns.
 const GAP: usize = 3;
-/// At most a part of the screen this large tells what is wrong.
-const TROUBLES: usize = 3;
+/// Alarms take at most the screen height divided by this.
+const ALARM_HEIGHT_DIVISOR: usize = 3;
 
 /// A line, or a part of one.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -41,7 +43,7 @@ impl Cell {
         }
     }
 
-    /// Cut to so many columns, or filled up to them.
+    /// Truncates or pads the text to exactly `width` columns.
     fn fitted(mut self, width: usize) -> Cell {
         self.text = cut(&self.text, width);
         let missing = width - self.text.chars().count();
@@ -58,7 +60,7 @@ fn cut(text: &str, width: usize) -> String {
     }
 }
 
-/// By what members are sorted.
+/// The column by which members are sorted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Sort {
     #[default]
@@ -74,7 +76,7 @@ const SORTS: [(Sort, &str); 6] = [
     (Sort::Name, "name"),
     (Sort::Requests, "requests"),
     (Sort::Latency, "latency"),
-    (Sort::Processor, "processor"),
+    (Sort::Processor, "CPU"),
     (Sort::Memory, "memory"),
     (Sort::Disk, "free disk"),
 ];
@@ -94,7 +96,7 @@ impl Order {
             .unwrap_or(0)
     }
 
-    /// By the next figure.
+    /// Returns the order by the next column.
     pub(super) fn next(self) -> Order {
         Order {
             sort: SORTS[(self.at() + 1) % SORTS.len()].0,
@@ -102,7 +104,7 @@ impl Order {
         }
     }
 
-    /// The other way round.
+    /// Returns the reverse order.
     pub(super) fn reversed(self) -> Order {
         Order {
             is_reversed: !self.is_reversed,
@@ -110,17 +112,17 @@ impl Order {
         }
     }
 
-    /// What the last line says of it.
+    /// Returns the label shown in the footer.
     pub(super) fn name(self) -> String {
         let reversed = if self.is_reversed { ", reversed" } else { "" };
         format!("{}{reversed}", SORTS[self.at()].1)
     }
 
-    /// Those with the highest figures come first, and names by the alphabet.
-    fn of(self, one: (&Member, &Figures), other: (&Member, &Figures)) -> Ordering {
-        let requests = |it: &Figures| it.reads_per_s + it.writes_per_s + it.commands_per_s;
+    /// Compares two members: numbers in descending order, names alphabetically.
+    fn of(self, one: (&Member, &MemberStats), other: (&Member, &MemberStats)) -> Ordering {
+        let requests = |it: &MemberStats| it.reads_per_s + it.writes_per_s + it.commands_per_s;
         let higher = |one: f64, other: f64| other.total_cmp(&one);
-        let by_figure = match self.sort {
+        let by_column = match self.sort {
             Sort::Name => Ordering::Equal,
             Sort::Requests => higher(requests(one.1), requests(other.1)),
             Sort::Latency => higher(
@@ -131,7 +133,7 @@ impl Order {
             Sort::Memory => higher(one.1.memory_bytes, other.1.memory_bytes),
             Sort::Disk => other.0.disk_free_bytes.cmp(&one.0.disk_free_bytes),
         };
-        let order = by_figure.then_with(|| one.0.name.cmp(&other.0.name));
+        let order = by_column.then_with(|| one.0.name.cmp(&other.0.name));
         match self.is_reversed {
             true => order.reverse(),
             false => order,
@@ -139,43 +141,46 @@ impl Order {
     }
 }
 
-fn slowest(it: &Figures) -> Option<f64> {
+fn slowest(it: &MemberStats) -> Option<f64> {
     let all = it.reads_within_s.into_iter().chain(it.writes_within_s);
     all.reduce(f64::max)
 }
 
-/// A part of the page: a line that names it, and its own.
-struct Part {
+/// A section of the page: a heading and its lines.
+struct Section {
     heading: String,
     lines: Vec<Cell>,
 }
 
-/// The page for so many columns, and so many lines if they are bounded.
+/// Lays out the page for `width` columns and at most `height` lines, if given.
 pub(super) fn page(
-    seen: &Seen,
+    snapshot: &Snapshot,
     order: Order,
     width: usize,
     height: Option<usize>,
 ) -> Vec<Vec<Cell>> {
-    let most = height.map_or(usize::MAX, |height| (height / TROUBLES).max(2));
-    let mut lines = head(seen, width);
-    lines.extend(troubles(&seen.status, width, most));
-    let room = height.map_or(usize::MAX, |height| height.saturating_sub(lines.len()));
+    let max_lines = height.map_or(usize::MAX, |height| (height / ALARM_HEIGHT_DIVISOR).max(2));
+    let mut lines = head(snapshot, width);
+    lines.extend(alarms(&snapshot.status, width, max_lines));
+    let max_lines = height.map_or(usize::MAX, |height| height.saturating_sub(lines.len()));
     let mut page: Vec<Vec<Cell>> = lines.into_iter().map(|line| vec![line]).collect();
-    let column = match width >= WIDE {
+    let column = match width >= MIN_TWO_COLUMN_WIDTH {
         true => (width - GAP) / 2,
         false => width,
     };
     let left = [
-        members(seen, order, column),
-        transfers(&seen.status, column),
+        members(snapshot, order, column),
+        transfers(&snapshot.status, column),
     ];
-    let right = [keyspaces(seen, column), busiest(&seen.status, column)];
-    if width < WIDE {
-        let parts: Vec<Part> = left.into_iter().chain(right).collect();
-        page.extend(fit(parts, room).into_iter().map(|line| vec![line]));
+    let right = [
+        keyspaces(snapshot, column),
+        busiest(&snapshot.status, column),
+    ];
+    if width < MIN_TWO_COLUMN_WIDTH {
+        let sections: Vec<Section> = left.into_iter().chain(right).collect();
+        page.extend(fit(sections, max_lines).into_iter().map(|line| vec![line]));
     } else {
-        let (left, right) = (fit(left.into(), room), fit(right.into(), room));
+        let (left, right) = (fit(left.into(), max_lines), fit(right.into(), max_lines));
         let at = |of: &[Cell], line: usize| of.get(line).cloned().unwrap_or_default();
         page.extend((0..left.len().max(right.len())).map(|line| {
             let gap = Cell::plain(" ".repeat(GAP));
@@ -195,26 +200,26 @@ pub(super) fn page(
     page
 }
 
-/// The parts one below the other. Where they are too long, those that show the most lose lines first; the last ones go where there is
-/// no room for two lines of each.
-fn fit(mut parts: Vec<Part>, room: usize) -> Vec<Cell> {
-    parts.retain(|part| !part.lines.is_empty());
-    while parts.len() * 2 > room {
-        parts.pop();
+/// Stacks the sections into at most `max_lines` lines, shortening the longest first. Trailing
+/// sections are dropped if two lines per section do not fit.
+fn fit(mut sections: Vec<Section>, max_lines: usize) -> Vec<Cell> {
+    sections.retain(|section| !section.lines.is_empty());
+    while sections.len() * 2 > max_lines {
+        sections.pop();
     }
-    let mut shown: Vec<usize> = parts.iter().map(|part| part.lines.len()).collect();
-    while shown.iter().map(|lines| lines + 1).sum::<usize>() > room {
+    let mut shown: Vec<usize> = sections.iter().map(|section| section.lines.len()).collect();
+    while shown.iter().map(|lines| lines + 1).sum::<usize>() > max_lines {
         match shown.iter_mut().max() {
             Some(longest) if *longest > 1 => *longest -= 1,
             _ => break,
         }
     }
     let mut lines = Vec::new();
-    for (part, shown) in parts.into_iter().zip(shown) {
-        lines.push(Cell::of(Colour::Bold, part.heading));
-        let all = part.lines.len();
+    for (section, shown) in sections.into_iter().zip(shown) {
+        lines.push(Cell::of(Colour::Bold, section.heading));
+        let all = section.lines.len();
         let whole = if shown < all { shown - 1 } else { all };
-        lines.extend(part.lines.into_iter().take(whole));
+        lines.extend(section.lines.into_iter().take(whole));
         if whole < all {
             lines.push(Cell::plain(format!("  and {} more", all - whole)));
         }
@@ -222,8 +227,8 @@ fn fit(mut parts: Vec<Part>, room: usize) -> Vec<Cell> {
     lines
 }
 
-fn head(seen: &Seen, width: usize) -> Vec<Cell> {
-    let status = &seen.status;
+fn head(snapshot: &Snapshot, width: usize) -> Vec<Cell> {
+    let status = &snapshot.status;
     let colour = match status.health.as_str() {
         "ok" if status.troubles.is_empty() => Colour::Green,
         "no-quorum" => Colour::Red,
@@ -233,7 +238,7 @@ fn head(seen: &Seen, width: usize) -> Vec<Cell> {
     let name = status.cluster.as_deref().unwrap_or("rkv");
     let mut first = format!("{name}: {}", status.health);
     for (count, what) in [
-        (partitions.ok, "partitions whole"),
+        (partitions.ok, "partitions healthy"),
         (partitions.degraded, "partitions degraded"),
         (partitions.no_quorum, "partitions without quorum"),
         (status.hints.unwrap_or(0), "hints"),
@@ -244,7 +249,7 @@ fn head(seen: &Seen, width: usize) -> Vec<Cell> {
     }
     let seen_by = format!(
         "seen by {}, epoch {}",
-        status.node.as_deref().unwrap_or("its node"),
+        status.node.as_deref().unwrap_or("this node"),
         status.epoch.unwrap_or(0)
     );
     let gap = width.saturating_sub(first.chars().count() + seen_by.len());
@@ -253,26 +258,26 @@ fn head(seen: &Seen, width: usize) -> Vec<Cell> {
     }
     let mut lines = vec![Cell::of(colour, first)];
     lines.extend(
-        seen.note
+        snapshot
+            .note
             .iter()
             .map(|note| Cell::of(Colour::Red, note.clone())),
     );
-    let all = Figures::of_all(seen.figures.values());
-    let within =
-        |of: Option<f64>| of.map_or(String::new(), |of| format!(" (99 % in {})", duration(of)));
+    let all = MemberStats::of_all(snapshot.stats.values());
+    let p99 = |of: Option<f64>| of.map_or(String::new(), |of| format!(" (p99 {})", duration(of)));
     lines.push(Cell::plain(format!(
         "{} reads/s{}, {} writes/s{}, {} failed/s, {} Redis commands/s",
         rate(all.reads_per_s),
-        within(all.reads_within_s),
+        p99(all.reads_within_s),
         rate(all.writes_per_s),
-        within(all.writes_within_s),
+        p99(all.writes_within_s),
         rate(all.failed_per_s),
         rate(all.commands_per_s)
     )));
     lines
 }
 
-fn troubles(status: &Status, width: usize, most: usize) -> Vec<Cell> {
+fn alarms(status: &Status, width: usize, max_lines: usize) -> Vec<Cell> {
     let mut lines = Vec::new();
     for trouble in &status.troubles {
         let since = trouble
@@ -291,14 +296,14 @@ fn troubles(status: &Status, width: usize, most: usize) -> Vec<Cell> {
     }
     let joining = status.members.iter().filter(|it| it.status == "joining");
     lines.extend(joining.map(|member| {
-        let text = format!("{} would like to join: rkv cluster plan", member.name);
+        let text = format!("{} has requested to join: rkv cluster plan", member.name);
         Cell::of(Colour::Yellow, text)
     }));
     lines.extend(status.warnings.iter().map(Cell::plain));
-    if lines.len() > most {
-        let more = lines.len() - most + 1;
-        lines.truncate(most - 1);
-        lines.push(Cell::plain(format!("  and {more} lines more: rkv status")));
+    if lines.len() > max_lines {
+        let more = lines.len() - max_lines + 1;
+        lines.truncate(max_lines - 1);
+        lines.push(Cell::plain(format!("  and {more} more lines: rkv status")));
     }
     for line in &mut lines {
         line.text = cut(&line.text, width);
@@ -306,14 +311,14 @@ fn troubles(status: &Status, width: usize, most: usize) -> Vec<Cell> {
     lines
 }
 
-/// Rows below their titles. Columns that do not fit are left out, the last ones first; numbers, which are all but the first columns, stand
-/// to the right.
+/// Lays out rows under their titles, dropping trailing columns that do not fit. The first `texts`
+/// columns are left-aligned; the others are numeric and right-aligned.
 fn table(
     titles: &[&str],
     texts: usize,
     rows: Vec<(Option<Colour>, Vec<String>)>,
     width: usize,
-) -> Part {
+) -> Section {
     let longest = |column: usize| {
         let cells = rows.iter().map(|(_, cells)| cells[column].chars().count());
         cells.chain([titles[column].len()]).max().unwrap_or(0)
@@ -337,20 +342,20 @@ fn table(
         colour: *colour,
         text: line(cells),
     });
-    Part {
+    Section {
         heading: line(&heading),
         lines: lines.collect(),
     }
 }
 
-fn members(seen: &Seen, order: Order, width: usize) -> Part {
-    let status = &seen.status;
-    let none = Figures::default();
-    let of = |member: &Member| seen.figures.get(&member.name);
+fn members(snapshot: &Snapshot, order: Order, width: usize) -> Section {
+    let status = &snapshot.status;
+    let none = MemberStats::default();
+    let of = |member: &Member| snapshot.stats.get(&member.name);
     let mut all: Vec<&Member> = status.members.iter().collect();
     all.sort_by(|one, other| {
-        let figures = [one, other].map(|it| of(it).unwrap_or(&none));
-        order.of((*one, figures[0]), (*other, figures[1]))
+        let stats = [one, other].map(|it| of(it).unwrap_or(&none));
+        order.of((*one, stats[0]), (*other, stats[1]))
     });
     let rows = all.into_iter().map(|member| {
         let since = |at: Option<u64>| at.map(|at| span(status.now_ms.saturating_sub(at)));
@@ -360,23 +365,23 @@ fn members(seen: &Seen, order: Order, width: usize) -> Part {
             }
             (false, _) => {
                 let away = since(member.unreachable_since_ms);
-                let away = away.map_or("away".to_owned(), |span| format!("away {span}"));
+                let away = away.map_or("offline".to_owned(), |span| format!("offline {span}"));
                 (Some(Colour::Red), away)
             }
             (true, _) => (None, "up".to_owned()),
         };
-        let figure = |told: fn(&Figures) -> String| of(member).map_or("--".to_owned(), told);
+        let stat = |render: fn(&MemberStats) -> String| of(member).map_or("--".to_owned(), render);
         let cells = vec![
             member.name.clone(),
             state,
-            figure(|it| rate(it.reads_per_s)),
-            figure(|it| rate(it.writes_per_s)),
-            figure(|it| slowest(it).map_or("--".to_owned(), duration)),
-            figure(|it| format!("{:.0} %", it.processor_percent)),
-            figure(|it| bytes(it.memory_bytes as u64)),
+            stat(|it| rate(it.reads_per_s)),
+            stat(|it| rate(it.writes_per_s)),
+            stat(|it| slowest(it).map_or("--".to_owned(), duration)),
+            stat(|it| format!("{:.0} %", it.processor_percent)),
+            stat(|it| bytes(it.memory_bytes as u64)),
             member.disk_free_bytes.map_or("--".to_owned(), bytes),
             format!("{:.1} %", member.ring_percent),
-            figure(|it| rate(it.commands_per_s)),
+            stat(|it| rate(it.commands_per_s)),
             since(member.up_since_ms.filter(|_| member.reachable)).unwrap_or("--".to_owned()),
         ];
         (colour, cells)
@@ -386,7 +391,7 @@ fn members(seen: &Seen, order: Order, width: usize) -> Part {
         "State",
         "Reads/s",
         "Writes/s",
-        "99 % in",
+        "p99",
         "CPU",
         "Memory",
         "Disk free",
@@ -397,11 +402,11 @@ fn members(seen: &Seen, order: Order, width: usize) -> Part {
     table(&titles, 2, rows.collect(), width)
 }
 
-/// Those between the same two nodes that wait for the same thing are one line.
-fn transfers(status: &Status, width: usize) -> Part {
+/// Renders transfers, with one line for all that share source, target, kind and wait reason.
+fn transfers(status: &Status, width: usize) -> Section {
     let mut groups: BTreeMap<_, Vec<&Transfer>> = BTreeMap::new();
     for it in &status.transfers {
-        // What runs comes first.
+        // Active transfers sort first.
         let key = (
             it.state != "active",
             &it.from,
@@ -419,11 +424,6 @@ fn transfers(status: &Status, width: usize) -> Part {
             let (done, total) = (sum(|it| it.keys_done), sum(|it| it.keys_total));
             let per_s: f64 = all.iter().map(|it| it.keys_per_s).sum();
             let left = all.iter().filter_map(|it| it.eta_s).reduce(f64::max);
-            let what = match kind.as_str() {
-                "ownership" => "moves",
-                "hinted" => "missed writes",
-                other => other,
-            };
             let why = match (error, waiting_for) {
                 (Some(error), _) => error.clone(),
                 (None, Some(what)) => format!("waits for {what}"),
@@ -433,7 +433,7 @@ fn transfers(status: &Status, width: usize) -> Part {
             };
             let cells = vec![
                 format!("{from} -> {to}"),
-                what.to_owned(),
+                kind.clone(),
                 why,
                 all.len().to_string(),
                 format!("{done}/{total}"),
@@ -441,14 +441,14 @@ fn transfers(status: &Status, width: usize) -> Part {
             ];
             (error.is_some().then_some(Colour::Red), cells)
         });
-    let titles = ["Transfers", "Kind", "Now", "Partitions", "Keys", "Keys/s"];
+    let titles = ["Transfers", "Kind", "State", "Partitions", "Keys", "Keys/s"];
     table(&titles, 3, rows.collect(), width)
 }
 
-/// Each keyspace, and the shards of one that has several.
-fn keyspaces(seen: &Seen, width: usize) -> Part {
+/// Renders each keyspace, followed by its shards if it has several.
+fn keyspaces(snapshot: &Snapshot, width: usize) -> Section {
     let mut rows = Vec::new();
-    for keyspace in &seen.keyspaces {
+    for keyspace in &snapshot.keyspaces {
         let shards = &keyspace.shards;
         let load = |load: Option<u64>| load.map_or("--".to_owned(), |load| load.to_string());
         let all = shards
@@ -492,8 +492,8 @@ fn keyspaces(seen: &Seen, width: usize) -> Part {
     )
 }
 
-/// The partitions whose copies are asked the most.
-fn busiest(status: &Status, width: usize) -> Part {
+/// Renders the partitions with the highest request rates.
+fn busiest(status: &Status, width: usize) -> Section {
     let rows = status.busiest.iter().map(|it| {
         let cells = vec![
             it.partition.to_string(),
@@ -503,7 +503,7 @@ fn busiest(status: &Status, width: usize) -> Part {
         (None, cells)
     });
     table(
-        &["Busy partition", "On", "Commands/s"],
+        &["Busy partition", "Nodes", "Commands/s"],
         2,
         rows.collect(),
         width,
@@ -532,7 +532,7 @@ mod tests {
 
     use super::*;
 
-    fn seen(members: usize) -> Seen {
+    fn snapshot(members: usize) -> Snapshot {
         let member = |at: usize| {
             json!({
                 "name": format!("node{at}"), "status": "valid", "reachable": at != 2, "ring_percent": 33.3, "pending_percent": null,
@@ -551,23 +551,23 @@ mod tests {
             "transfers": (0..16).map(|at| transfer(at, "waiting")).collect::<Vec<_>>(),
             "busiest": [{"partition": 5, "nodes": ["node1", "node2", "node3"], "per_s": 1234.0}],
             "troubles": [{"node": "node2", "cause": "unreachable", "what": "unreachable", "since_ms": 880_000,
-                "remedy": "start it, or mend its network"}],
+                "remedy": "start it, or fix its network"}],
         });
         let keyspaces = json!([
             {"name": "default", "rule": "lww", "properties": {}, "keys": 100},
             {"name": "strong", "rule": "strong", "properties": {}, "keys": 7, "shards": [
                 {"first_slot": 0, "last_slot": 16383, "leader": "node1", "nodes": ["node1"], "keys": 7, "load": 12}]},
         ]);
-        let figures = |reads_per_s: f64| Figures {
+        let stats = |reads_per_s: f64| MemberStats {
             reads_per_s,
             reads_within_s: Some(0.0012),
-            ..Figures::default()
+            ..MemberStats::default()
         };
-        Seen {
+        Snapshot {
             status: serde_json::from_value(status).unwrap(),
             keyspaces: serde_json::from_value(keyspaces).unwrap(),
-            figures: [("node1", 10.0), ("node3", 2_000.0)]
-                .map(|(name, reads)| (name.to_owned(), figures(reads)))
+            stats: [("node1", 10.0), ("node3", 2_000.0)]
+                .map(|(name, reads)| (name.to_owned(), stats(reads)))
                 .into(),
             note: None,
         }
@@ -584,32 +584,31 @@ mod tests {
             .collect()
     }
 
-    /// Lost without it: who looks at a small terminal does not see which node it is, or a large one is left empty.
     #[test]
-    fn what_counts_is_there_at_every_size() {
-        let lines = text(&page(&seen(3), Order::default(), 80, Some(23)));
+    fn page_fits_and_shows_alarms_at_every_size() {
+        let lines = text(&page(&snapshot(3), Order::default(), 80, Some(23)));
         assert_eq!(
             lines.join("\n"),
             "\
 rkv: degraded, 16 partitions degraded, 160 hints          seen by node1, epoch 7
-2010 reads/s (99 % in 1.2 ms), 0 writes/s, 0 failed/s, 0 Redis commands/s
+2010 reads/s (p99 1.2 ms), 0 writes/s, 0 failed/s, 0 Redis commands/s
 node2: unreachable (for 2 min)
-  -> start it, or mend its network
-Member  State       Reads/s  Writes/s  99 % in  CPU  Memory  Disk free    Ring
-node1   up               10         0   1.2 ms  0 %     0 B    12.3 GB  33.3 %
-node2   away 2 min       --        --       --   --      --    12.3 GB  33.3 %
-node3   up             2000         0   1.2 ms  0 %     0 B    12.3 GB  33.3 %
-Transfers       Kind           Now
-node1 -> node2  missed writes  waits for node2, which is not reachable
+  -> start it, or fix its network
+Member  State          Reads/s  Writes/s     p99  CPU  Memory  Disk free    Ring
+node1   up                  10         0  1.2 ms  0 %     0 B    12.3 GB  33.3 %
+node2   offline 2 min       --        --      --   --      --    12.3 GB  33.3 %
+node3   up                2000         0  1.2 ms  0 %     0 B    12.3 GB  33.3 %
+Transfers       Kind    State                                    Partitions
+node1 -> node2  hinted  waits for node2, which is not reachable          16
 Keyspace  Rule    Leader  Keys  Commands/s
 default   lww     --       100          --
 strong    strong  node1      7          12
-Busy partition  On                   Commands/s
+Busy partition  Nodes                Commands/s
 5               node1, node2, node3        1234"
         );
         for members in [1, 3, 40] {
             for (width, height) in [(20, 5), (80, 24), (80, 10), (149, 30), (200, 50)] {
-                let page = page(&seen(members), Order::default(), width, Some(height));
+                let page = page(&snapshot(members), Order::default(), width, Some(height));
                 let lines = text(&page);
                 let fits = |line: &String| line.chars().count() <= width;
                 assert!(
@@ -622,18 +621,17 @@ Busy partition  On                   Commands/s
                 );
             }
         }
-        let wide = text(&page(&seen(3), Order::default(), 200, Some(50)));
+        let wide = text(&page(&snapshot(3), Order::default(), 200, Some(50)));
         assert!(
             wide.iter()
                 .any(|line| line.contains("Member") && line.contains("Keyspace"))
         );
     }
 
-    /// Lost without it: the busiest node stands anywhere.
     #[test]
-    fn members_are_sorted_by_any_figure() {
+    fn members_sort_by_the_selected_column() {
         let first = |order: Order| {
-            let lines = text(&page(&seen(3), order, 80, None));
+            let lines = text(&page(&snapshot(3), order, 80, None));
             let at = lines
                 .iter()
                 .position(|line| line.starts_with("Member"))

@@ -1,4 +1,4 @@
-//! Tests that what the packages of `rel/` say to the program is what it understands: keys, variables, commands, paths.
+//! Tests that the packages in `rel/` use only existing keys, variables, commands and routes.
 
 use std::path::Path;
 
@@ -24,7 +24,8 @@ fn parses(words: &[&str]) -> bool {
     Cli::try_parse_from(std::iter::once(&"rkv").chain(words)).is_ok()
 }
 
-/// The words of `text` that begin with `start`, up to the first character that a name or path lacks.
+/// Returns the words of `text` that begin with `start`, each up to the first character that cannot
+/// be part of a name or path.
 fn words<'a>(text: &'a str, start: &'a str) -> impl Iterator<Item = &'a str> {
     text.match_indices(start).map(move |(at, _)| {
         let word = &text[at..];
@@ -43,11 +44,11 @@ fn all_keys(prefix: &str, table: &Table, found: &mut Vec<String>) {
     }
 }
 
-/// Lost without it: the service of a fresh package does not start, or not once its comments are followed.
+/// Also covers the commented-out settings, which operators are told to enable.
 #[test]
-fn the_package_s_configuration_holds() {
+fn debian_configuration_uses_known_keys() {
     let text = read(CONFIGURATION);
-    // a comment that is a line of configuration: `# [cluster]`, `# seeds = ...`
+    // Uncomment settings such as `# [cluster]` and `# seeds = ...`.
     let uncommented = text.lines().map(|line| match line.strip_prefix("# ") {
         Some(bare) if bare.starts_with('[') || bare.contains(" = ") => bare,
         _ => line,
@@ -83,9 +84,8 @@ fn packages_and_guides_set_every_secret() {
     }
 }
 
-/// Lost without it: a container refuses to start for a variable that was renamed.
 #[test]
-fn the_containers_variables_are_keys() {
+fn container_variables_map_to_known_keys() {
     for (file, at_least) in [(IMAGE, 1), (COMPOSE, 15), (KUBERNETES, 10)] {
         let text = read(file);
         let variables = words(&text, "RKV_").filter(|name| name.contains("__"));
@@ -102,9 +102,8 @@ fn the_containers_variables_are_keys() {
     }
 }
 
-/// Lost without it: a service that cannot start, a node that stops without asking whether it may.
 #[test]
-fn the_packages_commands_work() {
+fn commands_in_service_files_and_scripts_parse() {
     let service = read(SERVICE);
     let start = service
         .lines()
@@ -135,9 +134,8 @@ fn the_packages_commands_work() {
     assert_eq!(tried, ["can-stop", "commit", "members", "wait"]);
 }
 
-/// Lost without it: probes that ask a path which is not there, so that no node is ever ready; scripts that the image lacks.
 #[test]
-fn what_containers_call_is_there() {
+fn container_probes_and_scripts_exist() {
     let (manual, kubernetes) = (include_str!("../../http/HTTP.md"), read(KUBERNETES));
     let probes: Vec<&str> = words(&kubernetes, "/health/").collect();
     assert_eq!(probes, ["/health/live", "/health/live", "/health/ready"]);

@@ -1,7 +1,7 @@
-//! Says moments and spans of time as people do: "Dec 18 02:48", "12 min".
+//! Formats timestamps and durations for display: "Dec 18 02:48", "12 min".
 
-/// A moment of Unix time, to the minute, in UTC.
-pub(crate) fn moment(unix_ms: u64) -> String {
+/// Formats a Unix time in milliseconds as a UTC date and time, to the minute.
+pub(crate) fn timestamp(unix_ms: u64) -> String {
     const MONTHS: [&str; 12] = [
         "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
     ];
@@ -11,8 +11,8 @@ pub(crate) fn moment(unix_ms: u64) -> String {
     format!("{} {day:2} {hour:02}:{minute:02}", MONTHS[month])
 }
 
-/// The month, from 0, and the day, from 1, so many days after 1970 began. Years are counted from March, so that the day that some
-/// of them lack is their last (Howard Hinnant, "chrono-compatible low-level date algorithms").
+/// Converts days since 1970 into the month (from 0) and the day (from 1). Years start in March, so
+/// that the leap day comes last (Howard Hinnant, "chrono-compatible low-level date algorithms").
 fn month_and_day(days: u64) -> (usize, u64) {
     let day_of_era = (days + 719_468) % 146_097;
     let year = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
@@ -22,7 +22,7 @@ fn month_and_day(days: u64) -> (usize, u64) {
     (((from_march + 2) % 12) as usize, day)
 }
 
-/// How long something has lasted, in its largest unit.
+/// Formats a duration in the largest unit of which it has at least two.
 pub(crate) fn span(ms: u64) -> String {
     let seconds = ms / 1_000;
     match seconds {
@@ -37,10 +37,9 @@ pub(crate) fn span(ms: u64) -> String {
 mod tests {
     use super::*;
 
-    /// Lost without it: an operator compares a log with a moment that never was.
     #[test]
-    fn moments_are_those_of_the_calendar() {
-        for (seconds, said) in [
+    fn formats_dates_and_durations() {
+        for (seconds, expected) in [
             (0, "Jan  1 00:00"),
             (951_782_399, "Feb 28 23:59"),
             (951_782_400, "Feb 29 00:00"),
@@ -48,7 +47,7 @@ mod tests {
             (1_797_563_280, "Dec 18 03:08"),
             (4_102_444_799, "Dec 31 23:59"),
         ] {
-            assert_eq!(moment(seconds * 1_000), said);
+            assert_eq!(timestamp(seconds * 1_000), expected);
         }
         let spans = [119_999, 120_000, 7_200_000, 172_800_000].map(span);
         assert_eq!(spans, ["119 s", "2 min", "2 hours", "2 days"]);

@@ -1,21 +1,24 @@
-//! Draws the screen of `rkv status`: what is wrong comes first, with its node and what to do, then a line a node.
+//! Renders `rkv status`: first the alarms with their remedies, then a summary and one line per
+//! node.
 
 use std::fmt::Write;
 
 use rkv_ring::handoff::PAUSED;
 
 use super::table::{WIDTH, bytes, rule, title};
-use super::when::{moment, span};
+use super::time_format::{span, timestamp};
 use rkv_api::documents::{Member, Status, Trouble};
 
-/// Troubles that are told in full; the others are counted.
-const TROUBLES: usize = 6;
-/// A clock that is off by less than this is not worth a word: it is the way of the messages that it is judged by.
-const CLOCK_MS: u64 = 100;
+/// Maximum number of alarms shown in full. The rest are only counted.
+const MAX_ALARMS: usize = 6;
+/// Smaller clock offsets are shown as `ok`, because they are within the network delay of the
+/// messages used to measure them.
+const MIN_CLOCK_OFFSET_MS: u64 = 100;
 
-/// The one screen. `health` is the health word, and `alarm` marks what is wrong; both may colour.
+/// Renders the status screen. `health` is the possibly coloured health state, and `alarm`
+/// highlights a line.
 pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> String) -> String {
-    let mut text = troubles(status, alarm);
+    let mut text = alarms(status, alarm);
     text += &title("Status");
     let mut row = |name: &str, value: String| {
         let _ = writeln!(text, "{:<14}{value}", format!("{name}:"));
@@ -43,11 +46,11 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
         );
     }
     if let Some(cluster) = &status.cluster {
-        let seen_by = status.node.as_deref().unwrap_or("its node");
-        row("Cluster", format!("{cluster}, as {seen_by} sees it"));
+        let seen_by = status.node.as_deref().unwrap_or("this node");
+        row("Cluster", format!("{cluster}, as seen by {seen_by}"));
     }
     if let Some(epoch) = status.epoch {
-        let claimant = status.claimant.as_deref().unwrap_or("nobody");
+        let claimant = status.claimant.as_deref().unwrap_or("none");
         row("Epoch", format!("{epoch}, claimant {claimant}"));
     }
     if let Some(hints) = status.hints.filter(|hints| *hints > 0) {
@@ -57,11 +60,11 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
         let waits: Vec<String> = status
             .reaping_waits_for
             .iter()
-            .map(|why| format!("; they wait for {why}"))
+            .map(|why| format!("; awaiting {why}"))
             .collect();
         row(
             "Deleted",
-            format!("{} traces{}", status.traces, waits.concat()),
+            format!("{} tombstones{}", status.traces, waits.concat()),
         );
     }
     if let Some(transfers) = transfers(status) {
@@ -72,16 +75,16 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
     }
     if status.ring_version > 1 {
         let text = match status.ring_version {
-            2 => "in use: programs that know none but `default` cannot come back",
-            3 => "hold hashes, sets or sorted sets: programs that would drop them cannot come back",
+            2 => "in use: versions without keyspaces cannot rejoin",
+            3 => "use collections, shards or machines: older versions cannot rejoin",
             rkv_ring::WITH_STRICT_QUORUMS => "use quorum=strict: versions without it cannot rejoin",
-            _ => "hold strings in parts: programs that would drop them cannot come back",
+            _ => "use counters, siblings or a resize: older versions cannot rejoin",
         };
         row("Keyspaces", text.to_owned());
     }
     if let Some(member) = &status.joining {
-        let asked = format!("has asked to join {member}: commit it there, `rkv cluster commit`");
-        row("Joining", asked);
+        let text = format!("join request sent to {member}: run `rkv cluster commit` there");
+        row("Joining", text);
     }
     if status.awaits_join {
         let text = "rejected until this node has joined its cluster";
@@ -93,9 +96,9 @@ pub(crate) fn status(status: &Status, health: &str, alarm: impl Fn(&str) -> Stri
     text + &nodes(status)
 }
 
-fn troubles(status: &Status, alarm: impl Fn(&str) -> String) -> String {
+fn alarms(status: &Status, alarm: impl Fn(&str) -> String) -> String {
     let mut text = String::new();
-    for trouble in status.troubles.iter().take(TROUBLES) {
+    for trouble in status.troubles.iter().take(MAX_ALARMS) {
         let Trouble {
             node, what, remedy, ..
         } = trouble;
@@ -107,13 +110,13 @@ fn troubles(status: &Status, alarm: impl Fn(&str) -> String) -> String {
         }
         text += &wrapped("  -> ", "     ", remedy);
     }
-    if let Some(more @ 1..) = status.troubles.len().checked_sub(TROUBLES) {
-        let _ = writeln!(text, "and {more} more: rkv --json status has them all");
+    if let Some(more @ 1..) = status.troubles.len().checked_sub(MAX_ALARMS) {
+        let _ = writeln!(text, "and {more} more: rkv --json status lists all");
     }
     text
 }
 
-/// `words` behind `first`, in lines that fit; `next` begins the further ones.
+/// Wraps `words` at [`WIDTH`]. The first line is prefixed with `first`, the others with `next`.
 pub(crate) fn wrapped(first: &str, next: &str, words: &str) -> String {
     let mut text = String::new();
     let mut line = first.to_owned();
@@ -133,7 +136,7 @@ pub(crate) fn wrapped(first: &str, next: &str, words: &str) -> String {
     text + &line + "\n"
 }
 
-/// All transfers in a line; none: there are none.
+/// Summarizes all transfers in one line. Returns `None` if there are none.
 fn transfers(status: &Status) -> Option<String> {
     let all = &status.transfers;
     let active = all.iter().filter(|it| it.state == "active").count();
@@ -147,14 +150,14 @@ fn transfers(status: &Status) -> Option<String> {
     })
 }
 
-/// The block `Nodes`: where each is, since when, and how it is.
+/// Renders the `Nodes` table: the address, version, start time, free disk and clock of each member.
 fn nodes(status: &Status) -> String {
     let longest = |text: fn(&Member) -> &str| {
         let lengths = status.members.iter().map(|it| text(it).chars().count());
         lengths.max().unwrap_or(0)
     };
     let (name, address) = (longest(name_of).max(4), longest(address_of).max(7));
-    // What else is told of a node takes 41 columns; without room for it, it has a line of its own.
+    // The remaining fields take 41 columns. If they do not fit, they go on a second line.
     let fits = name + address + 4 + 41 <= WIDTH;
     let mut text = title("Nodes");
     let gap = match fits {
@@ -175,7 +178,7 @@ fn nodes(status: &Status) -> String {
     for member in &status.members {
         line(name_of(member), address_of(member), &state(status, member));
     }
-    text + &rule() + "All times are in UTC. Shares of the ring: rkv cluster members\n"
+    text + &rule() + "All times are in UTC. Ring ownership: rkv cluster members\n"
 }
 
 fn name_of(member: &Member) -> &str {
@@ -186,7 +189,7 @@ fn address_of(member: &Member) -> &str {
     member.peer.as_deref().unwrap_or("--")
 }
 
-/// What a line tells of a member behind its address.
+/// Renders the fields that follow a member's address.
 fn state(status: &Status, member: &Member) -> String {
     if member.status == "joining" {
         return "joining: rkv cluster plan".to_owned();
@@ -196,12 +199,12 @@ fn state(status: &Status, member: &Member) -> String {
         other => format!(" ({other})"),
     };
     if !member.reachable {
-        let since = member.unreachable_since_ms.map(moment);
+        let since = member.unreachable_since_ms.map(timestamp);
         let since = since.map_or(String::new(), |since| format!(" since {since}"));
         return format!("unreachable{since}{marked}");
     }
     let version = member.version.as_deref().unwrap_or("--");
-    let up_since = member.up_since_ms.map_or("--".to_owned(), moment);
+    let up_since = member.up_since_ms.map_or("--".to_owned(), timestamp);
     let free = member.disk_free_bytes.map_or("--".to_owned(), bytes);
     let clock = clock(status, member);
     format!("{version:<8} {up_since:<13} {free:>9}  {clock}{marked}")
@@ -212,7 +215,7 @@ fn clock(status: &Status, member: &Member) -> String {
         return "--".to_owned();
     };
     let is_off = |it: &Trouble| it.node == member.name && it.cause == "clock_off";
-    if ahead_ms.unsigned_abs() < CLOCK_MS && !status.troubles.iter().any(is_off) {
+    if ahead_ms.unsigned_abs() < MIN_CLOCK_OFFSET_MS && !status.troubles.iter().any(is_off) {
         return "ok".to_owned();
     }
     match ahead_ms.unsigned_abs() {
@@ -231,7 +234,7 @@ mod tests {
         line.to_owned()
     }
 
-    fn ill() -> Status {
+    fn degraded_status() -> Status {
         let node = |name: &str, port: u16| {
             json!({
                 "name": name, "status": "valid", "reachable": true, "ring_percent": 33.3, "pending_percent": null,
@@ -254,7 +257,7 @@ mod tests {
             "transfers": vec![transfer("waiting"); 16],
             "troubles": [
                 {"node": "node3", "cause": "unreachable", "what": "unreachable", "since_ms": 1_797_566_880_000_u64,
-                 "remedy": "start it, or mend its network; gone for good: rkv cluster remove node3"},
+                 "remedy": "start it, or fix its network; if it is lost: rkv cluster remove node3"},
                 {"node": "node2", "cause": "clock_off", "what": "its clock is 3600 s ahead of its peers'", "since_ms": null,
                  "remedy": "set its clock and keep it right (NTP)"},
             ],
@@ -262,20 +265,19 @@ mod tests {
         serde_json::from_value(document).unwrap()
     }
 
-    /// Lost without it: who is woken at three in the morning reads two hundred lines before he knows which node it is.
     #[test]
-    fn what_is_wrong_comes_first() {
+    fn alarms_are_shown_first() {
         assert_eq!(
-            status(&ill(), "degraded", plain),
+            status(&degraded_status(), "degraded", plain),
             "\
 node3: unreachable (for 12 min)
-  -> start it, or mend its network; gone for good: rkv cluster remove node3
+  -> start it, or fix its network; if it is lost: rkv cluster remove node3
 node2: its clock is 3600 s ahead of its peers'
   -> set its clock and keep it right (NTP)
 =================================== Status ====================================
 Health:       degraded
 Partitions:   0 ok, 16 degraded, 0 no-quorum
-Cluster:      rkv, as node1 sees it
+Cluster:      rkv, as seen by node1
 Epoch:        7, claimant node1
 Hints:        160
 Transfers:    0 active, 16 waiting, 160 keys left: rkv cluster transfers
@@ -286,15 +288,14 @@ node2  127.0.0.1:8299  0.1.0    Dec 18 03:08    12.3 GB  +3600 s
 node3  127.0.0.1:8399  unreachable since Dec 18 04:08
 node4  127.0.0.1:8499  joining: rkv cluster plan
 -------------------------------------------------------------------------------
-All times are in UTC. Shares of the ring: rkv cluster members
+All times are in UTC. Ring ownership: rkv cluster members
 "
         );
     }
 
-    /// Lost without it: long names and long reasons break the lines of a terminal, and the cause is lost among them.
     #[test]
-    fn every_line_fits() {
-        let mut long = ill();
+    fn long_names_and_messages_fit_the_width() {
+        let mut long = degraded_status();
         for trouble in &mut long.troubles {
             trouble.what = "a reason of many words ".repeat(9);
         }

@@ -1,7 +1,8 @@
-//! Writes one backup of a keyspace: what a node tells, held against what the folder has.
+//! Writes one backup layer by comparing a node's export with the existing layers.
 //!
-//! Both come in the same order. A key whose lines are those that the folder has is not written again, one that is gone is written as
-//! deleted. Every now and then the files are completed and the manifest says how far it is, so that a killed backup goes on from there.
+//! Both are sorted in the same order. An unchanged key is not written again, and a key that no
+//! longer exists is written as a deletion. The writer periodically completes the current file and
+//! saves a checkpoint in the manifest, from which an interrupted backup resumes.
 
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom, Write};
@@ -12,99 +13,104 @@ use bytes::Bytes;
 use rkv_server::permissions;
 
 use super::super::failure::Failure;
-use super::folder::{Begun, Folder, Kept, Part, broken, name_of, sum};
+use super::directory::{
+    BackupDir, Checkpoint, DataFile, KeyspaceBackup, checksum, file_name, io_failure,
+};
 use super::layers::Layers;
 use rkv_api::records::{Content, Record, json, key_at, place, position};
 
-/// When a file is completed.
+/// When to complete the current file and save a checkpoint. Either limit triggers it.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Pace {
-    /// At this length.
+pub(super) struct CheckpointInterval {
+    /// Size of the current file.
     pub(super) bytes: u64,
-    /// And when so much time has passed.
+    /// Time since the last checkpoint.
     pub(super) time: Duration,
 }
 
-impl Default for Pace {
-    fn default() -> Pace {
-        Pace {
+impl Default for CheckpointInterval {
+    fn default() -> CheckpointInterval {
+        CheckpointInterval {
             bytes: 64 << 20,
             time: Duration::from_secs(15),
         }
     }
 }
 
-/// A backup that was begun so long ago begins anew: what it has would be older than people expect.
-const STALE_MS: u64 = 24 * 3_600_000;
-/// A layer with all keys is written again when there are so many layers.
-const MOST_LAYERS: usize = 16;
-/// What is not written yet.
+/// An incomplete backup older than this is restarted instead of resumed, because its data would be
+/// older than the operator expects.
+const MAX_RESUME_AGE_MS: u64 = 24 * 3_600_000;
+/// The number of layers at which the next backup is a full one.
+const MAX_LAYERS: usize = 16;
+/// Size of the write buffer.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// A backup that is being taken.
-pub(super) struct Taking<'a> {
-    folder: &'a mut Folder,
+/// A backup of one keyspace in progress.
+pub(super) struct BackupWriter<'a> {
+    dir: &'a mut BackupDir,
     keyspace: String,
-    pace: Pace,
-    begun: Begun,
-    /// What the folder has from here on.
+    interval: CheckpointInterval,
+    begun: Checkpoint,
+    /// The existing layers, positioned at the next key to compare.
     before: Layers,
-    out: Option<Out>,
-    /// How long the file was when all before a position was there.
+    out: Option<OutputFile>,
+    /// The length of the current file at the last position that the node reported.
     marked: u64,
-    key: Option<Open>,
+    key: Option<CurrentKey>,
     saved: Instant,
     pub(super) keys: u64,
     pub(super) written: u64,
 }
 
-/// The key whose lines come.
-struct Open {
+/// The key whose lines are being received.
+struct CurrentKey {
     place: Bytes,
-    /// Where they begin.
+    /// The file offset of its first line.
     start: u64,
     lines: blake3::Hasher,
     is_deleted: bool,
-    /// The checksum of the lines that the folder has.
+    /// The hash of the key's lines in the existing layers, if it is present there.
     before: Option<blake3::Hash>,
 }
 
-impl<'a> Taking<'a> {
-    /// Begins a backup, or goes on with one that has not ended. `kept` says what the keyspace is now.
+impl<'a> BackupWriter<'a> {
+    /// Starts a backup or resumes an incomplete one. `stored` carries the keyspace's current rule
+    /// and properties.
     pub(super) fn begin(
-        folder: &'a mut Folder,
+        dir: &'a mut BackupDir,
         keyspace: &str,
-        kept: Kept,
+        stored: KeyspaceBackup,
         now_ms: u64,
-        pace: Pace,
-    ) -> Result<Taking<'a>, Failure> {
-        let of = folder
+        interval: CheckpointInterval,
+    ) -> Result<BackupWriter<'a>, Failure> {
+        let entry = dir
             .manifest
             .keyspaces
             .entry(keyspace.to_owned())
             .or_default();
-        if of.rule != kept.rule {
-            // It was dropped, and another has its name.
-            *of = Kept::default();
+        if entry.rule != stored.rule {
+            // The keyspace was dropped and recreated under the same name.
+            *entry = KeyspaceBackup::default();
         }
-        (of.rule, of.properties) = (kept.rule, kept.properties);
-        let is_fresh = |begun: &Begun| begun.layer.taken_at_ms + STALE_MS > now_ms;
-        let begun = of.begun.take().filter(is_fresh).unwrap_or_else(|| {
-            let of_changes: u64 = of.layers.iter().skip(1).map(|layer| layer.bytes()).sum();
-            let of_all = of.layers.first().map_or(0, |layer| layer.bytes());
-            let mut begun = Begun {
-                is_whole: of.layers.is_empty()
-                    || of.layers.len() >= MOST_LAYERS
-                    || of_changes > of_all,
-                ..Begun::default()
+        (entry.rule, entry.properties) = (stored.rule, stored.properties);
+        let is_fresh = |begun: &Checkpoint| begun.layer.taken_at_ms + MAX_RESUME_AGE_MS > now_ms;
+        let begun = entry.begun.take().filter(is_fresh).unwrap_or_else(|| {
+            let incremental_bytes: u64 =
+                entry.layers.iter().skip(1).map(|layer| layer.bytes()).sum();
+            let full_bytes = entry.layers.first().map_or(0, |layer| layer.bytes());
+            let mut begun = Checkpoint {
+                is_whole: entry.layers.is_empty()
+                    || entry.layers.len() >= MAX_LAYERS
+                    || incremental_bytes > full_bytes,
+                ..Checkpoint::default()
             };
             begun.layer.taken_at_ms = now_ms;
             begun
         });
-        let mut taking = Taking {
-            folder,
+        let mut writer = BackupWriter {
+            dir,
             keyspace: keyspace.to_owned(),
-            pace,
+            interval,
             before: Layers(Vec::new()),
             keys: begun.keys,
             begun,
@@ -114,52 +120,52 @@ impl<'a> Taking<'a> {
             saved: Instant::now(),
             written: 0,
         };
-        taking.look_back()?;
-        taking.save()?;
-        Ok(taking)
+        writer.reopen_layers()?;
+        writer.save()?;
+        Ok(writer)
     }
 
-    /// Where the node is to begin.
+    /// Returns the position at which the export must start.
     pub(super) fn next(&self) -> u64 {
         self.begun.next
     }
 
-    /// All that was acknowledged before this time will be there.
+    /// Returns the start time. The backup will contain every write acknowledged before it.
     pub(super) fn taken_at_ms(&self) -> u64 {
         self.begun.layer.taken_at_ms
     }
 
-    /// Reads what the folder has from the last position on.
-    fn look_back(&mut self) -> Result<(), Failure> {
-        let kept = self.folder.manifest.keyspaces.get(&self.keyspace);
-        let layers = match kept {
-            Some(kept) if !self.begun.is_whole => &kept.layers[..],
+    /// Reopens the existing layers at the last reported position.
+    fn reopen_layers(&mut self) -> Result<(), Failure> {
+        let stored = self.dir.manifest.keyspaces.get(&self.keyspace);
+        let layers = match stored {
+            Some(stored) if !self.begun.is_whole => &stored.layers[..],
             _ => &[],
         };
-        self.before = Layers::open(self.folder, layers, self.begun.next)?;
+        self.before = Layers::open(self.dir, layers, self.begun.next)?;
         Ok(())
     }
 
     fn save(&mut self) -> Result<(), Failure> {
-        if let Some(kept) = self.folder.manifest.keyspaces.get_mut(&self.keyspace) {
-            kept.begun = Some(self.begun.clone());
+        if let Some(stored) = self.dir.manifest.keyspaces.get_mut(&self.keyspace) {
+            stored.begun = Some(self.begun.clone());
         }
         self.saved = Instant::now();
-        self.folder.save()
+        self.dir.save()
     }
 
-    /// Takes a line that the node tells.
+    /// Processes one line of the export.
     pub(super) fn line(&mut self, line: &[u8]) -> Result<(), Failure> {
         let key = json::key_of(line)
-            .ok_or_else(|| Failure::internal("the node tells a line that is no key"))?;
+            .ok_or_else(|| Failure::internal("the node exported a line without a key"))?;
         let place = place(&key);
         if self.key.as_ref().is_none_or(|open| open.place != place) {
             self.close()?;
             self.open(place)?;
         } else if !json::continues(line) {
-            // It was begun anew meanwhile: what was told of it does not hold.
+            // The node restarted this key, so its earlier lines are obsolete.
             let start = self.key.as_ref().map_or(0, |open| open.start);
-            self.cut(start)?;
+            self.truncate(start)?;
             if let Some(open) = &mut self.key {
                 open.lines = blake3::Hasher::new();
             }
@@ -175,19 +181,19 @@ impl<'a> Taking<'a> {
         Ok(())
     }
 
-    /// A key begins: all before it that the folder has and the node has not told are gone.
+    /// Starts a key. Earlier keys of the existing layers that the export skipped have been deleted.
     fn open(&mut self, place: Bytes) -> Result<(), Failure> {
-        self.bury(|before| *before < place)?;
+        self.write_deletions(|before| *before < place)?;
         let mut lines = blake3::Hasher::new();
         let mut before = None;
         if self.before.place() == Some(&place) {
-            let is_there = self.before.take(&mut |line| {
+            let exists = self.before.take(&mut |line| {
                 lines.update(line);
                 Ok(())
             })?;
-            before = is_there.then(|| lines.finalize());
+            before = exists.then(|| lines.finalize());
         }
-        self.key = Some(Open {
+        self.key = Some(CurrentKey {
             place,
             start: self.length(),
             lines: blake3::Hasher::new(),
@@ -197,13 +203,13 @@ impl<'a> Taking<'a> {
         Ok(())
     }
 
-    /// All of a key was told.
+    /// Finishes the current key, and discards its lines if it is unchanged or deleted.
     fn close(&mut self) -> Result<(), Failure> {
         let Some(open) = self.key.take() else {
             return Ok(());
         };
         if open.is_deleted {
-            self.cut(open.start)?;
+            self.truncate(open.start)?;
             return match open.before {
                 Some(_) => self.write_deletion(&open.place),
                 None => Ok(()),
@@ -211,13 +217,13 @@ impl<'a> Taking<'a> {
         }
         self.keys += 1;
         match open.before {
-            Some(before) if before == open.lines.finalize() => self.cut(open.start),
+            Some(before) if before == open.lines.finalize() => self.truncate(open.start),
             _ => Ok(()),
         }
     }
 
-    /// Writes those of the folder's next keys as deleted that `are_gone`.
-    fn bury(&mut self, are_gone: impl Fn(&Bytes) -> bool) -> Result<(), Failure> {
+    /// Writes a deletion for each key of the existing layers, for as long as `are_gone` holds.
+    fn write_deletions(&mut self, are_gone: impl Fn(&Bytes) -> bool) -> Result<(), Failure> {
         while let Some(place) = self.before.place().filter(|place| are_gone(place)).cloned() {
             if self.before.take(&mut |_| Ok(()))? {
                 self.write_deletion(&place)?;
@@ -238,14 +244,15 @@ impl<'a> Taking<'a> {
         self.write(&line)
     }
 
-    /// All keys before `next` were told; none: all there are.
+    /// Records that all keys before `next` have been exported. `None` marks the end of the export.
     pub(super) fn mark(&mut self, next: Option<u64>) -> Result<(), Failure> {
         self.close()?;
-        self.bury(|place| next.is_none_or(|next| position(place) < next))?;
+        self.write_deletions(|place| next.is_none_or(|next| position(place) < next))?;
         self.marked = self.length();
         self.begun.next = next.unwrap_or(self.begun.next);
         self.begun.keys = self.keys;
-        let is_due = self.length() >= self.pace.bytes || self.saved.elapsed() >= self.pace.time;
+        let is_due =
+            self.length() >= self.interval.bytes || self.saved.elapsed() >= self.interval.time;
         if next.is_none() || is_due {
             self.complete_file(next)?;
             if next.is_some() {
@@ -255,52 +262,54 @@ impl<'a> Taking<'a> {
         Ok(())
     }
 
-    /// What was told since the last position comes again.
-    pub(super) fn again(&mut self) -> Result<(), Failure> {
+    /// Discards everything since the last reported position, because the node will resend it.
+    pub(super) fn rewind(&mut self) -> Result<(), Failure> {
         (self.key, self.keys) = (None, self.begun.keys);
-        self.cut(self.marked)?;
-        self.look_back()
+        self.truncate(self.marked)?;
+        self.reopen_layers()
     }
 
-    /// The node has told all.
+    /// Commits the layer once the export is complete, and returns the backup's start time.
     pub(super) fn end(self) -> Result<u64, Failure> {
         let (taken_at_ms, layer) = (self.taken_at_ms(), self.begun.layer);
-        if let Some(kept) = self.folder.manifest.keyspaces.get_mut(&self.keyspace) {
-            kept.begun = None;
-            match kept.layers.last_mut() {
-                _ if self.begun.is_whole => kept.layers = vec![layer],
+        if let Some(stored) = self.dir.manifest.keyspaces.get_mut(&self.keyspace) {
+            stored.begun = None;
+            match stored.layers.last_mut() {
+                _ if self.begun.is_whole => stored.layers = vec![layer],
                 Some(last) if layer.files.is_empty() => last.taken_at_ms = taken_at_ms,
-                _ => kept.layers.push(layer),
+                _ => stored.layers.push(layer),
             }
         }
-        self.folder.save()?;
-        self.folder.sweep()?;
+        self.dir.save()?;
+        self.dir.delete_unlisted_files()?;
         Ok(taken_at_ms)
     }
 
-    // ---- the file --------------------------------------------------------------------------------------------------------
+    // File output.
 
     fn length(&self) -> u64 {
-        self.out.as_ref().map_or(0, Out::length)
+        self.out.as_ref().map_or(0, OutputFile::length)
     }
 
     fn write(&mut self, line: &[u8]) -> Result<(), Failure> {
         if self.out.is_none() {
             let layer = &self.begun.layer;
-            // An earlier backup may bear the same time.
+            // An earlier backup may have the same timestamp.
             let mut names = (layer.files.len()..)
-                .map(|number| name_of(&self.keyspace, layer.taken_at_ms, number));
-            let is_free = |name: &String| !self.folder.path_of(name).exists();
-            let name = names.find(is_free).expect("numbers do not end");
-            self.out = Some(Out::create(self.folder.path_of(&name), name)?);
+                .map(|number| file_name(&self.keyspace, layer.taken_at_ms, number));
+            let is_free = |name: &String| !self.dir.path_of(name).exists();
+            let name = names.find(is_free).expect("the range is unbounded");
+            self.out = Some(OutputFile::create(self.dir.path_of(&name), name)?);
         }
-        let out = self.out.as_mut().expect("it was just made");
-        out.write(line).map_err(|why| broken(&out.path, &why))
+        let out = self.out.as_mut().expect("the file was created above");
+        out.write(line).map_err(|why| io_failure(&out.path, &why))
     }
 
-    fn cut(&mut self, length: u64) -> Result<(), Failure> {
+    fn truncate(&mut self, length: u64) -> Result<(), Failure> {
         match &mut self.out {
-            Some(out) => out.cut(length).map_err(|why| broken(&out.path, &why)),
+            Some(out) => out
+                .truncate(length)
+                .map_err(|why| io_failure(&out.path, &why)),
             None => Ok(()),
         }
     }
@@ -310,11 +319,11 @@ impl<'a> Taking<'a> {
             return Ok(());
         };
         let flushed = out.flush().and_then(|()| out.file.sync_all());
-        let summed = flushed.and_then(|()| sum(&out.path));
-        let (bytes, blake3) = summed.map_err(|why| broken(&out.path, &why))?;
+        let summed = flushed.and_then(|()| checksum(&out.path));
+        let (bytes, blake3) = summed.map_err(|why| io_failure(&out.path, &why))?;
         self.written += bytes;
         self.marked = 0;
-        self.begun.layer.files.push(Part {
+        self.begun.layer.files.push(DataFile {
             name: out.name.clone(),
             bytes,
             blake3,
@@ -324,21 +333,21 @@ impl<'a> Taking<'a> {
     }
 }
 
-/// A file whose end may be taken back.
-struct Out {
+/// A buffered output file that can be truncated.
+struct OutputFile {
     path: PathBuf,
     name: String,
     file: File,
-    /// So much of it is written.
+    /// Bytes written to the file, excluding the buffer.
     written: u64,
     buffer: Vec<u8>,
 }
 
-impl Out {
-    fn create(path: PathBuf, name: String) -> Result<Out, Failure> {
+impl OutputFile {
+    fn create(path: PathBuf, name: String) -> Result<OutputFile, Failure> {
         let file = permissions::create_file(&path);
-        Ok(Out {
-            file: file.map_err(|why| broken(&path, &why))?,
+        Ok(OutputFile {
+            file: file.map_err(|why| io_failure(&path, &why))?,
             path,
             name,
             written: 0,
@@ -365,7 +374,7 @@ impl Out {
         Ok(())
     }
 
-    fn cut(&mut self, length: u64) -> io::Result<()> {
+    fn truncate(&mut self, length: u64) -> io::Result<()> {
         if length >= self.written {
             self.buffer.truncate((length - self.written) as usize);
             return Ok(());
@@ -398,22 +407,23 @@ mod tests {
         line
     }
 
-    /// Takes a backup of `keys` in pages of ten; ends after so many pages, as kill -9 would.
+    /// Backs up `keys` in pages of ten. Stops abruptly after `pages` pages, as kill -9 would.
     fn take(path: &Path, keys: &Keys, now_ms: u64, pages: usize) -> Option<(u64, u64)> {
-        let mut folder = Folder::to_write(path).unwrap();
-        let kept = Kept {
+        let mut dir = BackupDir::open_for_writing(path).unwrap();
+        let stored = KeyspaceBackup {
             rule: "lww".to_owned(),
-            ..Kept::default()
+            ..KeyspaceBackup::default()
         };
-        let pace = Pace {
+        let interval = CheckpointInterval {
             bytes: 1_000,
             time: Duration::MAX,
         };
-        let mut taking = Taking::begin(&mut folder, "default", kept, now_ms, pace).unwrap();
+        let mut writer =
+            BackupWriter::begin(&mut dir, "default", stored, now_ms, interval).unwrap();
         let mut all: Vec<&String> = keys.keys().collect();
         all.sort_by_key(|key| place(key.as_bytes()));
         let at = |key: &String| position(&place(key.as_bytes()));
-        all.retain(|key| at(key) >= taking.next());
+        all.retain(|key| at(key) >= writer.next());
         for (number, page) in all.chunks(10).enumerate() {
             if number == pages {
                 return None;
@@ -421,26 +431,26 @@ mod tests {
             // The connection breaks once within each page.
             page[..page.len() / 2]
                 .iter()
-                .for_each(|key| taking.line(&line(key, &keys[*key])).unwrap());
-            taking.again().unwrap();
+                .for_each(|key| writer.line(&line(key, &keys[*key])).unwrap());
+            writer.rewind().unwrap();
             page.iter()
-                .for_each(|key| taking.line(&line(key, &keys[*key])).unwrap());
-            taking.mark(Some(at(page[page.len() - 1]) + 1)).unwrap();
+                .for_each(|key| writer.line(&line(key, &keys[*key])).unwrap());
+            writer.mark(Some(at(page[page.len() - 1]) + 1)).unwrap();
         }
-        taking.mark(None).unwrap();
-        assert_eq!(taking.keys, keys.len() as u64);
-        let written = taking.written;
-        Some((taking.end().unwrap(), written))
+        writer.mark(None).unwrap();
+        assert_eq!(writer.keys, keys.len() as u64);
+        let written = writer.written;
+        Some((writer.end().unwrap(), written))
     }
 
-    fn held(path: &Path) -> Keys {
-        let folder = Folder::to_read(path).unwrap();
-        folder.verify("default", &mut |_| {}).unwrap();
-        let kept = &folder.manifest.keyspaces["default"];
-        let mut layers = Layers::open(&folder, &kept.layers, 0).unwrap();
+    fn read_backup(path: &Path) -> Keys {
+        let dir = BackupDir::open_for_reading(path).unwrap();
+        dir.verify("default", &mut |_| {}).unwrap();
+        let stored = &dir.manifest.keyspaces["default"];
+        let mut layers = Layers::open(&dir, &stored.layers, 0).unwrap();
         let mut keys = Keys::new();
         while layers.place().is_some() {
-            let mut see = |line: &[u8]| {
+            let mut visit = |line: &[u8]| {
                 let record = Record::read_line(line).unwrap();
                 let Content::String(value) = record.content else {
                     panic!("{record:?}");
@@ -448,18 +458,17 @@ mod tests {
                 let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
                 assert!(
                     keys.insert(text(record.key), text(value)).is_none(),
-                    "a key came twice"
+                    "duplicate key"
                 );
                 Ok(())
             };
-            layers.take(&mut see).unwrap();
+            layers.take(&mut visit).unwrap();
         }
         keys
     }
 
-    /// Lost without it: the second backup writes all again, forgets a delete, or one that was killed begins anew or leaves a gap.
     #[test]
-    fn a_backup_writes_what_has_changed_and_goes_on_where_it_was_killed() {
+    fn backup_is_incremental_and_resumes_after_a_kill() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("backup");
         let mut keys: Keys = (0..500)
@@ -469,14 +478,14 @@ mod tests {
         let (taken_at_ms, written) = take(&path, &keys, 2_000, usize::MAX).unwrap();
         assert_eq!(
             taken_at_ms, 1_000,
-            "what was read before the kill is as old as that"
+            "a resumed backup keeps its original start time"
         );
         let all: usize = keys.iter().map(|(key, value)| line(key, value).len()).sum();
         assert!(
             (written as usize) < all * 2 / 3,
-            "it went on: {written} of {all}"
+            "the backup did not resume: wrote {written} of {all} bytes"
         );
-        assert_eq!(held(&path), keys);
+        assert_eq!(read_backup(&path), keys);
         for round in 0..20 {
             let now_ms = 10_000 + round;
             keys.remove(&format!("key{}", round * 7));
@@ -484,11 +493,11 @@ mod tests {
             keys.insert(format!("new{round}"), "new".to_owned());
             if round % 3 == 0 {
                 assert_eq!(take(&path, &keys, now_ms, 30), None);
-                // Meanwhile the last whole one is there.
-                assert_ne!(held(&path), keys);
+                // The last completed backup is still readable.
+                assert_ne!(read_backup(&path), keys);
             }
             let (_, written) = take(&path, &keys, now_ms + 1, usize::MAX).unwrap();
-            assert_eq!(held(&path), keys, "round {round}");
+            assert_eq!(read_backup(&path), keys, "round {round}");
             let is_whole = written as usize > all / 3;
             assert!(
                 !is_whole || round > 8,

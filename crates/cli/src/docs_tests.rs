@@ -1,4 +1,4 @@
-//! Tests that the commands in the manual's pages are commands that work.
+//! Tests that the commands shown in the documentation are valid.
 
 use std::ffi::OsString;
 use std::os::unix::fs::PermissionsExt as _;
@@ -32,7 +32,7 @@ fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
 }
 
-/// The commands of a page: its indented lines, without comments and without the redirection of output.
+/// Returns the indented lines of a page, without comments and output redirections.
 fn commands(page: &str) -> Vec<String> {
     let indented = page.lines().filter_map(|line| line.strip_prefix("    "));
     let bare = indented.map(|line| {
@@ -48,14 +48,14 @@ fn is_script(path: &str) -> bool {
     file.is_ok_and(|file| file.is_file() && file.permissions().mode() & 0o111 != 0)
 }
 
-/// What follows `flag` in a command.
+/// Returns the argument that follows `flag`.
 fn after<'a>(words: &[&'a str], flag: &str) -> Option<&'a str> {
     let at = words.iter().position(|word| *word == flag)?;
     words.get(at + 1).copied()
 }
 
 fn is_cargo_command(words: &[&str]) -> bool {
-    let folder = match after(words, "-p") {
+    let dir = match after(words, "-p") {
         Some("rkv-ct") => root().join("ct"),
         Some("rkv-sim") => root().join("ct/sim"),
         Some(package) => match package.strip_prefix("rkv-") {
@@ -66,20 +66,20 @@ fn is_cargo_command(words: &[&str]) -> bool {
     };
     let has = |kind: &str, flag: &str| {
         let name = after(words, flag);
-        let is_there = |name| {
-            let at = folder.join(kind).join(name);
+        let exists = |name| {
+            let at = dir.join(kind).join(name);
             at.with_extension("rs").is_file() || at.join("main.rs").is_file()
         };
-        name.is_none_or(is_there)
+        name.is_none_or(exists)
     };
-    folder.is_dir()
+    dir.is_dir()
         && has("examples", "--example")
         && has("src/bin", "--bin")
         && has("tests", "--test")
         && has("benches", "--bench")
 }
 
-/// The command after redis-cli's own options.
+/// Returns whether the command that follows redis-cli's own options is supported.
 fn is_redis_command(words: &[&str]) -> bool {
     let mut words = words.iter().skip(1);
     while let Some(word) = words.next() {
@@ -99,13 +99,13 @@ fn is_redis_command(words: &[&str]) -> bool {
     false
 }
 
-/// Whether a line can be typed as it stands; `None`: it is no command of ours.
+/// Returns whether a line is a valid command, or `None` if its program is not checked.
 fn works(line: &str) -> Option<bool> {
     let words: Vec<&str> = line.split_whitespace().collect();
     match *words.first()? {
         "rkv" | "rkv1" | "rkv2" | "rkv3" | "target/release/rkv" => {
             let ours = std::iter::once("rkv").chain(words[1..].iter().copied());
-            let ours = repair::told_apart(ours.map(OsString::from));
+            let ours = repair::rewrite_member_flag(ours.map(OsString::from));
             Some(Cli::try_parse_from(ours).is_ok())
         }
         "redis-cli" => Some(is_redis_command(&words)),
@@ -117,9 +117,8 @@ fn works(line: &str) -> Option<bool> {
     }
 }
 
-/// Lost without it: a newcomer types what a page says, and it is refused.
 #[test]
-fn the_commands_in_the_pages_work() {
+fn documented_commands_are_valid() {
     let mut tried = 0;
     for page in PAGES {
         let text = std::fs::read_to_string(root().join(page)).expect(page);
@@ -133,9 +132,9 @@ fn the_commands_in_the_pages_work() {
     assert!(tried > 50, "only {tried} commands were found");
 }
 
-/// Lost without it: the test above would pass whatever the pages say.
+/// Verifies that the test above can fail.
 #[test]
-fn a_command_that_is_none_is_noticed() {
+fn misspelled_commands_are_detected() {
     for line in [
         "rkv cluster jion 127.0.0.1:7379",
         "redis-cli -p 6479 gte food",

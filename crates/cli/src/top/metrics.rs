@@ -1,48 +1,48 @@
-//! Rates and latencies of a member, from two readings of its `/metrics`.
+//! Computes a member's rates and latencies from two scrapes of its `/metrics`.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use serde::Serialize;
 
-/// The families that are read.
+/// The metric families that are used.
 const REQUESTS: &str = "rkv_requests_total{";
 const DURATIONS: &str = "rkv_request_duration_seconds_bucket{";
 const COMMANDS: &str = "rkv_resp_commands_total";
 const PROCESSOR: &str = "process_cpu_seconds_total";
 const MEMORY: &str = "process_resident_memory_bytes";
 
-/// What a member said at one moment, by family and labels.
+/// One scrape of a member's metrics, keyed by name and labels.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct Scrape {
     at: Instant,
     samples: BTreeMap<String, f64>,
 }
 
-/// How a member fared between two of them.
+/// A member's statistics between two scrapes.
 #[derive(Debug, Clone, Default, PartialEq, Serialize)]
-pub(super) struct Figures {
-    /// Gets that it coordinated, a second.
+pub(super) struct MemberStats {
+    /// Gets coordinated per second.
     pub(super) reads_per_s: f64,
-    /// Puts and deletes.
+    /// Puts and deletes coordinated per second.
     pub(super) writes_per_s: f64,
-    /// Those of both that failed.
+    /// Failed requests per second.
     pub(super) failed_per_s: f64,
-    /// Redis commands of its clients, on strong keyspaces too.
+    /// Redis commands per second, including those on strong keyspaces.
     pub(super) commands_per_s: f64,
-    /// Within so many seconds 99 % of the gets were answered; none: there was none.
+    /// The p99 latency of successful gets in seconds, or `None` if there were none.
     pub(super) reads_within_s: Option<f64>,
-    /// The same of puts and deletes.
+    /// The same for puts and deletes.
     pub(super) writes_within_s: Option<f64>,
-    /// Of one processor.
+    /// CPU usage, where 100 is one core.
     pub(super) processor_percent: f64,
-    /// In use.
+    /// Resident memory.
     pub(super) memory_bytes: f64,
 }
 
-impl Reading {
-    /// Reads Prometheus text.
-    pub(super) fn new(text: &str, at: Instant) -> Reading {
+impl Scrape {
+    /// Parses the Prometheus text format.
+    pub(super) fn new(text: &str, at: Instant) -> Scrape {
         let is_read = |line: &&str| {
             let families = [REQUESTS, DURATIONS, COMMANDS, PROCESSOR, MEMORY];
             families.iter().any(|family| line.starts_with(family))
@@ -51,7 +51,7 @@ impl Reading {
             let (name, value) = line.rsplit_once(' ')?;
             Some((name.to_owned(), value.parse().ok()?))
         };
-        Reading {
+        Scrape {
             at,
             samples: text.lines().filter(is_read).filter_map(sample).collect(),
         }
@@ -62,9 +62,10 @@ impl Reading {
     }
 }
 
-impl Figures {
-    /// What has changed since `before`; none: it was started meanwhile, and counts anew.
-    pub(super) fn between(before: &Reading, now: &Reading) -> Option<Figures> {
+impl MemberStats {
+    /// Computes the statistics since `before`. Returns `None` if no time has passed, or if the
+    /// member restarted and its counters were reset.
+    pub(super) fn between(before: &Scrape, now: &Scrape) -> Option<MemberStats> {
         let seconds = now.at.duration_since(before.at).as_secs_f64();
         if seconds <= 0.0 || now.of(PROCESSOR) < before.of(PROCESSOR) {
             return None;
@@ -74,45 +75,45 @@ impl Figures {
             let all = all.take_while(move |(name, _)| name.starts_with(family));
             all.map(|(name, value)| (name.as_str(), value - before.of(name)))
         };
-        let per_s = |is_meant: fn(&str) -> bool| {
-            let meant = grown(REQUESTS).filter(|(name, _)| is_meant(name));
-            meant.map(|(_, grown)| grown).sum::<f64>() / seconds
+        let per_s = |matches: fn(&str) -> bool| {
+            let matching = grown(REQUESTS).filter(|(name, _)| matches(name));
+            matching.map(|(_, grown)| grown).sum::<f64>() / seconds
         };
-        let within = |is_meant: fn(&str) -> bool| {
-            let mut steps: Vec<(f64, f64)> = Vec::new();
+        let p99 = |matches: fn(&str) -> bool| {
+            let mut buckets: Vec<(f64, f64)> = Vec::new();
             let answered = |name: &str| label(name, "result") == "ok";
             for (name, grown) in grown(DURATIONS) {
                 let limit = label(name, "le").parse().unwrap_or(f64::INFINITY);
-                if !answered(name) || !is_meant(name) {
+                if !answered(name) || !matches(name) {
                     continue;
                 }
-                match steps.iter_mut().find(|(known, _)| *known == limit) {
+                match buckets.iter_mut().find(|(known, _)| *known == limit) {
                     Some((_, count)) => *count += grown,
-                    None => steps.push((limit, grown)),
+                    None => buckets.push((limit, grown)),
                 }
             }
-            steps.sort_by(|one, other| one.0.total_cmp(&other.0));
-            quantile(&steps, 0.99)
+            buckets.sort_by(|one, other| one.0.total_cmp(&other.0));
+            quantile(&buckets, 0.99)
         };
-        Some(Figures {
+        Some(MemberStats {
             reads_per_s: per_s(is_read),
             writes_per_s: per_s(is_write),
             failed_per_s: per_s(has_failed),
             commands_per_s: (now.of(COMMANDS) - before.of(COMMANDS)) / seconds,
-            reads_within_s: within(is_read),
-            writes_within_s: within(is_write),
+            reads_within_s: p99(is_read),
+            writes_within_s: p99(is_write),
             processor_percent: (now.of(PROCESSOR) - before.of(PROCESSOR)) / seconds * 100.0,
             memory_bytes: now.of(MEMORY),
         })
     }
 
-    /// Of a whole cluster: rates are added, and the slowest member's latency counts.
-    pub(super) fn of_all<'a>(all: impl Iterator<Item = &'a Figures>) -> Figures {
+    /// Aggregates over the cluster: rates are summed, and latency is that of the slowest member.
+    pub(super) fn of_all<'a>(all: impl Iterator<Item = &'a MemberStats>) -> MemberStats {
         let slower = |one: Option<f64>, other: Option<f64>| match (one, other) {
             (Some(one), Some(other)) => Some(one.max(other)),
             (one, other) => one.or(other),
         };
-        all.fold(Figures::default(), |sum, it| Figures {
+        all.fold(MemberStats::default(), |sum, it| MemberStats {
             reads_per_s: sum.reads_per_s + it.reads_per_s,
             writes_per_s: sum.writes_per_s + it.writes_per_s,
             failed_per_s: sum.failed_per_s + it.failed_per_s,
@@ -137,7 +138,7 @@ fn has_failed(name: &str) -> bool {
     !matches!(label(name, "result"), "ok" | "notfound")
 }
 
-/// What a sample's name says of `label`; its values have no quotes in them.
+/// Returns the value of `label` in a sample's name. Assumes that values contain no quotes.
 fn label<'a>(name: &'a str, label: &str) -> &'a str {
     let labels = name.split_once('{').map_or("", |(_, labels)| labels);
     let mut pairs = labels.trim_end_matches('}').split(',');
@@ -145,11 +146,11 @@ fn label<'a>(name: &'a str, label: &str) -> &'a str {
     value.unwrap_or_default().trim_matches('"')
 }
 
-/// From which time on `part` of all had been answered, by the steps of a histogram.
-fn quantile(steps: &[(f64, f64)], part: f64) -> Option<f64> {
-    let wanted = steps.last().map(|(_, all)| all * part)?;
+/// Interpolates the quantile `part` from cumulative histogram buckets of (upper bound, count).
+fn quantile(buckets: &[(f64, f64)], part: f64) -> Option<f64> {
+    let wanted = buckets.last().map(|(_, all)| all * part)?;
     let (mut from, mut below) = (0.0, 0.0);
-    for (limit, count) in steps {
+    for (limit, count) in buckets {
         if *count >= wanted && *count > below {
             let share = (wanted - below) / (count - below);
             return Some(match limit.is_finite() {
@@ -168,9 +169,8 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: an operator sees rates since the node's start, or a latency that nobody had.
     #[test]
-    fn figures_are_those_between_two_readings() {
+    fn rates_and_latency_cover_the_interval_between_scrapes() {
         let at = Instant::now();
         let text = |gets: u32, puts: u32, seconds: f64| {
             let bucket = |op: &str, le: &str, count: u32| {
@@ -195,25 +195,25 @@ mod tests {
             ]
             .concat()
         };
-        let before = Reading::new(&text(100, 0, 1.0), at);
-        let now = Reading::new(&text(300, 40, 2.0), at + Duration::from_secs(2));
-        let figures = Figures::between(&before, &now).unwrap();
+        let before = Scrape::new(&text(100, 0, 1.0), at);
+        let now = Scrape::new(&text(300, 40, 2.0), at + Duration::from_secs(2));
+        let stats = MemberStats::between(&before, &now).unwrap();
         assert_eq!(
-            (
-                figures.reads_per_s,
-                figures.writes_per_s,
-                figures.failed_per_s
-            ),
+            (stats.reads_per_s, stats.writes_per_s, stats.failed_per_s),
             (100.0, 22.0, 2.0)
         );
         assert_eq!(
-            (figures.processor_percent, figures.memory_bytes),
+            (stats.processor_percent, stats.memory_bytes),
             (50.0, 1000.0)
         );
-        assert!((figures.reads_within_s.unwrap() - 0.00198).abs() < 1e-9);
-        assert_eq!(figures.writes_within_s, None);
-        assert_eq!(Figures::between(&now, &before), None);
-        let again = Reading::new(&text(1, 0, 0.1), at + Duration::from_secs(4));
-        assert_eq!(Figures::between(&now, &again), None, "it was started again");
+        assert!((stats.reads_within_s.unwrap() - 0.00198).abs() < 1e-9);
+        assert_eq!(stats.writes_within_s, None);
+        assert_eq!(MemberStats::between(&now, &before), None);
+        let again = Scrape::new(&text(1, 0, 0.1), at + Duration::from_secs(4));
+        assert_eq!(
+            MemberStats::between(&now, &again),
+            None,
+            "the member restarted"
+        );
     }
 }

@@ -1,0 +1,419 @@
+//! The backup directory: `manifest.jsonl` and data files in the JSON lines format of `rkv import`.
+//!
+//! The manifest lists every file with its length and checksum, and ends with its own checksum. It
+//! is replaced atomically, after the files that it lists have been synced. An interrupted backup
+//! therefore leaves the previous one intact, and the manifest records where to resume.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use rkv_server::permissions;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::super::failure::{Failure, Kind};
+use super::omitted::Omission;
+
+const MANIFEST: &str = "manifest.jsonl";
+const LOCK: &str = "lock";
+/// The format version that this program writes, and the highest that it reads.
+const FORMAT: u32 = 1;
+
+/// The table of contents of a backup directory.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub(super) struct Manifest {
+    format: u32,
+    /// Keyed by keyspace name.
+    pub(super) keyspaces: BTreeMap<String, KeyspaceBackup>,
+    /// The data that the last backup of all keyspaces did not include.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) omitted: Vec<Omission>,
+}
+
+/// The backup of one keyspace.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub(super) struct KeyspaceBackup {
+    pub(super) rule: String,
+    pub(super) properties: BTreeMap<String, String>,
+    /// Oldest first. The first layer is a full backup, the others are incremental.
+    pub(super) layers: Vec<Layer>,
+    /// A backup that has started but not completed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) begun: Option<Checkpoint>,
+}
+
+/// The files written by one backup run.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub(super) struct Layer {
+    /// Unix time in milliseconds. This layer and the earlier ones together contain every write
+    /// acknowledged before it.
+    pub(super) taken_at_ms: u64,
+    /// In key order.
+    pub(super) files: Vec<DataFile>,
+}
+
+/// One data file of a layer.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct DataFile {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    /// Hash of the whole file, as printed by `b3sum`.
+    pub(super) blake3: String,
+    /// All keys before this position are in this file or an earlier one. `None` for the last file.
+    pub(super) until: Option<u64>,
+}
+
+/// The checkpoint of an incomplete backup.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub(super) struct Checkpoint {
+    pub(super) layer: Layer,
+    /// The position at which to resume.
+    pub(super) next: u64,
+    /// The number of keys before `next`.
+    pub(super) keys: u64,
+    /// Whether this is a full rather than an incremental backup.
+    pub(super) is_whole: bool,
+}
+
+impl Layer {
+    pub(super) fn bytes(&self) -> u64 {
+        self.files.iter().map(|file| file.bytes).sum()
+    }
+}
+
+impl KeyspaceBackup {
+    /// Returns the start time of the latest completed backup, if any.
+    pub(super) fn taken_at_ms(&self) -> Option<u64> {
+        self.layers.last().map(|layer| layer.taken_at_ms)
+    }
+}
+
+/// An open backup directory. If opened for writing, it is locked until dropped.
+#[derive(Debug)]
+pub(super) struct BackupDir {
+    path: PathBuf,
+    pub(super) manifest: Manifest,
+    _lock: Option<File>,
+}
+
+fn failure(reason: &str, text: String) -> Failure {
+    Failure::new(Kind::Refused, reason, text)
+}
+
+/// Converts an I/O error on `path` into a failure.
+pub(super) fn io_failure(path: &Path, why: &io::Error) -> Failure {
+    Failure::new(
+        Kind::Internal,
+        "folder",
+        format!("{}: {why}", path.display()),
+    )
+}
+
+fn corrupt(path: &Path, why: &str) -> Failure {
+    let text = format!(
+        "{} is corrupt: {why}. Use another copy of this backup, or start a new backup in an empty \
+         directory",
+        path.display()
+    );
+    failure("damaged", text)
+}
+
+impl BackupDir {
+    /// Opens and locks a directory for writing, creating it if necessary. Fails if it is locked or
+    /// contains something other than a backup.
+    pub(super) fn open_for_writing(path: &Path) -> Result<BackupDir, Failure> {
+        permissions::create_dir(path).map_err(|why| io_failure(path, &why))?;
+        let lock = path.join(LOCK);
+        let is_empty = fs::read_dir(path)
+            .map_err(|why| io_failure(path, &why))?
+            .next()
+            .is_none();
+        if !is_empty && !lock.exists() && !path.join(MANIFEST).exists() {
+            let text = format!(
+                "{} is not empty and contains no backup: specify an empty directory",
+                path.display()
+            );
+            return Err(failure("no_backup", text));
+        }
+        // This fails on a mount point of another user; the files in it are private all the same.
+        let _ = permissions::restrict(path);
+        let file = permissions::create_file(&lock).map_err(|why| io_failure(&lock, &why))?;
+        match file.try_lock() {
+            Ok(()) => {}
+            Err(TryLockError::WouldBlock) => {
+                let text = format!("another backup is being written into {}", path.display());
+                return Err(failure("in_use", text));
+            }
+            Err(TryLockError::Error(why)) => return Err(io_failure(&lock, &why)),
+        }
+        let manifest = match path.join(MANIFEST).exists() {
+            true => read(path)?,
+            false => Manifest {
+                format: FORMAT,
+                ..Manifest::default()
+            },
+        };
+        let dir = BackupDir {
+            path: path.to_owned(),
+            manifest,
+            _lock: Some(file),
+        };
+        dir.delete_unlisted_files()?;
+        Ok(dir)
+    }
+
+    /// Opens an existing backup for reading.
+    pub(super) fn open_for_reading(path: &Path) -> Result<BackupDir, Failure> {
+        if !path.join(MANIFEST).exists() {
+            let text = format!(
+                "{} contains no backup: {MANIFEST} is missing",
+                path.display()
+            );
+            return Err(failure("no_backup", text));
+        }
+        Ok(BackupDir {
+            path: path.to_owned(),
+            manifest: read(path)?,
+            _lock: None,
+        })
+    }
+
+    /// Returns the recorded omissions, or none if the caller asks for one keyspace only.
+    pub(super) fn omitted(&self, keyspace: Option<&String>) -> &[Omission] {
+        match keyspace {
+            Some(_) => &[],
+            None => &self.manifest.omitted,
+        }
+    }
+
+    pub(super) fn path_of(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    /// Replaces the manifest atomically and syncs the directory, including entries created earlier.
+    pub(super) fn save(&self) -> Result<(), Failure> {
+        let mut text = serde_json::to_string(&self.manifest)
+            .map_err(|why| Failure::internal(why.to_string()))?;
+        text.push('\n');
+        let trailer = json!({"blake3": blake3::hash(text.as_bytes()).to_hex().as_str()});
+        let (path, new) = (self.path_of(MANIFEST), self.path_of("manifest.new"));
+        let write = || {
+            let mut file = permissions::create_file(&new)?;
+            file.write_all(format!("{text}{trailer}\n").as_bytes())?;
+            file.sync_all()?;
+            fs::rename(&new, &path)?;
+            File::open(&self.path)?.sync_all()
+        };
+        write().map_err(|why| io_failure(&path, &why))
+    }
+
+    /// Deletes data files that the manifest does not list: obsolete layers and leftovers of an
+    /// interrupted backup.
+    pub(super) fn delete_unlisted_files(&self) -> Result<(), Failure> {
+        let all = self.manifest.keyspaces.values();
+        let layers = all.flat_map(|stored| {
+            stored
+                .layers
+                .iter()
+                .chain(stored.begun.iter().map(|it| &it.layer))
+        });
+        let named: BTreeSet<&str> = layers
+            .flat_map(|it| &it.files)
+            .map(|it| it.name.as_str())
+            .collect();
+        let entries = fs::read_dir(&self.path).map_err(|why| io_failure(&self.path, &why))?;
+        for entry in entries.flatten() {
+            let name = entry.file_name();
+            let name = name.to_string_lossy();
+            if is_data_file(&name) && !named.contains(&*name) {
+                let path = entry.path();
+                fs::remove_file(&path).map_err(|why| io_failure(&path, &why))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Verifies the length and checksum of every file of a keyspace. Calls `on_verified` with the
+    /// size of each file that passes.
+    pub(super) fn verify(
+        &self,
+        keyspace: &str,
+        on_verified: &mut dyn FnMut(u64),
+    ) -> Result<(), Failure> {
+        let stored = self.manifest.keyspaces.get(keyspace);
+        let stored = stored.into_iter();
+        let layers = stored.flat_map(|stored| {
+            stored
+                .layers
+                .iter()
+                .chain(stored.begun.iter().map(|it| &it.layer))
+        });
+        for data_file in layers.flat_map(|layer| &layer.files) {
+            let path = self.path_of(&data_file.name);
+            match checksum(&path) {
+                Ok((bytes, _)) if bytes != data_file.bytes => {
+                    let why = format!("found {bytes} bytes, expected {}", data_file.bytes);
+                    return Err(corrupt(&path, &why));
+                }
+                Ok((_, checksum)) if checksum != data_file.blake3 => {
+                    return Err(corrupt(&path, "checksum mismatch"));
+                }
+                Ok(_) => on_verified(data_file.bytes),
+                Err(why) if why.kind() == io::ErrorKind::NotFound => {
+                    return Err(corrupt(&path, "the file is missing"));
+                }
+                Err(why) => return Err(io_failure(&path, &why)),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the name of a data file.
+pub(super) fn file_name(keyspace: &str, taken_at_ms: u64, number: usize) -> String {
+    format!("{keyspace}.{taken_at_ms}.{number:05}.jsonl")
+}
+
+fn is_data_file(name: &str) -> bool {
+    let mut words = name.rsplit('.');
+    let is_number = |word: Option<&str>| {
+        word.is_some_and(|word| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_digit()))
+    };
+    words.next() == Some("jsonl")
+        && is_number(words.next())
+        && is_number(words.next())
+        && words.next().is_some()
+}
+
+/// Returns the length and the BLAKE3 hash of a file.
+pub(super) fn checksum(path: &Path) -> io::Result<(u64, String)> {
+    let (mut file, mut hasher) = (File::open(path)?, blake3::Hasher::new());
+    let (mut chunk, mut bytes) = (vec![0; 1 << 20], 0);
+    loop {
+        match file.read(&mut chunk)? {
+            0 => return Ok((bytes, hasher.finalize().to_hex().to_string())),
+            length => {
+                hasher.update(&chunk[..length]);
+                bytes += length as u64;
+            }
+        }
+    }
+}
+
+fn read(dir: &Path) -> Result<Manifest, Failure> {
+    #[derive(Deserialize)]
+    struct Trailer {
+        blake3: String,
+    }
+    #[derive(Deserialize)]
+    struct Format {
+        format: u32,
+    }
+    let path = dir.join(MANIFEST);
+    let text = fs::read(&path).map_err(|why| io_failure(&path, &why))?;
+    let end = text
+        .iter()
+        .position(|byte| *byte == b'\n')
+        .map_or(0, |at| at + 1);
+    let (text, trailer) = text.split_at(end);
+    let trailer: Option<Trailer> = serde_json::from_slice(trailer).ok();
+    if trailer.is_none_or(|trailer| trailer.blake3 != blake3::hash(text).to_hex().as_str()) {
+        return Err(corrupt(&path, "checksum mismatch"));
+    }
+    let format: Option<Format> = serde_json::from_slice(text).ok();
+    if format.is_none_or(|it| it.format > FORMAT) {
+        let text = format!(
+            "{} was written by a newer version of rkv: use that version or a later one",
+            path.display()
+        );
+        return Err(failure("too_new", text));
+    }
+    let manifest: Manifest =
+        serde_json::from_slice(text).map_err(|why| corrupt(&path, &why.to_string()))?;
+    let all = manifest
+        .keyspaces
+        .values()
+        .flat_map(|stored| &stored.layers);
+    let mut files = all.flat_map(|layer| &layer.files);
+    match files.find(|data_file| !is_data_file(&data_file.name) || data_file.name.contains('/')) {
+        Some(data_file) => Err(corrupt(
+            &path,
+            &format!("invalid file name {:?}", data_file.name),
+        )),
+        None => Ok(manifest),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Also verifies that an unrelated or locked directory is rejected, and that leftover files are
+    /// deleted.
+    #[test]
+    fn corrupt_files_are_reported_by_name() {
+        let temp = tempfile::tempdir().unwrap();
+        let other = temp.path().join("other");
+        fs::create_dir(&other).unwrap();
+        fs::write(other.join("notes.1.2.jsonl"), "mine").unwrap();
+        assert!(
+            BackupDir::open_for_writing(&other)
+                .unwrap_err()
+                .message
+                .contains("no backup")
+        );
+        assert!(BackupDir::open_for_reading(&other).is_err());
+
+        let path = temp.path().join("backup");
+        let mut dir = BackupDir::open_for_writing(&path).unwrap();
+        assert!(
+            BackupDir::open_for_writing(&path)
+                .unwrap_err()
+                .message
+                .contains("another backup")
+        );
+        let name = file_name("default", 17, 0);
+        let file = dir.path_of(&name);
+        fs::write(&file, "{\"key\":\"a\",\"value\":\"1\"}\n").unwrap();
+        let (bytes, blake3) = checksum(&file).unwrap();
+        let data_file = DataFile {
+            name,
+            bytes,
+            blake3,
+            until: None,
+        };
+        let layer = Layer {
+            taken_at_ms: 17,
+            files: vec![data_file],
+        };
+        let stored = KeyspaceBackup {
+            layers: vec![layer],
+            ..KeyspaceBackup::default()
+        };
+        dir.manifest.keyspaces.insert("default".to_owned(), stored);
+        dir.save().unwrap();
+        fs::write(dir.path_of(&file_name("default", 18, 3)), "left behind").unwrap();
+        drop(dir);
+        let dir = BackupDir::open_for_writing(&path).unwrap();
+        assert!(!dir.path_of(&file_name("default", 18, 3)).exists());
+        drop(dir);
+
+        let read = BackupDir::open_for_reading(&path).unwrap();
+        read.verify("default", &mut |_| {}).unwrap();
+        for file in [file, path.join(MANIFEST)] {
+            let whole = fs::read(&file).unwrap();
+            for at in (0..whole.len()).step_by(5) {
+                let mut flipped = whole.clone();
+                flipped[at] ^= 4;
+                fs::write(&file, flipped).unwrap();
+                let checked = BackupDir::open_for_reading(&path)
+                    .and_then(|it| it.verify("default", &mut |_| {}));
+                let message = checked.unwrap_err().message;
+                assert!(message.contains(file.to_str().unwrap()), "{at}: {message}");
+            }
+            fs::write(&file, whole).unwrap();
+        }
+    }
+}

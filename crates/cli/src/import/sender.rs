@@ -1,0 +1,168 @@
+//! Sends JSON lines to a node in batches.
+//!
+//! Writing a record twice is harmless, so a failed batch is retried for a limited time.
+//! Continuation chunks are the exception, because appending to a list or stream is not idempotent.
+//! Each is sent alone, and is retried only if it is known not to have been applied.
+
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+
+use super::super::api::Node;
+use super::super::export::is_transient;
+use super::super::failure::Failure;
+use rkv_api::documents::Imported;
+use rkv_api::records::json;
+
+/// Maximum size of a batch. A single line may exceed it.
+const MAX_BATCH_BYTES: usize = 1 << 20;
+/// Timeout for one batch.
+const BATCH_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a batch is retried before the import fails.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Totals of an import.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ImportTotals {
+    pub(crate) keys: u64,
+    pub(crate) bytes: u64,
+    /// Lines that the node skipped because the key had expired.
+    pub(crate) ended: u64,
+}
+
+/// Batches lines and sends them to a keyspace.
+pub(crate) struct Sender<'a> {
+    node: &'a Node,
+    keyspace: &'a str,
+    body: Vec<u8>,
+    /// The line number in the input file, if any, of each line in `body`.
+    numbers: Vec<Option<u64>>,
+    sent: ImportTotals,
+}
+
+/// The line of the request body that an error refers to, starting at 1.
+#[derive(Deserialize)]
+struct ErrorBody {
+    line: Option<usize>,
+}
+
+#[derive(Deserialize)]
+struct Document {
+    error: ErrorBody,
+}
+
+impl<'a> Sender<'a> {
+    pub(crate) fn to(node: &'a Node, keyspace: &'a str) -> Sender<'a> {
+        Sender {
+            node,
+            keyspace,
+            body: Vec::new(),
+            numbers: Vec::new(),
+            sent: ImportTotals::default(),
+        }
+    }
+
+    pub(crate) fn sent(&self) -> ImportTotals {
+        self.sent
+    }
+
+    /// Adds a line to the batch, flushing as needed. `number` is its line number in the input file.
+    pub(crate) fn push(&mut self, number: Option<u64>, line: &[u8]) -> Result<(), Failure> {
+        let line = line.trim_ascii_end();
+        let is_continuation = has_word(line, b"\"continued\"");
+        if is_continuation || self.body.len() + line.len() > MAX_BATCH_BYTES {
+            self.flush(false)?;
+        }
+        self.body.extend_from_slice(line);
+        self.body.push(b'\n');
+        self.numbers.push(number);
+        self.sent.keys += u64::from(!json::continues(line));
+        match is_continuation {
+            true => self.flush(true),
+            false => Ok(()),
+        }
+    }
+
+    /// Sends the last batch and returns the totals.
+    pub(crate) fn finish(mut self) -> Result<ImportTotals, Failure> {
+        self.flush(false)?;
+        Ok(self.sent)
+    }
+
+    fn flush(&mut self, is_continuation: bool) -> Result<(), Failure> {
+        let (query, begun) = ([("keyspace", self.keyspace)], Instant::now());
+        while !self.numbers.is_empty() {
+            let answer = self
+                .node
+                .write("/v1/import", &query, &self.body, BATCH_TIMEOUT);
+            match answer {
+                Ok(answer) => {
+                    let imported: Imported = answer.read()?;
+                    self.sent.ended += imported.ended;
+                    self.sent.bytes += self.body.len() as u64;
+                    self.body.clear();
+                    self.numbers.clear();
+                }
+                Err(failure) => {
+                    let may_repeat = !(is_continuation && failure.maybe_applied);
+                    if !may_repeat || !is_transient(&failure) || begun.elapsed() > RETRY_TIMEOUT {
+                        return Err(self.annotate(&failure));
+                    }
+                    std::thread::sleep(RETRY_DELAY);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns `failure` annotated with the input line or key that caused it, if known.
+    fn annotate(&self, failure: &Failure) -> Failure {
+        let document = serde_json::from_str::<Document>(failure.document()).ok();
+        let line_in_body = document.and_then(|it| it.error.line);
+        // An error without a line number can still be attributed if the batch had only one line.
+        let only = (self.numbers.len() == 1).then_some(1);
+        let Some(at) = line_in_body.or(only).and_then(|line| line.checked_sub(1)) else {
+            return failure.clone();
+        };
+        let number = self.numbers.get(at).copied().flatten();
+        let line = self.body.split(|byte| *byte == b'\n').nth(at);
+        let which = match (number, line.and_then(json::key_of)) {
+            (Some(number), _) => format!("line {number}"),
+            (None, Some(key)) => format!("key '{}'", key.escape_ascii()),
+            (None, None) => return failure.clone(),
+        };
+        failure.about(&which, number)
+    }
+}
+
+fn has_word(line: &[u8], word: &[u8]) -> bool {
+    line.windows(word.len()).any(|it| it == word)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_the_input_line_or_key() {
+        let node = Node::plain("http://127.0.0.1:1", None);
+        let mut sender = Sender::to(&node, "default");
+        for (number, line) in [(3, r#"{"key":"a","value":"1"}"#), (7, r#"{"key":"b"}"#)] {
+            sender.push(Some(number), line.as_bytes()).unwrap();
+        }
+        let text =
+            r#"{"error":{"kind":"usage","reason":"bad_line","message":"no value","line":2}}"#;
+        let annotated = sender.annotate(&Failure::from_document(text).unwrap());
+        assert_eq!(annotated.message, "line 7: no value");
+        assert!(
+            annotated.document().contains(r#""line":7"#),
+            "{}",
+            annotated.document()
+        );
+        sender.numbers = vec![None, None];
+        let annotated = sender.annotate(&Failure::from_document(text).unwrap());
+        assert_eq!(annotated.message, "key 'b': no value");
+        sender.numbers.clear();
+    }
+}
