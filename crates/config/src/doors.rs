@@ -1,54 +1,56 @@
-//! Refuses listeners without a secret.
+//! Checks that listeners are authenticated and reachable.
 //!
-//! **Invariant of the program:** a listener that can be reached from other machines has a secret of its own.
+//! **Invariant:** every listener that other hosts can reach has its own secret.
 
 use std::net::IpAddr;
 
 use super::{Config, User, keys};
 
-/// A listener that must not be opened as configured; the message names the key that helps.
+/// A listener configuration that prevents startup. The message names the key to set.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DoorError {
-    /// Reachable from outside, and anybody may come in.
+    /// The listener is reachable from other hosts, but has no secret.
     #[error(
-        "{listen} = {address} can be reached from other machines, so it needs a secret: set {needs}, or listen on 127.0.0.1"
+        "{listen} = {address} is reachable from other hosts, so it needs a secret: set {needs}, or listen on 127.0.0.1"
     )]
     Open {
-        /// The listener's key.
+        /// The configuration key of the listener.
         listen: &'static str,
-        /// Where it would listen.
+        /// The listen address.
         address: String,
-        /// What must be set.
+        /// The keys that would fix the error.
         needs: &'static str,
     },
-    /// Others would be told an address that is none.
+    /// The listener binds a wildcard address, and no advertised address is set.
     #[error(
-        "{listen} = {address} is no address that others can use: set {advertise} to the one that they reach"
+        "{listen} = {address} is a wildcard address: set {advertise} to the address at which \
+         other hosts reach this node"
     )]
     Anywhere {
-        /// The listener's key.
+        /// The configuration key of the listener.
         listen: &'static str,
-        /// Where it listens.
+        /// The listen address.
         address: String,
-        /// What must be set.
+        /// The key that must be set.
         advertise: &'static str,
     },
 }
 
 impl Config {
-    /// Refuses listeners off loopback without their own secret, and addresses that nobody can reach.
+    /// Fails if a non-loopback listener has no secret, or a wildcard listener has no advertised
+    /// address.
     pub fn check_doors(&self) -> Result<(), DoorError> {
         let (listen, advertise) = (&self.listen, &self.advertise);
         let redis = &self.redis;
         let is_open = redis.users.values().any(User::needs_no_password);
         let has_user = redis.password.is_some() || !redis.users.is_empty();
-        let doors = [
+        let listeners = [
             (
                 "listen.redis",
                 &listen.redis,
                 has_user && !is_open,
                 match is_open {
-                    true => "a password for each of redis.users in place of `nopass`",
+                    true => "a password for each of redis.users instead of `nopass`",
                     false => "redis.password_file (or redis.password, redis.users)",
                 },
                 ("advertise.redis", &advertise.redis),
@@ -68,8 +70,8 @@ impl Config {
                 ("advertise.http", &advertise.http),
             ),
         ];
-        for (key, address, is_locked, needs, (advertise, advertised)) in doors {
-            if !is_loopback(address) && !is_locked {
+        for (key, address, has_secret, needs, (advertise, advertised)) in listeners {
+            if !is_loopback(address) && !has_secret {
                 return Err(DoorError::Open {
                     listen: key,
                     address: address.clone(),
@@ -104,7 +106,8 @@ fn ip(address: &str) -> Option<IpAddr> {
         .and_then(|(host, _)| host.parse().ok())
 }
 
-/// Whether only this machine reaches `address`. A name counts as loopback only if it is `localhost`.
+/// Returns whether only this host can reach `address`. The only name that counts as loopback is
+/// `localhost`.
 pub(crate) fn is_loopback(address: &str) -> bool {
     match ip(address) {
         Some(ip) => ip.is_loopback(),
@@ -112,23 +115,23 @@ pub(crate) fn is_loopback(address: &str) -> bool {
     }
 }
 
-/// Whether two listeners cannot be open at once, because they would be at the same place. Port 0 is a free one each time.
-pub(crate) fn are_one(one: &str, other: &str) -> bool {
+/// Returns whether two listeners would bind the same address. Port 0 never conflicts.
+pub(crate) fn addresses_conflict(one: &str, other: &str) -> bool {
     let (Ok((host, port)), Ok((other_host, other_port))) =
         (keys::address(one), keys::address(other))
     else {
         return false;
     };
-    // All of IPv6 is all of IPv4 as well.
+    // The IPv6 wildcard also covers IPv4.
     let covers = |one: &str, other: &str| match (one.parse(), other.parse()) {
         (Ok(IpAddr::V4(one)), Ok(IpAddr::V4(_))) => one.is_unspecified(),
         (Ok(IpAddr::V6(one)), Ok(_)) => one.is_unspecified(),
         _ => false,
     };
-    let is_one_host = host.eq_ignore_ascii_case(other_host);
+    let is_same_host = host.eq_ignore_ascii_case(other_host);
     port == other_port
         && port != 0
-        && (is_one_host || covers(host, other_host) || covers(other_host, host))
+        && (is_same_host || covers(host, other_host) || covers(other_host, host))
 }
 
 fn is_unspecified(address: &str) -> bool {
@@ -139,9 +142,8 @@ fn is_unspecified(address: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Lost without it: a store open to the whole network, the story of most Redis ransoms.
     #[test]
-    fn a_listener_off_loopback_needs_its_own_secret() {
+    fn non_loopback_listener_requires_its_own_secret() {
         let config = Config::default();
         assert_eq!(config.check_doors(), Ok(()));
         let open = |change: fn(&mut Config)| {
@@ -149,26 +151,26 @@ mod tests {
             change(&mut config);
             config.check_doors().map_err(|error| error.to_string())
         };
-        let refused = |change, key: &str| {
-            let said = open(change).unwrap_err();
-            assert!(said.contains(key), "{said}");
+        let assert_rejected = |change, key: &str| {
+            let message = open(change).unwrap_err();
+            assert!(message.contains(key), "{message}");
         };
-        refused(
+        assert_rejected(
             |c| c.listen.redis = "10.0.0.1:6379".into(),
             "redis.password",
         );
-        refused(
+        assert_rejected(
             |c| c.listen.peer = "[2001:db8::1]:7379".into(),
             "cluster.secret",
         );
-        refused(|c| c.listen.http = "example.net:80".into(), "http.token");
+        assert_rejected(|c| c.listen.http = "example.net:80".into(), "http.token");
         let elsewhere = |c: &mut Config| {
             c.listen.redis = "10.0.0.1:6379".into();
             c.cluster.secret = Some("x".into());
             c.http.token = Some("x".into());
         };
-        refused(elsewhere, "redis.password");
-        refused(
+        assert_rejected(elsewhere, "redis.password");
+        assert_rejected(
             |c| {
                 c.listen.http = "0.0.0.0:80".into();
                 c.http.token = Some("x".into());
@@ -195,10 +197,9 @@ mod tests {
         assert_eq!(config.http_hosts().unwrap()[..2], ["proxy", "db1:8098"]);
     }
 
-    /// Lost without it: a configuration that was checked does not start, for want of a port.
     #[test]
-    fn two_listeners_need_two_places() {
-        for (one, other, is_one) in [
+    fn conflicting_listen_addresses_are_detected() {
+        for (one, other, conflict) in [
             ("127.0.0.1:7000", "127.0.0.1:7000", true),
             ("127.0.0.1:7000", "127.0.0.1:7001", false),
             ("127.0.0.1:0", "127.0.0.1:0", false),
@@ -208,7 +209,7 @@ mod tests {
             ("0.0.0.0:7000", "[::1]:7000", false),
             ("db1:7000", "DB1:7000", true),
         ] {
-            assert_eq!(are_one(one, other), is_one, "{one} {other}");
+            assert_eq!(addresses_conflict(one, other), conflict, "{one} {other}");
         }
     }
 }

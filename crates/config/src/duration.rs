@@ -1,8 +1,8 @@
-//! Parses durations as people type them.
+//! Parses human-readable durations.
 
 use std::time::Duration;
 
-/// What a bare number means.
+/// The unit of a number without a suffix.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unit {
     /// Milliseconds.
@@ -11,7 +11,8 @@ pub enum Unit {
     Seconds,
 }
 
-/// `250ms`, `5s`, `1.5 s`, `2m`, `1h`, `1d`, also with the unit's name; a bare number is in `bare`. Else what is allowed.
+/// Parses `250ms`, `5s`, `1.5 s`, `2m`, `1h` or `1d`; the unit may be spelled out. A number without
+/// a suffix is in the unit `bare`. The error lists the accepted formats.
 pub fn parse(text: &str, bare: Unit) -> Result<Duration, String> {
     let text = text.trim();
     let split = text
@@ -27,7 +28,7 @@ pub fn parse(text: &str, bare: Unit) -> Result<Duration, String> {
         _ => return Err(not_a_duration(text)),
     };
     let number: f64 = number.parse().map_err(|_| not_a_duration(text))?;
-    // rounded to microseconds: 0.001 has no exact binary form
+    // Round to microseconds, because 0.001 has no exact binary representation.
     let micros = (number * seconds * 1e6).round();
     if micros <= 1e15 {
         Ok(Duration::from_micros(micros as u64))
@@ -37,15 +38,15 @@ pub fn parse(text: &str, bare: Unit) -> Result<Duration, String> {
 }
 
 fn not_a_duration(text: &str) -> String {
-    format!("a duration is written `250ms`, `5s`, `2m`, `1h` or `1d`, not {text:?}")
+    format!("expected a duration such as `250ms`, `5s`, `2m`, `1h` or `1d`, not {text:?}")
 }
 
-/// As clap wants it, for milliseconds.
+/// A clap value parser for durations that default to milliseconds.
 pub fn parse_millis(text: &str) -> Result<Duration, String> {
     parse(text, Unit::Millis)
 }
 
-/// As clap wants it, for seconds.
+/// A clap value parser for durations that default to seconds.
 pub fn parse_seconds(text: &str) -> Result<Duration, String> {
     parse(text, Unit::Seconds)
 }
@@ -54,11 +55,10 @@ pub fn parse_seconds(text: &str) -> Result<Duration, String> {
 mod tests {
     use super::*;
 
-    /// Lost without it: `--timeout 5` could wait five milliseconds where five seconds were meant.
     #[test]
-    fn durations() {
+    fn parses_suffixes_and_applies_the_default_unit() {
         let millis = Duration::from_millis;
-        for (text, bare, meant) in [
+        for (text, bare, expected) in [
             ("250ms", Unit::Seconds, Some(millis(250))),
             ("5s", Unit::Millis, Some(millis(5000))),
             ("5", Unit::Millis, Some(millis(5))),
@@ -75,7 +75,7 @@ mod tests {
             ("5 parsecs", Unit::Seconds, None),
             ("999999999999999999h", Unit::Seconds, None),
         ] {
-            assert_eq!(parse(text, bare).ok(), meant, "{text}");
+            assert_eq!(parse(text, bare).ok(), expected, "{text}");
         }
     }
 }

@@ -1,34 +1,34 @@
-//! The table of configuration keys, and the values that each takes.
+//! The table of configuration keys, and the validation of their values.
 //!
-//! It has no defaults: those are in [`Config`](super::Config).
+//! The defaults are in [`Config`](super::Config).
 
 use std::ops::RangeInclusive;
 
 use rkv_ring::PartitionCount;
 use toml::Value;
 
-use super::{meant, user};
+use super::{coerce, user};
 use crate::duration;
 
 /// One key of the configuration.
 #[derive(Debug)]
 pub struct Key {
-    /// Its name, section and all.
+    /// The full name, including the section.
     pub name: &'static str,
-    /// What it may hold.
+    /// The type of its value.
     pub kind: Kind,
-    /// Whether it may hold nothing; then an empty text on the command line or in the environment takes it back.
+    /// Whether it may be unset. An empty string in `--set` or the environment then unsets it.
     pub optional: bool,
 }
 
-/// What a key may hold.
+/// The type of a key's value. Ranges are inclusive.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum Kind {
     /// A node's name: see [`node_name`].
     Name,
-    /// Any text but the empty one.
+    /// A non-empty string.
     Text,
-    /// A file or folder.
+    /// The path of a file or directory.
     Path,
     /// `host:port`.
     Address,
@@ -36,93 +36,93 @@ pub enum Kind {
     Addresses,
     /// A list of DNS names, which may be empty. A port is tolerated.
     Hosts,
-    /// A list of texts.
+    /// A non-empty list of names.
     Names,
-    /// A whole number within these.
+    /// An integer in this range.
     Number(i64, i64),
-    /// Bytes, within these; also `512KiB`, `10MB`.
+    /// A size in bytes in this range. Also accepts `512KiB` or `10MB`.
     Bytes(i64, i64),
-    /// A span of time in milliseconds, within these; also `250ms`, `5s`.
+    /// A duration in milliseconds in this range. Also accepts `250ms` or `5s`.
     Millis(i64, i64),
-    /// A span of time in seconds, within these; also `5s`, `2m`.
+    /// A duration in seconds in this range. Also accepts `5s` or `2m`.
     Seconds(i64, i64),
     /// The letters of Redis's `notify-keyspace-events`.
     EventClasses,
-    /// Q.
+    /// The number of partitions (Q).
     Partitions,
     /// A number above 0.
     Weight,
     /// One of these words.
     Word(&'static [&'static str]),
-    /// Which log lines.
+    /// A log filter.
     Filter,
-    /// A secret: not on the command line.
+    /// A secret, which is not allowed on the command line.
     Secret,
-    /// Names with a secret each: not on the command line.
+    /// Redis users with their passwords, which are not allowed on the command line.
     Users,
 }
 
-/// All keys, in the order in which they are shown.
+/// All keys, in the order of `rkv config show`.
 pub const KEYS: &[Key] = &[
-    must("node.name", Kind::Name),
-    must("node.data_dir", Kind::Path),
-    may("node.zone", Kind::Name),
-    must("node.weight", Kind::Weight),
-    must("cluster.name", Kind::Text),
-    may("cluster.secret", Kind::Secret),
-    may("cluster.secret_file", Kind::Path),
-    may("cluster.client_secret", Kind::Secret),
-    may("cluster.client_secret_file", Kind::Path),
-    must("cluster.seeds", Kind::Addresses),
-    must("cluster.gossip_interval_ms", Kind::Millis(10, 60_000)),
-    must("ring.partitions", Kind::Partitions),
-    must("ring.replicas", Kind::Number(1, 255)),
-    must("listen.redis", Kind::Address),
-    must("listen.peer", Kind::Address),
-    must("listen.http", Kind::Address),
-    may("advertise.redis", Kind::Address),
-    may("advertise.peer", Kind::Address),
-    may("advertise.http", Kind::Address),
-    must("storage.backend", Kind::Word(&["memory", "sled", "fjall"])),
-    must("storage.durability", Kind::Word(&["always", "batch", "os"])),
-    must("storage.sync_interval_ms", Kind::Millis(1, 60_000)),
-    must("request.timeout_ms", Kind::Millis(1, 3_600_000)),
-    may("default.n", Kind::Number(1, 255)),
-    may("default.r", Kind::Number(1, 255)),
-    may("default.w", Kind::Number(1, 255)),
-    must("redis.databases", Kind::Names),
-    may("redis.notify_keyspace_events", Kind::EventClasses),
-    may("redis.password", Kind::Secret),
-    may("redis.password_file", Kind::Path),
-    may("redis.users", Kind::Users),
-    may("redis.users_file", Kind::Path),
-    may("http.token", Kind::Secret),
-    may("http.token_file", Kind::Path),
-    must("http.allowed_hosts", Kind::Hosts),
-    may("tls.cert_file", Kind::Path),
-    may("tls.key_file", Kind::Path),
-    may("tls.ca_file", Kind::Path),
-    must("tls.auth_clients", Kind::Word(&["no", "yes"])),
-    may("tls.redis", SPEAKS),
-    may("tls.http", SPEAKS),
-    may("tls.peer", SPEAKS),
-    must("limits.key_bytes", Kind::Bytes(1, 65_536)),
-    must("limits.value_bytes", Kind::Bytes(1, 536_870_912)),
-    may("limits.memory_bytes", Kind::Bytes(1_048_576, i64::MAX)),
-    must("limits.connections", Kind::Number(1, 1_000_000)),
-    must("transfers.limit", Kind::Number(1, 1024)),
-    may("transfers.bytes_per_s", Kind::Bytes(1, i64::MAX)),
-    must("transfers.grace_s", Kind::Seconds(0, 31_536_000)),
-    must("clock.max_drift_ms", Kind::Millis(1, 86_400_000)),
-    must("delete.grace_s", Kind::Seconds(0, 3_153_600_000)),
-    must("log.format", Kind::Word(&["text", "json"])),
-    must("log.level", Kind::Filter),
+    required("node.name", Kind::Name),
+    required("node.data_dir", Kind::Path),
+    optional("node.zone", Kind::Name),
+    required("node.weight", Kind::Weight),
+    required("cluster.name", Kind::Text),
+    optional("cluster.secret", Kind::Secret),
+    optional("cluster.secret_file", Kind::Path),
+    optional("cluster.client_secret", Kind::Secret),
+    optional("cluster.client_secret_file", Kind::Path),
+    required("cluster.seeds", Kind::Addresses),
+    required("cluster.gossip_interval_ms", Kind::Millis(10, 60_000)),
+    required("ring.partitions", Kind::Partitions),
+    required("ring.replicas", Kind::Number(1, 255)),
+    required("listen.redis", Kind::Address),
+    required("listen.peer", Kind::Address),
+    required("listen.http", Kind::Address),
+    optional("advertise.redis", Kind::Address),
+    optional("advertise.peer", Kind::Address),
+    optional("advertise.http", Kind::Address),
+    required("storage.backend", Kind::Word(&["memory", "sled", "fjall"])),
+    required("storage.durability", Kind::Word(&["always", "batch", "os"])),
+    required("storage.sync_interval_ms", Kind::Millis(1, 60_000)),
+    required("request.timeout_ms", Kind::Millis(1, 3_600_000)),
+    optional("default.n", Kind::Number(1, 255)),
+    optional("default.r", Kind::Number(1, 255)),
+    optional("default.w", Kind::Number(1, 255)),
+    required("redis.databases", Kind::Names),
+    optional("redis.notify_keyspace_events", Kind::EventClasses),
+    optional("redis.password", Kind::Secret),
+    optional("redis.password_file", Kind::Path),
+    optional("redis.users", Kind::Users),
+    optional("redis.users_file", Kind::Path),
+    optional("http.token", Kind::Secret),
+    optional("http.token_file", Kind::Path),
+    required("http.allowed_hosts", Kind::Hosts),
+    optional("tls.cert_file", Kind::Path),
+    optional("tls.key_file", Kind::Path),
+    optional("tls.ca_file", Kind::Path),
+    required("tls.auth_clients", Kind::Word(&["no", "yes"])),
+    optional("tls.redis", TLS_MODE),
+    optional("tls.http", TLS_MODE),
+    optional("tls.peer", TLS_MODE),
+    required("limits.key_bytes", Kind::Bytes(1, 65_536)),
+    required("limits.value_bytes", Kind::Bytes(1, 536_870_912)),
+    optional("limits.memory_bytes", Kind::Bytes(1_048_576, i64::MAX)),
+    required("limits.connections", Kind::Number(1, 1_000_000)),
+    required("transfers.limit", Kind::Number(1, 1024)),
+    optional("transfers.bytes_per_s", Kind::Bytes(1, i64::MAX)),
+    required("transfers.grace_s", Kind::Seconds(0, 31_536_000)),
+    required("clock.max_drift_ms", Kind::Millis(1, 86_400_000)),
+    required("delete.grace_s", Kind::Seconds(0, 3_153_600_000)),
+    required("log.format", Kind::Word(&["text", "json"])),
+    required("log.level", Kind::Filter),
 ];
 
-/// What a listener speaks.
-const SPEAKS: Kind = Kind::Word(&["off", "optional", "required"]);
+/// The TLS mode of a listener.
+const TLS_MODE: Kind = Kind::Word(&["off", "optional", "required"]);
 
-const fn must(name: &'static str, kind: Kind) -> Key {
+const fn required(name: &'static str, kind: Kind) -> Key {
     Key {
         name,
         kind,
@@ -130,7 +130,7 @@ const fn must(name: &'static str, kind: Kind) -> Key {
     }
 }
 
-const fn may(name: &'static str, kind: Kind) -> Key {
+const fn optional(name: &'static str, kind: Kind) -> Key {
     Key {
         name,
         kind,
@@ -138,20 +138,22 @@ const fn may(name: &'static str, kind: Kind) -> Key {
     }
 }
 
-/// The key of that name.
+/// Returns the key with this name, if it exists.
 pub fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name)
 }
 
 impl Key {
-    /// The value in the form in which the struct takes it, or what is allowed instead.
+    /// Validates a value and converts it to the type of the struct field. The error describes the
+    /// allowed values.
     pub fn check(&self, value: Value) -> Result<Value, String> {
         self.kind
             .check(value)
             .map_err(|allowed| format!("{} {allowed}", self.name))
     }
 
-    /// What `text` from the command line or the environment means for this key; none takes the key back.
+    /// Parses and validates a value from `--set` or the environment. Returns `None` if it unsets
+    /// the key.
     pub fn parse(&self, text: &str) -> Result<Option<Value>, String> {
         if text.is_empty() && self.optional {
             return Ok(None);
@@ -161,12 +163,12 @@ impl Key {
 }
 
 impl Kind {
-    /// Whether it must stay off the command line, where every user of the machine can read it.
+    /// Returns whether the value must stay off the command line, which every local user can read.
     pub fn is_secret(self) -> bool {
         matches!(self, Kind::Secret | Kind::Users)
     }
 
-    /// `text` as the file would have it.
+    /// Converts `text` to the TOML value that a file would contain.
     fn read(self, text: &str) -> Value {
         let string = || Value::String(text.to_owned());
         match self {
@@ -188,19 +190,19 @@ impl Kind {
             (Kind::Addresses | Kind::Hosts | Kind::Names, Value::String(it)) => {
                 match read_list(&it) {
                     list @ Value::Array(_) => self.check(list),
-                    other => Err(instead(&self.allowed(), &other)),
+                    other => Err(must_be(&self.allowed(), &other)),
                 }
             }
             (Kind::Addresses, Value::Array(list)) => check_all(list, |it| address(it).map(|_| ())),
             (Kind::Hosts, Value::Array(list)) => check_all(list, host_name),
             (Kind::Names, Value::Array(list)) if !list.is_empty() => check_all(list, node_name),
-            (Kind::Number(least, most), it) => self.within(meant::number(&it), &it, least..=most),
-            (Kind::Bytes(least, most), it) => self.within(meant::size(&it), &it, least..=most),
-            (Kind::Millis(least, most), it) => {
-                self.within(time(&it, duration::Unit::Millis), &it, least..=most)
+            (Kind::Number(min, max), it) => self.within(coerce::number(&it), &it, min..=max),
+            (Kind::Bytes(min, max), it) => self.within(coerce::size(&it), &it, min..=max),
+            (Kind::Millis(min, max), it) => {
+                self.within(time(&it, duration::Unit::Millis), &it, min..=max)
             }
-            (Kind::Seconds(least, most), it) => {
-                self.within(time(&it, duration::Unit::Seconds), &it, least..=most)
+            (Kind::Seconds(min, max), it) => {
+                self.within(time(&it, duration::Unit::Seconds), &it, min..=max)
             }
             (Kind::EventClasses, Value::String(it))
                 if rkv_types::EventClasses::parse(it.as_bytes()).is_some() =>
@@ -208,75 +210,77 @@ impl Kind {
                 Ok(Value::String(it))
             }
             (Kind::Partitions, it) => {
-                let number = meant::number(&it);
-                let is_fit =
+                let number = coerce::number(&it);
+                let is_valid =
                     |it: &i64| u16::try_from(*it).is_ok_and(|it| PartitionCount::new(it).is_ok());
-                match number.filter(is_fit) {
+                match number.filter(is_valid) {
                     Some(number) => Ok(Value::Integer(number)),
-                    None => Err(instead(&self.allowed(), &it)),
+                    None => Err(must_be(&self.allowed(), &it)),
                 }
             }
-            (Kind::Weight, it) => match meant::share(&it).filter(|it| *it > 0.0 && *it <= 1000.0) {
-                Some(share) => Ok(Value::Float(share)),
-                None => Err(instead(&self.allowed(), &it)),
-            },
-            (Kind::Word(words), Value::String(it)) => match meant::word(&it, words) {
+            (Kind::Weight, it) => {
+                match coerce::float(&it).filter(|it| *it > 0.0 && *it <= 1000.0) {
+                    Some(float) => Ok(Value::Float(float)),
+                    None => Err(must_be(&self.allowed(), &it)),
+                }
+            }
+            (Kind::Word(words), Value::String(it)) => match coerce::word(&it, words) {
                 Some(word) => Ok(Value::String(word.to_owned())),
-                None => Err(instead(&self.allowed(), &Value::String(it))),
+                None => Err(must_be(&self.allowed(), &Value::String(it))),
             },
-            (Kind::Filter, Value::String(it)) => match meant::filter(&it) {
+            (Kind::Filter, Value::String(it)) => match coerce::filter(&it) {
                 Some(filter) => Ok(Value::String(filter)),
-                None => Err(instead(&self.allowed(), &Value::String(it))),
+                None => Err(must_be(&self.allowed(), &Value::String(it))),
             },
             (Kind::Users, Value::Table(users)) => {
                 for (name, it) in &users {
-                    user::check(it).map_err(|why| format!("is wrong: {name} {why}"))?;
+                    user::check(it).map_err(|why| format!("is invalid: {name} {why}"))?;
                 }
                 Ok(Value::Table(users))
             }
             (kind, _) if kind.is_secret() => Err(format!("must be {}", kind.allowed())),
-            (kind, other) => Err(instead(&kind.allowed(), &other)),
+            (kind, other) => Err(must_be(&kind.allowed(), &other)),
         }
     }
 
-    /// `meant`, which `given` says, if the key may hold it.
+    /// Returns `parsed` if it is in `range`. `given` is the original value, for the error.
     fn within(
         self,
-        meant: Option<i64>,
+        parsed: Option<i64>,
         given: &Value,
         range: RangeInclusive<i64>,
     ) -> Result<Value, String> {
-        match meant.filter(|it| range.contains(it)) {
+        match parsed.filter(|it| range.contains(it)) {
             Some(it) => Ok(Value::Integer(it)),
-            None => Err(instead(&self.allowed(), given)),
+            None => Err(must_be(&self.allowed(), given)),
         }
     }
 
-    /// What is allowed, after "must be".
+    /// Describes the allowed values, to follow "must be".
     fn allowed(self) -> String {
         match self {
             Kind::Name => "a name of letters, digits and `-_.@`, at most 64".into(),
-            Kind::Text => "a text".into(),
+            Kind::Text => "a non-empty string".into(),
             Kind::Path => "a path".into(),
             Kind::Address => "`host:port`, such as \"127.0.0.1:6379\"".into(),
             Kind::Addresses => "a list of `host:port`, such as [\"10.0.0.1:7379\"]".into(),
             Kind::Hosts => "a list of DNS names without scheme or wildcard, such as [\"db1.example.com\"]".into(),
             Kind::Names => "a list of names, such as [\"default\"]".into(),
-            Kind::Number(least, i64::MAX) => format!("a whole number from {least}"),
-            Kind::Number(least, most) => format!("a whole number from {least} to {most}"),
-            Kind::Bytes(least, i64::MAX) => {
-                format!("bytes from {least}, as a number or a text such as \"512KiB\" or \"10MB\"")
+            Kind::Number(min, i64::MAX) => format!("a whole number from {min}"),
+            Kind::Number(min, max) => format!("a whole number from {min} to {max}"),
+            Kind::Bytes(min, i64::MAX) => {
+                format!("bytes from {min}, as a number or a string such as \"512KiB\" or \"10MB\"")
             }
-            Kind::Bytes(least, most) => format!(
-                "bytes from {least} to {most}, as a number or a text such as \"512KiB\" or \"10MB\""
+            Kind::Bytes(min, max) => format!(
+                "bytes from {min} to {max}, as a number or a string such as \"512KiB\" or \"10MB\""
             ),
-            Kind::Millis(least, most) => format!(
-                "milliseconds from {least} to {most}, as a number or a text such as \"250ms\" or \"5s\""
+            Kind::Millis(min, max) => format!(
+                "milliseconds from {min} to {max}, as a number or a string such as \"250ms\" or \"5s\""
             ),
-            Kind::Seconds(least, most) => format!(
-                "whole seconds from {least} to {most}, as a number or a text such as \"5s\", \"2m\" or \"1d\""
+            Kind::Seconds(min, max) => format!(
+                "whole seconds from {min} to {max}, as a number or a string such as \"5s\", \"2m\" or \"1d\""
             ),
-Kind::EventClasses => "letters of `Ag$lshzxeKEtmdn`, such as \"Ex\"".into(),
+            Kind::EventClasses => "letters of `Ag$lshzxeKEtmdn`, such as \"Ex\"".into(),
             Kind::Partitions => "a power of two from 8 to 16384".into(),
             Kind::Weight => "a number above 0, at most 1000".into(),
             Kind::Word(words) => {
@@ -287,20 +291,20 @@ Kind::EventClasses => "letters of `Ag$lshzxeKEtmdn`, such as \"Ex\"".into(),
                 "`error`, `warn`, `info`, `debug`, `trace` or filters such as `info,rkv_wire=debug`"
                     .into()
             }
-            Kind::Secret => "a text that is not empty".into(),
+            Kind::Secret => "a non-empty string".into(),
             Kind::Users => "a table of names, each with a password or { password = \"...\", keyspace = \"orders\", rules = \"+@read ~cache:*\" }".into(),
         }
     }
 }
 
-fn instead(allowed: &str, given: &impl std::fmt::Display) -> String {
+fn must_be(allowed: &str, given: &impl std::fmt::Display) -> String {
     format!("must be {allowed}, not {}", given.to_string().trim())
 }
 
-/// A number in `unit`, or a text with a unit of its own.
+/// Parses a number in `unit`, or a string with its own unit, into a number in `unit`.
 fn time(value: &Value, unit: duration::Unit) -> Option<i64> {
     let Value::String(text) = value else {
-        return meant::number(value);
+        return coerce::number(value);
     };
     let span = duration::parse(text, unit).ok()?;
     match unit {
@@ -316,17 +320,17 @@ fn check_all(
     for item in &list {
         match item.as_str() {
             Some(text) => check(text)?,
-            None => return Err(instead("a list of texts", item)),
+            None => return Err(must_be("a list of strings", item)),
         }
     }
     Ok(Value::Array(list))
 }
 
-pub(crate) fn is_full_text(value: &Value) -> bool {
+pub(crate) fn is_non_empty_string(value: &Value) -> bool {
     value.as_str().is_some_and(|text| !text.is_empty())
 }
 
-/// `a,b` or `["a", "b"]`.
+/// Parses `a,b` or `["a", "b"]`.
 fn read_list(text: &str) -> Value {
     if text.trim_start().starts_with('[') {
         let parsed: Result<toml::Table, _> = toml::from_str(&format!("it = {text}"));
@@ -342,7 +346,7 @@ fn read_list(text: &str) -> Value {
     Value::Array(items.map(|item| Value::String(item.to_owned())).collect())
 }
 
-/// `name:password` each, between separators, or `user name rules`.
+/// Parses users separated by `separator`, each as `name:password` or `user name rules`.
 pub fn users_in(text: &str, separator: char) -> Result<toml::Table, String> {
     let lines = text.split(separator).map(str::trim);
     lines
@@ -352,18 +356,18 @@ pub fn users_in(text: &str, separator: char) -> Result<toml::Table, String> {
             (None, Some((name, password))) if !name.is_empty() && !password.is_empty() => {
                 Ok((name.to_owned(), Value::String(password.to_owned())))
             }
-            _ => Err("must hold `name:password`, one a line".to_owned()),
+            _ => Err("must contain one `name:password` per line".to_owned()),
         })
         .collect()
 }
 
-/// Whether a node, a zone or a keyspace may be called `name`; if not, what is allowed.
+/// Validates the name of a node, zone or keyspace. The error describes the allowed names.
 pub fn node_name(name: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
     if !name.is_empty() && name.len() <= 64 && name.chars().all(is_plain) {
         Ok(())
     } else {
-        Err(instead(&Kind::Name.allowed(), &format!("{name:?}")))
+        Err(must_be(&Kind::Name.allowed(), &format!("{name:?}")))
     }
 }
 
@@ -373,11 +377,11 @@ fn host_name(text: &str) -> Result<(), String> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     match !host.is_empty() && host.chars().all(is_allowed) {
         true => Ok(()),
-        false => Err(instead(&Kind::Hosts.allowed(), &format!("{text:?}"))),
+        false => Err(must_be(&Kind::Hosts.allowed(), &format!("{text:?}"))),
     }
 }
 
-/// Host and port of `text`; an IPv6 host stands in brackets.
+/// Splits `host:port`. An IPv6 host must be in brackets, which are removed.
 pub fn address(text: &str) -> Result<(&str, u16), String> {
     let parts = text.rsplit_once(':').and_then(|(host, port)| {
         let bare = host
@@ -394,21 +398,22 @@ pub fn address(text: &str) -> Result<(&str, u16), String> {
         Some((host, port)) if !host.is_empty() && !host.contains(char::is_whitespace) => {
             Ok((host, port))
         }
-        _ => Err(instead(&Kind::Address.allowed(), &format!("{text:?}"))),
+        _ => Err(must_be(&Kind::Address.allowed(), &format!("{text:?}"))),
     }
 }
 
-/// The known key nearest to `name`, if any is near enough to be meant.
+/// Returns the known key most similar to `name`, or `None` if none is close.
 pub fn suggestion(name: &str) -> Option<&'static str> {
     nearest(name, KEYS.iter().map(|key| key.name))
 }
 
-/// The candidate nearest to `name`: at most a third of its letters differ.
+/// Returns the closest candidate whose edit distance is at most a third of the length of `name`, or
+/// at most 2.
 fn nearest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let last = name.rsplit('.').next();
     let score = |candidate: &str| {
         let distance = distance(name, candidate);
-        // the right key in a wrong section is what was meant more often than a near name
+        // The right key in the wrong section is a more likely mistake than a distant typo.
         if distance > 2 && candidate.rsplit('.').next() == last {
             2
         } else {
@@ -422,7 +427,7 @@ fn nearest<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> Option<
         .map(|(_, candidate)| candidate)
 }
 
-/// How many letters must be added, dropped or changed, or neighbours swapped, to make one of the other.
+/// Returns the edit distance, counting insertions, deletions, substitutions and transpositions.
 fn distance(one: &str, other: &str) -> usize {
     let (one, other): (Vec<char>, Vec<char>) = (one.chars().collect(), other.chars().collect());
     let mut rows: Vec<Vec<usize>> = vec![(0..=other.len()).collect()];
@@ -447,10 +452,9 @@ fn distance(one: &str, other: &str) -> usize {
 mod tests {
     use super::*;
 
-    /// Lost without it: a slip in a key would be answered with a shrug, or with advice that leads astray.
     #[test]
-    fn slips_are_recognised() {
-        for (slip, meant) in [
+    fn misspelled_keys_get_a_suggestion() {
+        for (typo, expected) in [
             ("listen.redsi", Some("listen.redis")),
             ("lisen.redis", Some("listen.redis")),
             ("ring.partition", Some("ring.partitions")),
@@ -460,13 +464,12 @@ mod tests {
             ("request.timeout", Some("request.timeout_ms")),
             ("nothing.of.the.kind", None),
         ] {
-            assert_eq!(suggestion(slip), meant, "{slip}");
+            assert_eq!(suggestion(typo), expected, "{typo}");
         }
     }
 
-    /// Lost without it: a bad value would reach the node, or a good one be refused.
     #[test]
-    fn values_are_judged_by_their_key() {
+    fn values_are_validated_by_key() {
         for (key, text, good) in [
             ("ring.partitions", "16", true),
             ("ring.partitions", "16384", true),
@@ -531,9 +534,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: the struct and the table of keys could drift apart.
     #[test]
-    fn the_table_lists_the_structs_keys() {
+    fn key_table_matches_the_config_struct() {
         let all = serde_json::to_value(super::super::Config::default()).unwrap();
         let mut names = Vec::new();
         for (section, keys) in all.as_object().unwrap() {

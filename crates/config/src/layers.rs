@@ -1,6 +1,7 @@
-//! Merges the layers of configuration: defaults, the file, the environment, the command line. Later ones win.
+//! Merges the configuration layers: defaults, file, environment and command line, in increasing
+//! precedence.
 //!
-//! All mistakes are reported together, so that a person can correct a file in one go.
+//! All errors are reported together, so that a file can be corrected in one pass.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -10,21 +11,21 @@ use rkv_server::identity;
 use toml::{Table, Value};
 
 use super::keys::{self, KEYS, Kind};
-use super::{Config, Secret, User, meant, text, user};
+use super::{Config, Secret, User, coerce, text, user};
 
-/// What the layers above the defaults are made of.
+/// The inputs of the layers above the defaults.
 #[derive(Debug, Clone, Default)]
 pub struct Sources {
-    /// The configuration file, if one was named.
+    /// The configuration file, if any.
     pub file: Option<PathBuf>,
-    /// The environment's variables; those that are none of ours are passed over.
+    /// The environment variables. Unrelated ones are ignored.
     pub environment: Vec<(String, String)>,
-    /// `KEY=VALUE` of the command line, in order.
+    /// The `KEY=VALUE` arguments of `--set`, in order.
     pub sets: Vec<String>,
 }
 
 impl Sources {
-    /// With this process's environment.
+    /// Creates sources that use the environment of this process.
     pub fn here(file: Option<PathBuf>, sets: Vec<String>) -> Sources {
         let text = |it: std::ffi::OsString| it.to_string_lossy().into_owned();
         Sources {
@@ -37,18 +38,18 @@ impl Sources {
     }
 }
 
-/// Where a value comes from.
+/// The layer that a value came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Origin {
-    /// Nobody set it.
+    /// The built-in default.
     Default,
     /// This file.
     File(PathBuf),
-    /// This variable of the environment.
+    /// This environment variable.
     Environment(String),
     /// The command line.
     Set,
-    /// The data folder, which knows whose it is.
+    /// The identity stored in this data directory.
     Folder(PathBuf),
 }
 
@@ -64,36 +65,36 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A configuration, and where each of its values comes from.
+/// A configuration with the origin of each value.
 #[derive(Debug, Clone)]
 pub struct Loaded {
-    /// What holds.
+    /// The effective configuration.
     pub config: Config,
-    /// What their owner should know of values that were taken.
+    /// Warnings about values that were accepted.
     pub notes: Vec<String>,
-    /// Where from; keys that nobody set are absent.
+    /// Keys that have their default are absent.
     origins: BTreeMap<&'static str, Origin>,
 }
 
 impl Loaded {
-    /// Where the value of `key` comes from.
+    /// Returns the origin of the value of `key`.
     pub fn origin(&self, key: &str) -> Origin {
         self.origins.get(key).cloned().unwrap_or(Origin::Default)
     }
 }
 
-/// All that is wrong with a configuration: yours, to be mended before anything starts.
+/// All errors found in a configuration, one message each.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{}", .0.join("\n"))]
 pub struct ConfigError(pub Vec<String>);
 
-/// What has been gathered, key by key; a later layer replaces.
+/// Accumulates values by key. A later layer overwrites an earlier one.
 #[derive(Default)]
 struct Layers {
     values: BTreeMap<&'static str, (Option<Value>, Origin)>,
-    wrong: Vec<String>,
+    errors: Vec<String>,
     notes: Vec<String>,
-    /// The home folder of who starts the program.
+    /// The user's home directory.
     home: Option<PathBuf>,
 }
 
@@ -125,14 +126,14 @@ impl Layers {
             Ok(text) => text,
             Err(why) => {
                 return self
-                    .wrong
+                    .errors
                     .push(format!("cannot read --config {shown}: {why}"));
             }
         };
         match text.parse::<Table>() {
             Ok(table) => self.table("", table, path),
             Err(why) => self
-                .wrong
+                .errors
                 .push(format!("{shown}: {}", syntax_error(&text, &why))),
         }
     }
@@ -147,63 +148,66 @@ impl Layers {
             let key = keys::find(&name);
             match (key, value) {
                 (Some(key), value) => match key.check(value) {
-                    Ok(value) => self.take(key.name, Some(value), Origin::File(path.to_owned())),
-                    Err(why) => self.wrong.push(format!("{}: {why}", path.display())),
+                    Ok(value) => self.insert(key.name, Some(value), Origin::File(path.to_owned())),
+                    Err(why) => self.errors.push(format!("{}: {why}", path.display())),
                 },
                 (None, Value::Table(inner)) if is_section(&name) => self.table(&name, inner, path),
                 (None, Value::Table(inner)) if prefix.is_empty() && !inner.is_empty() => {
                     self.table(&name, inner, path);
                 }
                 (None, _) => self
-                    .wrong
+                    .errors
                     .push(format!("{}: {}", path.display(), unknown(&name))),
             }
         }
     }
 
-    /// `RKV_LISTEN__REDIS` is `listen.redis`; names without a double underscore are no configuration.
+    /// Applies an environment variable: `RKV_LISTEN__REDIS` sets `listen.redis`. Names without a
+    /// double underscore are ignored.
     fn variable(&mut self, name: &str, text: &str) {
         let Some(path) = name.strip_prefix("RKV_").filter(|path| path.contains("__")) else {
             return;
         };
         let dotted = path.replace("__", ".").to_lowercase();
         let Some(key) = keys::find(&dotted) else {
-            return self.wrong.push(format!("{name}: {}", unknown(&dotted)));
+            return self.errors.push(format!("{name}: {}", unknown(&dotted)));
         };
         match key.parse(text) {
-            Ok(value) => self.take(key.name, value, Origin::Environment(name.to_owned())),
-            Err(why) => self.wrong.push(format!("{name}: {why}")),
+            Ok(value) => self.insert(key.name, value, Origin::Environment(name.to_owned())),
+            Err(why) => self.errors.push(format!("{name}: {why}")),
         }
     }
 
     fn set(&mut self, set: &str) {
         let Some((name, text)) = set.split_once('=') else {
-            return self.wrong.push(format!("--set {set:?}: must be KEY=VALUE"));
+            return self
+                .errors
+                .push(format!("--set {set:?}: must be KEY=VALUE"));
         };
         let Some(key) = keys::find(name) else {
-            return self.wrong.push(format!("--set: {}", unknown(name)));
+            return self.errors.push(format!("--set: {}", unknown(name)));
         };
         if key.kind.is_secret() {
-            return self.wrong.push(format!(
-                "--set {name}: a secret on the command line can be read by every user of this machine: put it into \
-                 a file and give `--set {name}_file=PATH`, or set {} in the environment",
+            return self.errors.push(format!(
+                "--set {name}: a secret on the command line is visible to every local user: put it in \
+                 a file and pass `--set {name}_file=PATH`, or set {} in the environment",
                 variable_of(name)
             ));
         }
         match key.parse(text) {
-            Ok(value) => self.take(key.name, value, Origin::Set),
-            Err(why) => self.wrong.push(format!("--set: {why}")),
+            Ok(value) => self.insert(key.name, value, Origin::Set),
+            Err(why) => self.errors.push(format!("--set: {why}")),
         }
     }
 
-    /// A secret and the file of it are two ways to say one thing: the later layer's holds, and one layer cannot have
-    /// both.
-    fn take(&mut self, key: &'static str, value: Option<Value>, origin: Origin) {
-        if let Some(other) = twin(key) {
+    /// Stores a value. A secret and its `_file` key are alternatives: the later layer wins, and
+    /// setting both in one layer is an error.
+    fn insert(&mut self, key: &'static str, value: Option<Value>, origin: Origin) {
+        if let Some(other) = alternative_key(key) {
             match self.values.get(other) {
                 Some((Some(_), earlier)) if same_layer(earlier, &origin) && value.is_some() => {
                     return self
-                        .wrong
+                        .errors
                         .push(format!("{key} and {other} are both set: keep one of them"));
                 }
                 _ => drop(self.values.remove(other)),
@@ -211,20 +215,23 @@ impl Layers {
         }
         let is_path = keys::find(key).is_some_and(|key| key.kind == Kind::Path);
         let value = match value {
-            Some(Value::String(path)) if is_path => Some(Value::String(self.at_home(key, path))),
+            Some(Value::String(path)) if is_path => {
+                Some(Value::String(self.expand_home(key, path)))
+            }
             value => value,
         };
         self.values.insert(key, (value, origin));
     }
 
-    /// `path` as a shell would have it: `~` is no folder's name. One that an earlier version made is used as it is.
-    fn at_home(&mut self, key: &str, path: String) -> String {
-        let Some(below) = meant::below_home(&path) else {
+    /// Expands a leading `~` or `$HOME`. If the literal path exists, because an earlier version
+    /// created it, it is used unchanged.
+    fn expand_home(&mut self, key: &str, path: String) -> String {
+        let Some(below) = coerce::below_home(&path) else {
             return path;
         };
         if Path::new(&path).exists() {
             let note = format!(
-                "{key} = {path} is a folder or file of just that name, below the working directory: it is used as it is"
+                "{key} = {path} exists literally in the working directory, so it is not expanded"
             );
             self.notes.push(note);
             return path;
@@ -232,8 +239,8 @@ impl Layers {
         match &self.home {
             Some(home) => home.join(below).to_string_lossy().into_owned(),
             None => {
-                self.wrong.push(format!(
-                    "{key} = {path}: HOME is not set, so write the whole path"
+                self.errors.push(format!(
+                    "{key} = {path}: HOME is not set, so specify the full path"
                 ));
                 path
             }
@@ -254,20 +261,21 @@ impl Layers {
         let mut config: Config = match Value::Table(all).try_into() {
             Ok(config) => config,
             Err(why) => {
-                self.wrong.push(why.to_string());
-                return Err(ConfigError(self.wrong));
+                self.errors.push(why.to_string());
+                return Err(ConfigError(self.errors));
             }
         };
-        read_secrets(&mut config, &mut self.wrong, &mut self.notes);
-        if self.wrong.is_empty() {
-            self.wrong = config.contradictions();
+        read_secrets(&mut config, &mut self.errors, &mut self.notes);
+        if self.errors.is_empty() {
+            self.errors = config.contradictions();
         }
-        if !self.wrong.is_empty() {
-            return Err(ConfigError(self.wrong));
+        if !self.errors.is_empty() {
+            return Err(ConfigError(self.errors));
         }
         let values = self.values.into_iter();
         let mut origins: BTreeMap<_, _> = values.map(|(key, (_, origin))| (key, origin)).collect();
-        // Only who names the node wishes for another name: a container that is made anew has another host name.
+        // Unless a name is configured, keep the stored one: a recreated container has a new host
+        // name.
         let dir = &config.node.data_dir;
         if !origins.contains_key("node.name")
             && let Some(name) = identity::name_in(dir)
@@ -299,8 +307,8 @@ fn syntax_error(text: &str, error: &toml::de::Error) -> String {
     format!("TOML syntax error at line {line}, column {column}: {message}")
 }
 
-/// The other way to set the same secret.
-fn twin(key: &'static str) -> Option<&'static str> {
+/// Returns the `_file` key of a secret, or the reverse.
+fn alternative_key(key: &'static str) -> Option<&'static str> {
     let other = match key.strip_suffix("_file") {
         Some(secret) => secret.to_owned(),
         None => format!("{key}_file"),
@@ -330,14 +338,14 @@ fn variable_of(key: &str) -> String {
     format!("RKV_{}", key.replace('.', "__").to_uppercase())
 }
 
-/// Reads the files that secrets lie in.
-fn read_secrets(config: &mut Config, wrong: &mut Vec<String>, notes: &mut Vec<String>) {
+/// Reads the secrets from their `_file` keys.
+fn read_secrets(config: &mut Config, errors: &mut Vec<String>, notes: &mut Vec<String>) {
     let mut read = |key: &str, path: &Option<PathBuf>| -> Option<String> {
         let path = path.as_ref()?;
         if key.starts_with("cluster.") && text::has_mark(path) {
             notes.push(format!(
-                "{key}: {} begins with a byte-order mark, which does not count. Version 0.1.0 counted it: save the file \
-                 without it for nodes of that version",
+                "{key}: {} begins with a byte-order mark, which is ignored. Version 0.1.0 treats \
+                 it as part of the secret: remove it if any node runs that version",
                 path.display()
             ));
         }
@@ -346,7 +354,7 @@ fn read_secrets(config: &mut Config, wrong: &mut Vec<String>, notes: &mut Vec<St
             Ok(secret) => return Some(secret),
             Err(why) => format!("{key}: cannot read {}: {why}", path.display()),
         };
-        wrong.push(found);
+        errors.push(found);
         None
     };
     let pairs = [
@@ -383,12 +391,14 @@ fn read_secrets(config: &mut Config, wrong: &mut Vec<String>, notes: &mut Vec<St
                 for (name, user) in users {
                     match user::check(&user).map(|()| user.try_into::<User>()) {
                         Ok(Ok(user)) => drop(config.redis.users.insert(name, user)),
-                        Ok(Err(_)) => wrong.push(format!("redis.users_file: {name} is no user")),
-                        Err(why) => wrong.push(format!("redis.users_file: {name} {why}")),
+                        Ok(Err(_)) => {
+                            errors.push(format!("redis.users_file: {name} is not a valid user"))
+                        }
+                        Err(why) => errors.push(format!("redis.users_file: {name} {why}")),
                     }
                 }
             }
-            Err(why) => wrong.push(format!("redis.users_file {why}")),
+            Err(why) => errors.push(format!("redis.users_file {why}")),
         }
     }
 }
@@ -420,13 +430,12 @@ mod tests {
         }
     }
 
-    fn wrong(sources: &Sources) -> String {
+    fn load_error(sources: &Sources) -> String {
         load(sources).unwrap_err().to_string()
     }
 
-    /// Lost without it: a value that an operator set would be overruled by one that should give way.
     #[test]
-    fn later_layers_win() {
+    fn later_layers_take_precedence() {
         let file = file("[listen]\nredis = 'file:1'\npeer = 'file:2'\nhttp = 'file:3'\n");
         let environment = [
             ("RKV_LISTEN__PEER", "env:2"),
@@ -452,30 +461,30 @@ mod tests {
         assert_eq!(loaded.origin("ring.partitions"), Origin::Default);
     }
 
-    /// Lost without it: a key nobody reads would look as if it were set.
     #[test]
     fn unknown_keys_are_errors_with_a_suggestion_in_every_layer() {
         let in_file = file("[ring]\npartition = 16\n");
-        let said = wrong(&sources(
+        let message = load_error(&sources(
             Some(&in_file),
             &[("RKV_LISTEN__REDSI", "x")],
             &["ringg.replicas=3"],
         ));
-        for meant in [
+        for expected in [
             "`ring.partition`: did you mean `ring.partitions`",
             "`listen.redis`?",
             "`ring.replicas`?",
         ] {
-            assert!(said.contains(meant), "{said}");
+            assert!(message.contains(expected), "{message}");
         }
         let section = file("[rings]\nreplicas = 16\n");
-        assert!(wrong(&sources(Some(&section), &[], &[])).contains("did you mean `ring.replicas`"));
-        assert!(wrong(&sources(None, &[], &["ring=3"])).contains("section"));
+        assert!(
+            load_error(&sources(Some(&section), &[], &[])).contains("did you mean `ring.replicas`")
+        );
+        assert!(load_error(&sources(None, &[], &["ring=3"])).contains("section"));
     }
 
-    /// Lost without it: a secret would stand in the list of processes and in shell histories.
     #[test]
-    fn secrets_stay_off_the_command_line() {
+    fn secrets_are_rejected_on_the_command_line() {
         for key in [
             "cluster.secret",
             "cluster.client_secret",
@@ -483,9 +492,9 @@ mod tests {
             "redis.users",
             "http.token",
         ] {
-            let said = wrong(&sources(None, &[], &[&format!("{key}=hunter2")]));
-            assert!(said.contains(&format!("{key}_file")), "{said}");
-            assert!(!said.contains("hunter2"), "{said}");
+            let message = load_error(&sources(None, &[], &[&format!("{key}=hunter2")]));
+            assert!(message.contains(&format!("{key}_file")), "{message}");
+            assert!(!message.contains("hunter2"), "{message}");
         }
     }
 
@@ -503,7 +512,7 @@ mod tests {
             ("users = { ann = 'hunter2', ann = 'hunter2' }", "hunter2"),
         ] {
             let config = file(&format!("[redis]\r\n{line}\r\n"));
-            let error = wrong(&sources(Some(&config), &[], &[]));
+            let error = load_error(&sources(Some(&config), &[], &[]));
             assert!(!error.contains(secret), "{error}");
             assert!(error.contains("line 2, column "), "{error}");
         }
@@ -524,16 +533,15 @@ mod tests {
                 sources(None, &[], &[&set]),
                 sources(Some(&config), &[], &[]),
             ] {
-                let error = wrong(&sources);
+                let error = load_error(&sources);
                 assert!(!error.contains("hunter2"), "{error}");
                 assert!(error.contains("ann has a rule"), "{error}");
             }
         }
     }
 
-    /// Lost without it: a secret file would count with its line end, or an old secret would overrule it.
     #[test]
-    fn a_secret_may_lie_in_a_file_and_the_later_layer_holds() {
+    fn secret_and_secret_file_override_each_other_by_layer() {
         let secret = file("hunter2\n");
         let path = secret.path().display();
         let old = file("[cluster]\nsecret = 'old'\n");
@@ -553,22 +561,25 @@ mod tests {
         .unwrap();
         assert_eq!(loaded.config.cluster.secret, Some("new".into()));
         let both = file(&format!("[http]\ntoken_file = '{path}'\ntoken = 'x'\n"));
-        assert!(wrong(&sources(Some(&both), &[], &[])).contains("keep one of them"));
+        assert!(load_error(&sources(Some(&both), &[], &[])).contains("keep one of them"));
         assert!(
-            wrong(&sources(None, &[], &["http.token_file=/nowhere"])).contains("http.token_file")
+            load_error(&sources(None, &[], &["http.token_file=/nowhere"]))
+                .contains("http.token_file")
         );
     }
 
-    /// Lost without it: quorums that no request can meet would be found out by the first request.
     #[test]
-    fn keys_are_judged_together() {
+    fn unsatisfiable_quorums_are_rejected() {
         for (sets, key) in [
             (&["default.w=4"][..], "default.w"),
             (&["default.n=2", "default.r=3"], "default.r"),
             (&["default.n=4"], "default.n"),
             (&["ring.replicas=2", "default.w=3"], "default.w"),
         ] {
-            assert!(wrong(&sources(None, &[], sets)).contains(key), "{sets:?}");
+            assert!(
+                load_error(&sources(None, &[], sets)).contains(key),
+                "{sets:?}"
+            );
         }
         assert!(
             load(&sources(
@@ -586,9 +597,8 @@ mod tests {
             .join(file)
     }
 
-    /// Lost without it: the file that people read would say something else than what holds.
     #[test]
-    fn the_default_file_says_what_the_struct_says() {
+    fn default_toml_lists_every_key_with_its_default() {
         let text = std::fs::read_to_string(workspace("default.toml")).unwrap();
         let loaded = load(&Sources {
             file: Some(workspace("default.toml")),
@@ -615,13 +625,12 @@ mod tests {
                 key.name
             );
         }
-        // the name is this machine's, so it is commented out
+        // `node.name` defaults to the host name, which is why the file leaves it commented out.
         assert_eq!(loaded.config, Config::default());
     }
 
-    /// Lost without it: the three nodes of `config/` would not start, or not beside each other.
     #[test]
-    fn the_shipped_files_are_good() {
+    fn shipped_files_are_valid_and_use_distinct_ports() {
         for (i, node) in ["node1", "node2", "node3"].into_iter().enumerate() {
             let file = Some(workspace(&format!("{node}.toml")));
             let config = load(&Sources {

@@ -1,17 +1,26 @@
-//! The configuration: every key with its meaning and default.
+//! The configuration of a node: every key with its meaning and default.
 //!
-//! One struct, filled once at the start from layers ([`layers`]); each value is checked by its key's kind ([`keys`]), and
-//! all of them together in [`Config::load`]. Nothing else in the program reads configuration from the environment: each
-//! part gets the settings that it needs.
+//! [`Config::load`] fills one struct at startup, validating each value and then the combination. No
+//! other part of the program reads configuration from the environment; each component is passed the
+//! settings that it needs.
+//!
+//! In reading order:
+//!
+//! - [`keys`]: the table of keys and the validation of single values
+//! - [`layers`]: merges defaults, file, environment and `--set`
+//! - `coerce`, [`duration`], [`text`]: accepted spellings of values, and file encodings
+//! - [`secret`], `user`: secrets and Redis users
+//! - [`doors`], `strength`, `exposure`, `tls`: security checks of the listeners
+//! - [`show`]: the output of `rkv config show`
 //!
 //! This crate is part of `rkv-node` and has no stable API of its own.
 
+mod coerce;
 pub mod doors;
 pub mod duration;
 mod exposure;
 pub mod keys;
 pub mod layers;
-mod meant;
 #[cfg(test)]
 mod property;
 pub mod secret;
@@ -31,23 +40,23 @@ pub use layers::{ConfigError, Loaded, Sources};
 pub use secret::Secret;
 pub use user::User;
 
-/// All that can be configured. `config/default.toml` shows the same for people.
+/// The complete configuration. `config/default.toml` documents the same keys for operators.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Config {
-    /// Who this node is.
+    /// The identity of this node.
     pub node: Node,
-    /// Which cluster it belongs to.
+    /// Cluster membership.
     pub cluster: Cluster,
-    /// The shape of a ring that this node founds.
+    /// The ring that this node creates if it bootstraps a cluster.
     pub ring: Ring,
-    /// Where it listens.
+    /// The listen addresses.
     pub listen: Listen,
-    /// Where others are told to find it.
+    /// The addresses announced to peers and clients.
     pub advertise: Advertise,
-    /// Where and how safely data is kept.
+    /// The storage engine and its durability.
     pub storage: Storage,
-    /// What a request that says nothing else gets.
+    /// Defaults for requests.
     pub request: Request,
     /// The keyspace `default`.
     pub default: DefaultKeyspace,
@@ -55,33 +64,34 @@ pub struct Config {
     pub redis: Redis,
     /// The HTTP listener.
     pub http: Http,
-    /// TLS of the listeners for clients.
+    /// TLS for the listeners.
     pub tls: Tls,
-    /// What is refused as too much.
+    /// Size and connection limits.
     pub limits: Limits,
-    /// Copies on the move.
+    /// Transfers of replicas between nodes.
     pub transfers: Transfers,
-    /// This machine's clock.
+    /// Clock synchronization.
     pub clock: Clock,
     /// Deleted keys.
     pub delete: Delete,
-    /// Log lines.
+    /// Logging.
     pub log: Log,
 }
 
-/// `[node]`: who this node is.
+/// `[node]`: the identity of this node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Node {
-    /// Its name, unique in the cluster. Default: that of the folder, for a new one the host name, since one node a machine
-    /// is the usual case.
+    /// The node's name, unique in the cluster. Default: the name recorded in the data directory.
+    /// For a new directory it is the host name, since one node per host is the usual case.
     pub name: String,
-    /// The folder of its data and identity, relative to the working directory; locked by its process. Default `data`:
-    /// a first try leaves everything in one visible folder.
+    /// The directory for data and identity, relative to the working directory and locked by the
+    /// process. Default `data`, which is easy to find after a first try.
     pub data_dir: PathBuf,
-    /// Its failure domain; rows spread over zones where they can. Default none: all nodes count as one zone.
+    /// The failure domain. Replicas are spread across zones where possible. Default none: all such
+    /// nodes count as one zone.
     pub zone: Option<String>,
-    /// Its share of copies relative to the others. Default 1.0: equal machines.
+    /// The node's share of the replicas, relative to other nodes. Default 1.0, for equal hosts.
     pub weight: f64,
 }
 
@@ -96,28 +106,32 @@ impl Default for Node {
     }
 }
 
-/// `[cluster]`: which cluster this node belongs to.
+/// `[cluster]`: cluster membership.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Cluster {
-    /// Its name; nodes founded under different names refuse each other. Default `rkv`.
+    /// The cluster's name. Nodes bootstrapped with different names reject each other. Default
+    /// `rkv`.
     pub name: String,
-    /// What every node must prove to know, both ways. Default none, which keeps `listen.peer` on loopback.
+    /// The shared secret with which nodes authenticate each other. Default none, which restricts
+    /// `listen.peer` to loopback.
     pub secret: Option<Secret>,
-    /// The file that holds it, so that it shows in no command line or unit file. Default none.
+    /// A file containing `secret`, which keeps it out of command lines and unit files.
     pub secret_file: Option<PathBuf>,
-    /// What a client of the peer listener proves to know; opens requests and the ring, nothing else. Default none:
-    /// such clients from loopback only.
+    /// The secret with which clients authenticate to the peer listener. It grants only data
+    /// requests and reading the ring. Default none, which admits clients from loopback only.
     pub client_secret: Option<Secret>,
-    /// The file that holds it. Default none.
+    /// A file containing `client_secret`.
     pub client_secret_file: Option<PathBuf>,
-    /// Peer addresses to try. Of nodes that are alone the first of the list founds, and the others ask it to let them join; a
-    /// member uses them only to find its members again. Default empty: nothing joins by itself.
+    /// Peer addresses for discovery. Among new nodes, the first in the list bootstraps the cluster
+    /// and the others request to join it. A member uses them only to rediscover the other members.
+    /// Default empty: no node joins automatically.
     pub seeds: Vec<String>,
-    /// How often a node gossips. Default 100: a killed node is suspected within 2 s, or 5 s in a cluster of more than 32
-    /// members.
+    /// The gossip interval. Default 100: a killed node is suspected within 2 s, or within 5 s in a
+    /// cluster of more than 32 members.
     pub gossip_interval_ms: u64,
-    /// See `rkv start --small-cluster`, which tests have.
+    /// The largest cluster that uses the gossip protocol for small clusters. Tests set it with `rkv
+    /// start --small-cluster`.
     #[serde(skip)]
     pub small: usize,
 }
@@ -137,14 +151,15 @@ impl Default for Cluster {
     }
 }
 
-/// `[ring]`: read only when a cluster is founded; afterwards the ring's own values hold.
+/// `[ring]`: read only when a cluster is bootstrapped. Afterwards the values in the ring apply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Ring {
-    /// Q, the number of partitions: a power of two from 8 to 16384. Default 64: spreads evenly over up to a dozen
-    /// nodes and keeps plans readable.
+    /// Q, the number of partitions: a power of two from 8 to 16384. Default 64, which spreads
+    /// evenly over up to a dozen nodes and keeps plans readable.
     pub partitions: u16,
-    /// N, the copies of each partition. Default 3: a quorum survives the loss of any one node.
+    /// N, the number of replicas per partition. Default 3: a quorum survives the loss of any one
+    /// node.
     pub replicas: u8,
 }
 
@@ -157,15 +172,18 @@ impl Default for Ring {
     }
 }
 
-/// `[listen]`: `host:port` of each listener. Defaults are on loopback: nobody outside gets in before a secret is set.
+/// `[listen]`: the `host:port` of each listener. The defaults are loopback addresses, so that a
+/// node without secrets is not exposed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Listen {
-    /// The Redis protocol. Default `127.0.0.1:6379`, where Redis clients look.
+    /// The Redis protocol. Default `127.0.0.1:6379`, Redis's default port.
     pub redis: String,
-    /// Other nodes: TCP for data and handoff, UDP on the same number for gossip. Default `127.0.0.1:7379`.
+    /// Other nodes: TCP for data and handoff, UDP on the same port for gossip. Default
+    /// `127.0.0.1:7379`.
     pub peer: String,
-    /// Health, metrics and what the CLI calls. Default `127.0.0.1:8098`, Riak's.
+    /// Health checks, metrics and the API of the CLI. Default `127.0.0.1:8098`, Riak's default
+    /// port.
     pub http: String,
 }
 
@@ -179,7 +197,8 @@ impl Default for Listen {
     }
 }
 
-/// `[advertise]`: what others are told, where that differs from [`Listen`] (containers, address translation).
+/// `[advertise]`: the addresses announced to peers and clients, if they differ from [`Listen`], as
+/// in containers or behind NAT.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Advertise {
@@ -191,18 +210,18 @@ pub struct Advertise {
     pub http: Option<String>,
 }
 
-/// `[storage]`: where and how safely data is kept.
+/// `[storage]`: the storage engine and its durability.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Storage {
-    /// The engine. Default `fjall`: durable, and the quickest per synced write.
+    /// The engine. Default `fjall`, which is durable and has the fastest synced writes.
     #[serde(with = "word")]
     pub backend: BackendKind,
-    /// What an acknowledged write survives. Default `batch`: kill -9 of every node at the price of `os`, a power cut
-    /// of all replicas' machines within the interval excepted.
+    /// The failures that an acknowledged write survives. Default `batch`, which is as fast as `os`.
+    /// It loses a write only if all its replicas lose power within one sync interval.
     #[serde(with = "word")]
     pub durability: Durability,
-    /// How often `batch` syncs. Default 100: ten syncs a second leave a disk free.
+    /// The sync interval of `batch`. Default 100: ten syncs per second put little load on a disk.
     pub sync_interval_ms: u64,
 }
 
@@ -216,12 +235,12 @@ impl Default for Storage {
     }
 }
 
-/// `[request]`: what a request that says nothing else gets.
+/// `[request]`: defaults for requests.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Request {
-    /// How long a request may take. Default 5000: longer than any detection of a dead node, shorter than a caller's
-    /// patience.
+    /// The request timeout. Default 5000: longer than failure detection takes, and shorter than
+    /// typical client timeouts.
     pub timeout_ms: u64,
 }
 
@@ -235,11 +254,11 @@ impl Default for Request {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct DefaultKeyspace {
-    /// Copies a request is sent to. Default: `ring.replicas`.
+    /// The number of replicas that a request is sent to. Default: `ring.replicas`.
     pub n: Option<u8>,
-    /// Answers a read waits for. Default: a majority of n, so that reads see every acknowledged write.
+    /// The read quorum. Default: a majority of n, so that read and write quorums overlap.
     pub r: Option<u8>,
-    /// Copies a write waits for. Default: a majority of n.
+    /// The write quorum. Default: a majority of n.
     pub w: Option<u8>,
 }
 
@@ -247,18 +266,18 @@ pub struct DefaultKeyspace {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Redis {
-    /// The keyspaces that SELECT 0, 1, ... mean, by name. Default `default` and `strong`.
+    /// The names of the keyspaces that SELECT 0, 1, ... map to. Default `default` and `strong`.
     pub databases: Vec<String>,
-    /// Which events strong keyspaces publish, in Redis's letters. Default none.
+    /// The keyspace events that strong keyspaces publish, in Redis's flag syntax. Default none.
     pub notify_keyspace_events: Option<String>,
-    /// What AUTH must give. Default none, which keeps `listen.redis` on loopback.
+    /// The password for AUTH. Default none, which restricts `listen.redis` to loopback.
     pub password: Option<Secret>,
-    /// The file that holds it. Default none.
+    /// A file containing `password`.
     pub password_file: Option<PathBuf>,
-    /// Users and their passwords, for AUTH with two words; with a keyspace that is their database 0, and with what they may do. Default
-    /// none.
+    /// Users for `AUTH user password`, each optionally with ACL rules and a keyspace as its
+    /// database 0. Default none.
     pub users: BTreeMap<String, User>,
-    /// The file that holds them, one `name:password` a line, or `user name rules` as in Redis. Default none.
+    /// A file of users, with one `name:password` or `user name rules` per line.
     pub users_file: Option<PathBuf>,
 }
 
@@ -279,37 +298,39 @@ impl Default for Redis {
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Http {
-    /// The bearer token of everything but `/health/*`. Default none, which keeps `listen.http` on loopback.
+    /// The bearer token for every route except `/` and `/health/*`. Default none, which restricts
+    /// `listen.http` to loopback.
     pub token: Option<Secret>,
-    /// The file that holds it. Default none.
+    /// A file containing `token`.
     pub token_file: Option<PathBuf>,
     /// DNS names accepted in the `Host` header, besides `localhost`, IP literals and the hosts of
     /// `listen.http` and `advertise.http`. Default empty, which with a token accepts every name.
     pub allowed_hosts: Vec<String>,
 }
 
-/// `[tls]`: how clients come in over TLS.
+/// `[tls]`: TLS for the listeners.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Tls {
-    /// The certificate of this node, with those between it and its authority behind it. Default none: no TLS.
+    /// This node's certificate, followed by any intermediates. Default none, which disables TLS.
     pub cert_file: Option<PathBuf>,
     /// Its private key.
     pub key_file: Option<PathBuf>,
-    /// Who signs the certificates of clients. Default none.
+    /// The CA certificates for verifying clients and other nodes. Default none.
     pub ca_file: Option<PathBuf>,
-    /// Whether clients must have a certificate, too. Default `no`: they have passwords.
+    /// Whether clients need a certificate in addition to their password. Default `no`.
     pub auth_clients: AuthClients,
-    /// What the Redis listener speaks. Default `required` with a certificate, else `off`.
+    /// The TLS mode of the Redis listener. Default `required` with a certificate, otherwise `off`.
     pub redis: Option<Speaks>,
-    /// What the HTTP listener speaks. Default as for Redis.
+    /// The TLS mode of the HTTP listener, with the same default.
     pub http: Option<Speaks>,
-    /// What the peers' listener speaks, and how other nodes are dialled. Default `off`: they encrypt with their secret.
+    /// The TLS mode of the peer listener and of connections to other nodes. Default `off`, since
+    /// nodes encrypt with their secret.
     pub peer: Option<Speaks>,
 }
 
 impl Tls {
-    /// What holds for a listener that was told `speaks`.
+    /// Returns the effective TLS mode of a Redis or HTTP listener configured with `speaks`.
     pub fn speaks(&self, speaks: Option<Speaks>) -> Speaks {
         speaks.unwrap_or(match self.cert_file {
             Some(_) => Speaks::Required,
@@ -322,37 +343,37 @@ impl Tls {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AuthClients {
-    /// They are not asked for one.
+    /// No certificate is requested.
     #[default]
     No,
-    /// Without one there is no connection.
+    /// A connection without a valid certificate is rejected.
     Yes,
 }
 
-/// What a listener speaks.
+/// The TLS mode of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Speaks {
     /// No TLS.
     Off,
-    /// TLS, and without it as well: while clients change over.
+    /// Both TLS and plaintext, for migrating clients.
     Optional,
     /// TLS only.
     Required,
 }
 
-/// `[limits]`: what is refused as too much.
+/// `[limits]`: size and connection limits.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
-    /// The longest key. Default 65536: keys live in every index.
+    /// The maximum key size. Default 65536, since keys are stored in every index.
     pub key_bytes: u32,
-    /// The largest value. Default 8388608: one value must not hold up a connection for long.
+    /// The maximum value size. Default 8388608: one value must not block a connection for long.
     pub value_bytes: u32,
-    /// What `storage.backend = "memory"` holds at most. Default three quarters of what the machine or container has: the
-    /// system ends a node that takes all, and with it goes what it held.
+    /// The capacity of `storage.backend = "memory"`. Default three quarters of the memory of the
+    /// host or container, because an out-of-memory kill would lose the node's data.
     pub memory_bytes: Option<u64>,
-    /// Clients connected at once. Default 10000, as in Redis.
+    /// The maximum number of client connections. Default 10000, as in Redis.
     pub connections: u32,
 }
 
@@ -367,15 +388,16 @@ impl Default for Limits {
     }
 }
 
-/// `[transfers]`: copies on the move.
+/// `[transfers]`: transfers of replicas between nodes.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Transfers {
-    /// Transfers at once, in and out each. Default 2: requests come first.
+    /// The maximum number of concurrent transfers in each direction. Default 2, so that requests
+    /// take priority.
     pub limit: u32,
-    /// Bytes a second that this node sends in transfers. Default none: as fast as the receiver takes them.
+    /// The maximum bytes per second that this node sends in transfers. Default unlimited.
     pub bytes_per_s: Option<u64>,
-    /// How long a node keeps a copy that it has handed over. Default 10: more than any request still under way.
+    /// How long a replica is kept after handoff. Default 10, longer than any request in flight.
     pub grace_s: u64,
 }
 
@@ -389,12 +411,12 @@ impl Default for Transfers {
     }
 }
 
-/// `[clock]`: this machine's clock.
+/// `[clock]`: clock synchronization.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Clock {
-    /// A node further than this from its peers' median does not coordinate. Default 500: far beyond NTP, far below
-    /// what people notice.
+    /// A node whose clock is further than this from its peers' median does not coordinate writes.
+    /// Default 500: far above NTP's error, and below what users notice.
     pub max_drift_ms: u64,
 }
 
@@ -408,8 +430,8 @@ impl Default for Clock {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Delete {
-    /// How long a tombstone is kept at least, and how long a node may be away and still be drained. Default 86400: a
-    /// day.
+    /// The minimum time that a tombstone is kept, and the longest that a node may be offline and
+    /// still hand off its data. Default 86400, one day.
     pub grace_s: u64,
 }
 
@@ -419,14 +441,14 @@ impl Default for Delete {
     }
 }
 
-/// `[log]`: log lines, on stderr.
+/// `[log]`: logging, to stderr.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Log {
-    /// `text` for people (default) or `json` for machines.
+    /// `text` (default) or `json`.
     pub format: LogFormat,
-    /// `error`, `warn`, `info`, `debug`, `trace`, or filters such as `info,rkv_wire=debug`. Default `info`: a line an
-    /// event, none a request.
+    /// `error`, `warn`, `info`, `debug`, `trace`, or filters such as `info,rkv_wire=debug`. Default
+    /// `info`, which logs one line per event and none per request.
     pub level: String,
 }
 
@@ -439,23 +461,24 @@ impl Default for Log {
     }
 }
 
-/// How a log line looks.
+/// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     Text,
-    /// For machines: an object a line.
+    /// One JSON object per line.
     Json,
 }
 
 impl Config {
-    /// The configuration that `sources` amount to, with the origin of each value; or all that is wrong with it.
+    /// Merges `sources` into a configuration with the origin of each value. Fails with all errors
+    /// found.
     pub fn load(sources: &Sources) -> Result<Loaded, ConfigError> {
         layers::load(sources)
     }
 
-    /// What is wrong between keys, each of which is right alone; naming the keys.
+    /// Returns an error message for each conflict between keys that are valid individually.
     fn contradictions(&self) -> Vec<String> {
         let mut found = Vec::new();
         let (n, key) = match self.default.n {
@@ -468,9 +491,11 @@ impl Config {
                 self.ring.replicas
             ));
         }
-        for (name, asked) in [("default.r", self.default.r), ("default.w", self.default.w)] {
-            if let Some(asked) = asked.filter(|asked| *asked > n) {
-                found.push(format!("{name} must be from 1 to {key} ({n}), not {asked}"));
+        for (name, quorum) in [("default.r", self.default.r), ("default.w", self.default.w)] {
+            if let Some(quorum) = quorum.filter(|quorum| *quorum > n) {
+                found.push(format!(
+                    "{name} must be from 1 to {key} ({n}), not {quorum}"
+                ));
             }
         }
         found.extend(self.tls.contradiction());
@@ -482,9 +507,9 @@ impl Config {
         ];
         for (i, (key, address)) in listeners.iter().enumerate() {
             for (other, taken) in &listeners[..i] {
-                if doors::are_one(address, taken) {
+                if doors::addresses_conflict(address, taken) {
                     found.push(format!(
-                        "{key} and {other} are both {address}: give each listener a port of its own"
+                        "{key} and {other} are both {address}: give each listener its own port"
                     ));
                 }
             }
@@ -493,7 +518,7 @@ impl Config {
     }
 }
 
-/// The machine's name as far as a node may be called so, else `node`.
+/// Returns the host name if it is a valid node name, and otherwise `node`.
 fn host_name() -> String {
     let name = nix::unistd::gethostname().unwrap_or_default();
     let name = name.to_string_lossy().into_owned();
@@ -503,7 +528,7 @@ fn host_name() -> String {
     }
 }
 
-/// Enums of other crates that are written as one word.
+/// Serde adapter for enums of other crates that implement `Display` and `FromStr`.
 mod word {
     use std::fmt::Display;
     use std::str::FromStr;

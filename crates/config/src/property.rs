@@ -1,4 +1,4 @@
-//! Properties of the configuration's parser, over seeded random files.
+//! Property tests of the configuration parser, on seeded random files.
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -15,8 +15,8 @@ fn seeded(cases: u32) -> ProptestConfig {
 }
 
 fn load(bytes: &[u8]) -> Result<Loaded, String> {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("rkv.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("rkv.toml");
     std::fs::write(&path, bytes).unwrap();
     let sources = Sources {
         file: Some(path),
@@ -25,7 +25,7 @@ fn load(bytes: &[u8]) -> Result<Loaded, String> {
     Config::load(&sources).map_err(|error| error.to_string())
 }
 
-/// A key that one line sets: in the form of `config/default.toml`, and in another that people write.
+/// Generates a key with the same value in its canonical and in an alternative spelling.
 fn line() -> impl Strategy<Value = (&'static str, String, String)> {
     let quoted = |text: &str| format!("{text:?}");
     let words = prop_oneof![
@@ -85,8 +85,8 @@ fn file<'a>(lines: impl Iterator<Item = (&'a str, &'a str)>) -> String {
         .collect()
 }
 
-/// `text` as Windows saves it.
-fn saved_elsewhere(text: &str, form: usize) -> Vec<u8> {
+/// Encodes `text` with the line endings and encodings that other platforms use.
+fn reencode(text: &str, form: usize) -> Vec<u8> {
     let text = text.replace('\n', "\r\n");
     let units = std::iter::once(0xfeff).chain(text.encode_utf16());
     match form {
@@ -101,9 +101,8 @@ fn saved_elsewhere(text: &str, form: usize) -> Vec<u8> {
 proptest! {
     #![proptest_config(seeded(300))]
 
-    /// Lost without it: a value that is written or saved in another way is refused, or taken for another value.
     #[test]
-    fn what_is_meant_is_what_holds(
+    fn alternative_spellings_and_encodings_load_identically(
         lines in prop::collection::btree_map(0..6usize, line(), 1..6),
         form in 0..5usize,
     ) {
@@ -114,14 +113,13 @@ proptest! {
         let other = file(lines.iter().map(|(key, _, other)| (*key, other.as_str())));
         let wanted = load(plain.as_bytes());
         prop_assert!(wanted.is_ok(), "{plain}: {wanted:?}");
-        let found = load(&saved_elsewhere(&other, form));
+        let found = load(&reencode(&other, form));
         prop_assert!(found.is_ok(), "{other}: {found:?}");
         prop_assert_eq!(found.unwrap().config, wanted.unwrap().config);
     }
 
-    /// Lost without it: a slip in a value ends the program, or is answered by an error that says neither where nor what else.
     #[test]
-    fn whatever_is_written_is_taken_or_answered(
+    fn any_value_is_accepted_or_rejected_with_its_key_name(
         at in 0..KEYS.len(),
         value in prop_oneof![
             "\\PC{0,12}",
@@ -132,7 +130,7 @@ proptest! {
         let key = &KEYS[at];
         let text = format!("{} = {}\n", key.name, toml::Value::String(value.clone()));
         match load(text.as_bytes()) {
-            // What was taken is taken again as it is shown.
+            // An accepted value must load again in the form that `config show` prints.
             Ok(loaded) if !key.kind.is_secret() => {
                 let rows = loaded.rows();
                 let (_, shown, _) = rows.iter().find(|(name, ..)| *name == key.name).unwrap();
@@ -141,19 +139,18 @@ proptest! {
                 prop_assert_eq!(again.unwrap().config, loaded.config);
             }
             Ok(_) => {}
-            Err(said) => {
-                prop_assert!(said.contains(key.name), "{said}");
+            Err(message) => {
+                prop_assert!(message.contains(key.name), "{message}");
                 let is_file = key.kind == Kind::Path;
-                prop_assert!(is_file || said.contains("must be") || said.contains("both"), "{said}");
+                prop_assert!(is_file || message.contains("must be") || message.contains("both"), "{message}");
             }
         }
     }
 
-    /// Lost without it: a file of rubbish ends the program without a word.
     #[test]
-    fn rubbish_is_answered(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        if let Err(said) = load(&bytes) {
-            prop_assert!(said.contains("rkv.toml"), "{said}");
+    fn arbitrary_bytes_yield_an_error_that_names_the_file(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        if let Err(message) = load(&bytes) {
+            prop_assert!(message.contains("rkv.toml"), "{message}");
         }
     }
 }

@@ -11,10 +11,10 @@ use serde::{Deserialize, Serialize, Serializer};
 pub struct Secret(Arc<str>);
 
 impl Secret {
-    /// What everything else prints instead.
+    /// The placeholder that is printed instead of a secret.
     pub const HIDDEN: &'static str = "***";
 
-    /// The secret itself, for who proves or checks it.
+    /// Returns the secret itself, for authentication.
     pub fn expose(&self) -> &str {
         &self.0
     }

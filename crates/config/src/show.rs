@@ -8,7 +8,7 @@ use super::{Config, Secret, Speaks};
 use rkv_server::process;
 
 impl Loaded {
-    /// Every key with the value that holds and where it comes from, in the order of the sections.
+    /// Returns every key with its effective value and origin, in section order.
     pub fn rows(&self) -> Vec<(&'static str, Value, String)> {
         let all = serde_json::to_value(&self.config).expect("a configuration is plain data");
         KEYS.iter()
@@ -28,7 +28,7 @@ impl Loaded {
             .collect()
     }
 
-    /// A secret that was read from a file comes from there.
+    /// Returns the origin of a secret, which is its `_file` key if that is set.
     fn secret_origin(&self, key: &str) -> String {
         let file = format!("{key}_file");
         match self.origin(&file) {
@@ -37,7 +37,7 @@ impl Loaded {
         }
     }
 
-    /// As lines for people: TOML keys, values and a comment.
+    /// Renders one line per key: the TOML assignment, and the origin as a comment.
     pub fn text(&self) -> String {
         let mut text = String::new();
         for (key, value, origin) in self.rows() {
@@ -50,7 +50,7 @@ impl Loaded {
         text
     }
 
-    /// As the document for scripts: `{"config":{KEY:{"value":..,"origin":".."}}}`.
+    /// Renders the JSON document `{"config":{KEY:{"value":..,"origin":".."}}}`.
     pub fn document(&self) -> Value {
         let rows = self.rows().into_iter();
         let keys: serde_json::Map<String, Value> = rows
@@ -60,7 +60,7 @@ impl Loaded {
     }
 }
 
-/// The value that a key without one amounts to.
+/// Returns the effective value of an unset key, and what it is derived from.
 fn derived(config: &Config, key: &str) -> (Value, String) {
     let n = config.default.n.unwrap_or(config.ring.replicas);
     let (value, from) = match key {
@@ -71,7 +71,7 @@ fn derived(config: &Config, key: &str) -> (Value, String) {
         "default.r" | "default.w" => (json!(n / 2 + 1), "majority of default.n"),
         "tls.peer" => return (json!(Speaks::Off), Origin::Default.to_string()),
         "tls.redis" | "tls.http" => (json!(config.tls.speaks(None)), "tls.cert_file"),
-        "limits.memory_bytes" => (json!(process::memory_share()), "3/4 of the memory here"),
+        "limits.memory_bytes" => (json!(process::memory_share()), "3/4 of total memory"),
         _ => return (Value::Null, Origin::Default.to_string()),
     };
     (value, format!("default: {from}"))
@@ -97,9 +97,8 @@ mod tests {
     use super::super::Sources;
     use super::*;
 
-    /// Lost without it: a secret in a support ticket, or a value whose origin nobody can find.
     #[test]
-    fn values_are_shown_with_their_origin_and_secrets_are_not() {
+    fn values_are_shown_with_origin_and_secrets_are_masked() {
         let sources = Sources {
             file: None,
             environment: vec![

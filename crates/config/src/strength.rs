@@ -1,16 +1,17 @@
-//! Judges whether a secret could be guessed.
+//! Checks that the secrets of the peer listener are long enough.
 //!
-//! Both ends of a connection prove that they know the secret by a hash that is quick to compute. Whoever records one can try
-//! guesses without asking anybody, so a secret must be too long for that: one drawn at random is.
+//! Both ends of a connection prove knowledge of the secret with a fast hash. A recorded handshake
+//! therefore allows offline guessing, which only a long random secret withstands.
 
 use super::Config;
 use super::doors::is_loopback;
 
-/// The fewest characters of a secret that others can try guesses on.
-const LEAST: usize = 16;
+/// Minimum length, in characters, of a secret that is exposed to offline guessing.
+const MIN_SECRET_CHARS: usize = 16;
 
 impl Config {
-    /// What is wrong with the secrets of the peer listener, if it is within reach of others.
+    /// Returns a message if the peer listener is not on loopback and one of its secrets is too
+    /// short.
     pub fn weak_secret(&self) -> Option<String> {
         if is_loopback(&self.listen.peer) {
             return None;
@@ -22,20 +23,24 @@ impl Config {
         let mut secrets = secrets
             .into_iter()
             .filter_map(|(key, secret)| Some((key, secret.as_ref()?.expose().chars().count())));
-        let (key, length) = secrets.find(|(_, length)| *length < LEAST)?;
+        let (key, length) = secrets.find(|(_, length)| *length < MIN_SECRET_CHARS)?;
         Some(format!(
-            "{key} has {length} characters, which a stranger who listens on the network can guess: it needs at least {LEAST}. \
-             Make one with `head -c 32 /dev/urandom | base64 > FILE`, give the file to all nodes and set {key}_file to it"
+            "{key} has {length} characters, so an eavesdropper could guess it: it needs at least \
+             {MIN_SECRET_CHARS}. Generate one with `head -c 32 /dev/urandom | base64 > FILE`, \
+             copy the file to all nodes and set {key}_file"
         ))
     }
 
-    /// Whether `node.data_dir` is a node's already.
+    /// Returns whether `node.data_dir` already contains a node's identity.
     pub fn has_folder(&self) -> bool {
         self.node.data_dir.join("identity").exists()
     }
 
-    /// What keeps this node from starting, or else what its owner should know. Who runs with a short secret already is
-    /// not stopped: all nodes of a cluster change it together.
+    /// Runs the security checks for startup. Returns an optional warning, or an error that prevents
+    /// startup.
+    ///
+    /// A short secret is only a warning for an existing node, because all nodes of a cluster have
+    /// to change it together.
     pub fn judge(&self) -> Result<Option<String>, String> {
         self.check_doors().map_err(|error| error.to_string())?;
         match self.weak_secret() {
@@ -49,18 +54,17 @@ impl Config {
 mod tests {
     use super::*;
 
-    /// Lost without it: a cluster that is open to the network behind a secret of one letter.
     #[test]
-    fn a_short_secret_is_refused_for_a_new_folder_and_named_for_an_old_one() {
-        let folder = tempfile::tempdir().unwrap();
+    fn short_secret_is_an_error_for_a_new_node_and_a_warning_for_an_existing_one() {
+        let dir = tempfile::tempdir().unwrap();
         let mut config = Config::default();
-        config.node.data_dir = folder.path().to_owned();
+        config.node.data_dir = dir.path().to_owned();
         config.listen.peer = "10.0.0.1:7379".into();
         config.cluster.secret = Some("x".into());
-        let refused = config.judge().unwrap_err();
-        assert!(refused.contains("cluster.secret_file") && refused.contains("urandom"));
-        std::fs::write(folder.path().join("identity"), "").unwrap();
-        assert_eq!(config.judge(), Ok(Some(refused)));
+        let error = config.judge().unwrap_err();
+        assert!(error.contains("cluster.secret_file") && error.contains("urandom"));
+        std::fs::write(dir.path().join("identity"), "").unwrap();
+        assert_eq!(config.judge(), Ok(Some(error)));
         config.cluster.secret = Some("0123456789abcdef".into());
         assert_eq!(config.judge(), Ok(None));
         config.cluster.client_secret = Some("short".into());

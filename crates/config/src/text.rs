@@ -1,26 +1,27 @@
-//! Decodes text files, whatever program saved them.
+//! Decodes text files in UTF-8 or UTF-16.
 //!
-//! Editors on Windows and PowerShell's `>` put a byte-order mark in front, or write UTF-16. Both say so in their first bytes.
+//! Windows editors and PowerShell's `>` add a byte-order mark or write UTF-16. The first bytes of
+//! the file identify both.
 
 use std::io;
 use std::path::Path;
 
-/// The text of the file at `path`, without a byte-order mark.
+/// Reads the file at `path` as text, without its byte-order mark.
 pub fn read(path: &Path) -> io::Result<String> {
     let text = decode(&std::fs::read(path)?).map_err(io::Error::other)?;
-    // Some editors still end lines as the first Macintosh did.
+    // Some editors still use the classic Mac OS line ending, a bare CR.
     Ok(match text.contains('\n') {
         true => text,
         false => text.replace('\r', "\n"),
     })
 }
 
-/// The secret in the file at `path`: its line end does not count.
+/// Reads a secret from the file at `path`, without trailing newlines.
 pub fn read_secret(path: &Path) -> io::Result<String> {
     read(path).map(|text| text.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Whether the file at `path` is UTF-8 and begins with a byte-order mark all the same.
+/// Returns whether the file at `path` starts with a UTF-8 byte-order mark.
 pub fn has_mark(path: &Path) -> bool {
     std::fs::read(path).is_ok_and(|bytes| bytes.starts_with(UTF_8))
 }
@@ -33,16 +34,17 @@ fn decode(bytes: &[u8]) -> Result<String, &'static str> {
         let is_whole = pairs.remainder().is_empty();
         let units: Vec<u16> = pairs.map(|pair| unit([pair[0], pair[1]])).collect();
         let text = String::from_utf16(&units).ok().filter(|_| is_whole);
-        text.ok_or("it begins as UTF-16 and is none: save it as UTF-8")
+        text.ok_or("the file starts with a UTF-16 mark but is invalid: save it as UTF-8")
     };
     match bytes {
         [0xff, 0xfe, rest @ ..] => units(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => units(rest, u16::from_be_bytes),
         _ => {
             let bytes = bytes.strip_prefix(UTF_8).unwrap_or(bytes);
-            let text = std::str::from_utf8(bytes).map_err(|_| "it is no UTF-8: save it as such")?;
+            let text = std::str::from_utf8(bytes)
+                .map_err(|_| "the file is not valid UTF-8: save it as UTF-8")?;
             match text.contains('\0') {
-                true => Err("it holds bytes of value 0, as UTF-16 does: save it as UTF-8"),
+                true => Err("the file contains NUL bytes and may be UTF-16: save it as UTF-8"),
                 false => Ok(text.to_owned()),
             }
         }
@@ -53,9 +55,8 @@ fn decode(bytes: &[u8]) -> Result<String, &'static str> {
 mod tests {
     use super::*;
 
-    /// Lost without it: a secret that was saved on Windows is another one than the same secret saved on Linux.
     #[test]
-    fn one_text_is_read_from_each_form() {
+    fn all_encodings_decode_to_the_same_text() {
         let text = "geheim ü\r\n";
         let marked = |units: &dyn Fn(u16) -> [u8; 2]| -> Vec<u8> {
             let all = std::iter::once(0xfeff).chain(text.encode_utf16());

@@ -6,12 +6,12 @@ use rkv_tls::{Source, Unusable};
 use crate::{AuthClients, Config, Speaks, Tls};
 
 impl Config {
-    /// The certificate of the listeners, if there is to be one.
+    /// Loads the listeners' certificate. Returns `None` if TLS is not configured.
     pub fn certificates(&self) -> Result<Option<Certificates>, Unusable> {
         self.tls.files().map(Certificates::open).transpose()
     }
 
-    /// Whether the certificate can be used; what its owner should know of it.
+    /// Fails if the certificate is unusable. Returns a warning if it has expired or expires soon.
     pub fn judge_certificate(&self) -> Result<Option<String>, Unusable> {
         let certificates = self.certificates()?;
         let end = certificates.and_then(|it| it.ends_soon());
@@ -20,7 +20,7 @@ impl Config {
 }
 
 impl Tls {
-    /// What is wrong between its keys, naming them.
+    /// Returns an error message if the keys of this section conflict.
     pub(crate) fn contradiction(&self) -> Option<String> {
         let (certificate, key) = (self.cert_file.is_some(), self.key_file.is_some());
         let wants = |speaks| !matches!(speaks, None | Some(Speaks::Off));
@@ -36,7 +36,7 @@ impl Tls {
             )
         } else if self.auth_clients == AuthClients::Yes && self.ca_file.is_none() {
             Some(
-                "tls.auth_clients must be `no` without tls.ca_file, which says whose certificates count"
+                "tls.auth_clients must be `no` without tls.ca_file, which lists the trusted CAs"
                     .into(),
             )
         } else {
@@ -65,9 +65,8 @@ impl Tls {
 mod tests {
     use super::*;
 
-    /// Lost without it: a slip in `[tls]` is found out by the first client.
     #[test]
-    fn keys_that_need_each_other_are_named() {
+    fn missing_dependent_keys_are_named() {
         let some = || Some("file".into());
         let tls = Tls::default;
         for (tls, named) in [

@@ -1,4 +1,5 @@
-//! A Redis user as the configuration has him: `"PASSWORD"`, or `{ password = "...", keyspace = "orders", rules = "+@read ~cache:*" }`.
+//! A Redis user in the configuration: either `"PASSWORD"` or `{ password = "...", keyspace =
+//! "orders", rules = "+@read ~cache:*" }`.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,38 +8,38 @@ use rkv_resp::acl;
 use serde::{Deserialize, Serialize, Serializer};
 use toml::Value;
 
-use super::keys::{is_full_text, node_name};
+use super::keys::{is_non_empty_string, node_name};
 use super::secret::Secret;
 use rkv_resp::acl::Account;
 
-/// What begins a line of Redis's own files of users: `user ann on >password ~cache:* +@read`.
+/// The first word of a line in a Redis ACL file: `user ann on >password ~cache:* +@read`.
 const LINE: &str = "user";
 
 /// One of `redis.users`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum User {
-    /// His password alone: he may do everything.
+    /// Only a password. The user has all permissions.
     Plain(Secret),
-    /// With more that holds for him.
+    /// A table with a password, a keyspace or rules.
     Described(Described),
 }
 
-/// What may be said of a user.
+/// The table form of a user.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Described {
     #[serde(skip_serializing_if = "Option::is_none")]
     password: Option<Secret>,
-    /// His database 0.
+    /// The user's database 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     keyspace: Option<String>,
-    /// What he may do. None: everything.
+    /// The ACL rules. `None` grants all permissions.
     #[serde(skip_serializing_if = "Option::is_none")]
     rules: Option<Rules>,
 }
 
-/// ACL rules. Passwords among them are not shown.
+/// ACL rules. Passwords in them are masked when printed or serialized.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 struct Rules(String);
@@ -67,7 +68,7 @@ impl Serialize for Rules {
 }
 
 impl User {
-    /// As the Redis listener knows him.
+    /// Returns the account that the Redis listener authenticates against.
     pub fn account(&self) -> Account {
         let described = match self {
             User::Plain(password) => return Account::from(password.expose()),
@@ -78,7 +79,7 @@ impl User {
             .as_ref()
             .map(|rules| acl::User::parse(&rules.0));
         let user = match &rules {
-            // They were read before; if not, he does not come in.
+            // The rules were validated on load. If they are invalid anyway, disable the user.
             Some(Err(_)) => acl::User {
                 is_off: true,
                 ..acl::User::default()
@@ -98,7 +99,7 @@ impl User {
         }
     }
 
-    /// Whether he comes in by any password.
+    /// Returns whether the user can log in with any password.
     pub fn needs_no_password(&self) -> bool {
         self.account().is_open()
     }
@@ -110,21 +111,22 @@ impl From<&str> for User {
     }
 }
 
-/// Why `value` is no user. Nothing of a password is told.
+/// Validates a user. Errors never include a password.
 pub(crate) fn check(value: &Value) -> Result<(), String> {
     let Value::Table(_) = value else {
-        let is_password = is_full_text(value);
+        let is_password = is_non_empty_string(value);
         return is_password
             .then_some(())
             .ok_or_else(|| "needs a password".to_owned());
     };
-    let unknown = "has password, keyspace and rules, each a text, and nothing else";
+    let unknown = "may only have the string fields password, keyspace and rules";
     let described: Described = value.clone().try_into().map_err(|_| unknown.to_owned())?;
     if let Some(keyspace) = &described.keyspace {
         node_name(keyspace).map_err(|why| format!("has a keyspace whose name {why}"))?;
     }
     let rules = described.rules.as_ref().map_or("", |rules| &rules.0);
-    let user = acl::User::parse(rules).map_err(|why| format!("has a rule that is none: {why}"))?;
+    let user =
+        acl::User::parse(rules).map_err(|why| format!("has a rule that is invalid: {why}"))?;
     let password = described.password.as_ref().map(Secret::expose);
     let has_password = password.is_some_and(|it| !it.is_empty()) || user.has_password();
     match has_password || user.needs_no_password || user.is_off {
@@ -133,12 +135,13 @@ pub(crate) fn check(value: &Value) -> Result<(), String> {
     }
 }
 
-/// A line of Redis's own files of users: the name, and the rules.
+/// Parses a line of a Redis ACL file into the user's name and table. Returns `None` if the line has
+/// another format.
 pub(crate) fn line(line: &str) -> Option<(String, Value)> {
     let (keyword, rest) = line.split_once(char::is_whitespace)?;
     let rest = rest.trim();
     let (name, rules) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
-    // `user ann:secret` has always been a user of that name.
+    // For compatibility, `user ann:secret` remains a `name:password` pair.
     if !keyword.eq_ignore_ascii_case(LINE) || name.contains(':') {
         return None;
     }
@@ -168,9 +171,8 @@ mod tests {
         table["it"].clone()
     }
 
-    /// Lost without it: a user may do more than his rules say, since one of them was not understood.
     #[test]
-    fn users_are_what_they_are_described_as() {
+    fn users_are_validated_and_converted_to_accounts() {
         for (text, is_user) in [
             ("'secret'", true),
             ("''", false),
@@ -196,7 +198,7 @@ mod tests {
         assert_eq!(rules.as_deref(), Some("~a* resetchannels -@all +get"));
         assert!(
             User::from("x").account().rules.is_none(),
-            "he may do everything"
+            "a user without rules is unrestricted"
         );
         let shown = serde_json::to_string(&ann).unwrap();
         assert!(
@@ -207,9 +209,8 @@ mod tests {
         assert!(!why.contains("hunter2"), "{why}");
     }
 
-    /// Lost without it: Redis's own file of users is read as names and passwords.
     #[test]
-    fn lines_of_redis_are_told_from_names_with_passwords() {
+    fn acl_lines_are_distinguished_from_name_password_pairs() {
         let (name, ann) = line("user ann on >hers ~cache:* +@read").unwrap();
         assert_eq!((name.as_str(), check(&ann)), ("ann", Ok(())));
         for other in [

@@ -1,10 +1,11 @@
-//! Understands values that are not written in the form of their key, where they have one meaning.
+//! Converts values that are spelled differently from their key's canonical form.
 //!
-//! Taken is what has one meaning: another case, a number in quotes, a unit. The rest is left to an error that names the form.
+//! Only unambiguous spellings are accepted: a different case, a quoted number, a unit. For anything
+//! else the functions return `None`, and the caller reports the expected format.
 
 use toml::Value;
 
-/// A whole number: `16`, `"16"`, `16.0`.
+/// Parses an integer: `16`, `"16"` or `16.0`.
 pub(crate) fn number(value: &Value) -> Option<i64> {
     match value {
         Value::Integer(it) => Some(*it),
@@ -14,8 +15,8 @@ pub(crate) fn number(value: &Value) -> Option<i64> {
     }
 }
 
-/// A number that need not be whole: `2`, `0.5`, `"0.5"`.
-pub(crate) fn share(value: &Value) -> Option<f64> {
+/// Parses a floating-point number: `2`, `0.5` or `"0.5"`.
+pub(crate) fn float(value: &Value) -> Option<f64> {
     match value {
         Value::Integer(it) => Some(*it as f64),
         Value::Float(it) => Some(*it),
@@ -24,7 +25,7 @@ pub(crate) fn share(value: &Value) -> Option<f64> {
     }
 }
 
-/// Bytes: a whole number, or one with a unit as in `"512KiB"` and `"10 MB"`.
+/// Parses a size in bytes: an integer, or a number with a unit such as `"512KiB"` or `"10 MB"`.
 pub(crate) fn size(value: &Value) -> Option<i64> {
     let Value::String(text) = value else {
         return number(value);
@@ -50,22 +51,23 @@ pub(crate) fn size(value: &Value) -> Option<i64> {
 }
 
 fn whole(it: f64) -> Option<i64> {
-    // beyond 2^53 neighbours are the same number
+    // Above 2^53, an `f64` cannot distinguish adjacent integers.
     let is_exact = it.fract() == 0.0 && it.abs() <= 9_007_199_254_740_992.0;
     is_exact.then_some(it as i64)
 }
 
-/// One of `words`, in whatever case.
+/// Returns the entry of `words` that matches `text`, ignoring case and surrounding whitespace.
 pub(crate) fn word(text: &str, words: &[&'static str]) -> Option<&'static str> {
     let mut words = words.iter();
     let found = words.find(|word| word.eq_ignore_ascii_case(text.trim()));
     found.copied()
 }
 
-/// What `log.level` is made of.
+/// The levels allowed in `log.level`.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 
-/// Levels, or targets with one each, as `tracing` writes them. It would take a slip in a level for a target.
+/// Normalizes a list of levels and `target=level` pairs. `tracing` itself would accept a misspelled
+/// level as a target.
 pub(crate) fn filter(text: &str) -> Option<String> {
     let level = |text: &str| match text.trim() {
         text if text.eq_ignore_ascii_case("warning") => Some("warn"),
@@ -73,10 +75,10 @@ pub(crate) fn filter(text: &str) -> Option<String> {
     };
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_:".contains(c);
     let items = text.split(',').map(|item| match item.split_once('=') {
-        Some((target, asked)) => {
+        Some((target, requested)) => {
             let target = target.trim();
             let is_target = !target.is_empty() && target.chars().all(is_plain);
-            let level = level(asked).filter(|_| is_target)?;
+            let level = level(requested).filter(|_| is_target)?;
             Some(format!("{target}={level}"))
         }
         None => level(item).map(str::to_owned),
@@ -85,7 +87,7 @@ pub(crate) fn filter(text: &str) -> Option<String> {
     items.map(|items| items.join(","))
 }
 
-/// A path below the home folder, as a shell would have it. None: it is written otherwise.
+/// Returns the rest of a path that starts with `~`, `$HOME` or `${HOME}`, and otherwise `None`.
 pub(crate) fn below_home(path: &str) -> Option<&str> {
     let mut homes = ["~", "$HOME", "${HOME}"].into_iter();
     let rest = homes.find_map(|home| path.strip_prefix(home))?;
@@ -101,10 +103,9 @@ mod tests {
         Value::String(it.to_owned())
     }
 
-    /// Lost without it: a limit of ten megabytes is one of ten bytes, or a number that a person did not mean.
     #[test]
-    fn sizes_have_one_meaning_or_none() {
-        for (given, meant) in [
+    fn only_unambiguous_sizes_are_accepted() {
+        for (given, expected) in [
             (Value::Integer(7), Some(7)),
             (text("7"), Some(7)),
             (text("10MB"), Some(10_000_000)),
@@ -112,7 +113,7 @@ mod tests {
             (text("512KiB"), Some(524_288)),
             (text("1.5 GiB"), Some(1_610_612_736)),
             (text("8 MiB"), Some(8 << 20)),
-            // Some take it for 1024^2, others for 1000^2.
+            // Ambiguous: could be 1024^2 or 1000^2.
             (text("10M"), None),
             (text("ten"), None),
             (text(""), None),
@@ -121,13 +122,12 @@ mod tests {
             (text("99999999999999 TB"), None),
             (text("10,000"), None),
         ] {
-            assert_eq!(size(&given), meant, "{given}");
+            assert_eq!(size(&given), expected, "{given}");
         }
     }
 
-    /// Lost without it: a path that a shell would take to the home folder makes one named `~`.
     #[test]
-    fn the_home_folder_is_known_by_its_short_names() {
+    fn home_directory_prefixes_are_recognized() {
         for (path, below) in [
             ("~", Some("")),
             ("~/data", Some("data")),
