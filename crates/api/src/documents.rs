@@ -1,10 +1,11 @@
-//! The JSON documents between a node and the command line, field by field.
+//! The JSON documents that a node and the command line exchange.
 //!
-//! Scripts read the same documents, so fields are only ever added. Readers do without fields that they do not need, since a
-//! node may be older than the command line. Requests have no field that the node does not know.
+//! Scripts read the same documents, so fields are only ever added. Readers tolerate the absence of
+//! fields that they do not need, because a node may be older than the command line. Requests
+//! contain only fields that the node knows.
 //!
-//! Requests for changes and their answers are written and read as these types. What a node tells of the cluster is written by
-//! `http`, from the ring's own types, and only read as these.
+//! Change requests and their responses are both written and read as these types. Cluster reports
+//! are only read as these types; `rkv-http` writes them from the ring's own types.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +23,7 @@ pub struct JoinRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LeaveRequest {
-    /// Who is to leave; none: the node that is asked.
+    /// The leaving node. `None` means the node that receives the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
@@ -31,7 +32,7 @@ pub struct LeaveRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AboutNode {
-    /// Whom it is about.
+    /// The name of the node.
     pub node: String,
 }
 
@@ -39,11 +40,11 @@ pub struct AboutNode {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ReplaceRequest {
-    /// Who goes.
+    /// The node to replace.
     pub node: String,
-    /// Who is joining and takes its places.
+    /// The joining node that takes over its replicas.
     pub with: String,
-    /// Whether nothing is handed off.
+    /// Whether to skip handoff and rebuild from the other replicas.
     #[serde(default)]
     pub force: bool,
 }
@@ -52,9 +53,9 @@ pub struct ReplaceRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WeightRequest {
-    /// Whose.
+    /// The name of the node.
     pub node: String,
-    /// Relative to the others'.
+    /// The new weight, relative to the other nodes.
     pub weight: f64,
 }
 
@@ -62,9 +63,9 @@ pub struct WeightRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ZoneRequest {
-    /// Whose.
+    /// The name of the node.
     pub node: String,
-    /// None: that of all who name none.
+    /// The new zone. `None` is the zone shared by all nodes without one.
     pub zone: Option<String>,
 }
 
@@ -72,7 +73,7 @@ pub struct ZoneRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ResizeRequest {
-    /// How many there are to be: a power of two from 8 to 16384.
+    /// The new number of partitions: a power of two from 8 to 16384.
     pub partitions: u16,
 }
 
@@ -80,7 +81,7 @@ pub struct ResizeRequest {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CommitRequest {
-    /// The plan that was seen; none: whatever is staged.
+    /// The ID of the reviewed plan. `None` commits whatever is staged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<String>,
 }
@@ -88,57 +89,60 @@ pub struct CommitRequest {
 /// `POST /v1/ping`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PingRequest {
-    /// What is routed through the ring; the answer is one more.
+    /// The number to route through the ring. The response is this plus one.
     pub value: i64,
 }
 
-/// `POST /v1/kv/get`, `/v1/kv/put`, `/v1/kv/delete`. Exactly one of `key` and `key_base64` is given.
+/// `POST /v1/kv/get`, `/v1/kv/put`, `/v1/kv/delete`.
+///
+/// Exactly one of `key` and `key_base64` must be set. Unset quorum parameters default to those of
+/// the keyspace.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KvRequest {
     /// The key, when it is UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The key.
+    /// The key in base64.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub key_base64: Option<String>,
     /// The value of a put.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub value_base64: Option<String>,
-    /// None: `default`.
+    /// The keyspace. `None` means `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<String>,
-    /// Copies asked; none: the keyspace's. So are the others.
+    /// The number of replicas to send the request to.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub n: Option<u32>,
-    /// Answers that a get waits for.
+    /// The read quorum of a get.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub r: Option<u32>,
-    /// Copies that a put or delete waits for.
+    /// The write quorum of a put or delete.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub w: Option<u32>,
-    /// Of the answers to a get, how many must be owners'.
+    /// How many replies to a get must come from primary replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pr: Option<u32>,
-    /// Of the copies of a put or delete, how many must be owners'.
+    /// How many acknowledgements of a put or delete must come from primary replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pw: Option<u32>,
-    /// How long it may take; none: `request.timeout_ms`.
+    /// The request timeout. `None` means `request.timeout_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
-    /// What an earlier answer gave as its context.
+    /// The causal context from an earlier response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
 }
 
-/// One replica's answer.
+/// The reply of one replica.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Replica {
-    /// Who answered.
+    /// The node that replied.
     pub node: String,
-    /// For which partition.
+    /// The partition.
     pub partition: u16,
-    /// For which place of the row.
+    /// The position in the preference list.
     pub replica: u8,
     /// `primary` or `fallback`.
     pub role: String,
@@ -146,81 +150,81 @@ pub struct Replica {
     pub result: String,
 }
 
-/// The answer to a put or delete.
+/// The response to a put or delete.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct PutAnswer {
-    /// Always; a failure is an error document.
+    /// Always `true`; failures are reported as error documents.
     pub ok: bool,
-    /// `finished`.
+    /// Always `finished`.
     pub reason: String,
-    /// To be given with the next write of this key.
+    /// The causal context to pass with the next write of this key.
     #[serde(default)]
     pub context: Option<String>,
-    /// Those that had answered when the quorum was met.
+    /// The replicas that had replied when the quorum was reached.
     #[serde(default)]
     pub replicas: Vec<Replica>,
 }
 
-/// One of several values that were written side by side.
+/// One sibling: one of several concurrently written values.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct OneValue {
-    /// Null when it is not UTF-8.
+    /// The value, or null if it is not UTF-8.
     pub value: Option<String>,
-    /// The same in any case.
+    /// The value in base64.
     pub value_base64: String,
 }
 
-/// The answer to a get.
+/// The response to a get.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct GetAnswer {
-    /// Whether there is a value.
+    /// Whether the key exists.
     pub found: bool,
-    /// The value; null when it is not UTF-8 or not there.
+    /// The value, or null if it is missing or not UTF-8.
     pub value: Option<String>,
-    /// The value; null when it is not there.
+    /// The value in base64, or null if it is missing.
     pub value_base64: Option<String>,
-    /// All values that were written side by side, the latest first.
+    /// All concurrently written values, newest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub siblings: Vec<OneValue>,
-    /// To be given with the next write of this key.
+    /// The causal context to pass with the next write of this key.
     #[serde(default)]
     pub context: Option<String>,
-    /// `finished`.
+    /// Always `finished`.
     pub reason: String,
-    /// Those that had answered when the quorum was met.
+    /// The replicas that had replied when the quorum was reached.
     #[serde(default)]
     pub replicas: Vec<Replica>,
 }
 
-/// The answer to a ping.
+/// The response to a ping.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Pong {
-    /// One more than what was sent.
+    /// The request's value plus one.
     pub pong: i64,
-    /// Who answered.
+    /// The node that replied.
     pub node: String,
-    /// For which partition.
+    /// The partition that the ping was routed to.
     pub partition: u16,
 }
 
 /// A member of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name.
+    /// The node's name.
     pub name: String,
     /// `joining`, `valid`, `leaving`, `exiting` or `down`.
     pub status: String,
-    /// Whether the node that answers can reach it.
+    /// Whether the responding node can reach this member.
     #[serde(default = "yes")]
     pub reachable: bool,
-    /// Share of first replicas now, in percent.
+    /// The percentage of partitions whose first replica it currently owns.
     pub ring_percent: f64,
-    /// The same when all transfers are done; null when nothing is pending.
+    /// The same percentage after all transfers complete, or null if none are pending.
     pub pending_percent: Option<f64>,
-    /// Copies held.
+    /// The number of replicas that it stores.
     #[serde(default)]
     pub vnodes: usize,
-    /// Its peer address. It and the rest are null in a plan.
+    /// Its peer address. In a plan, this and the following fields are null.
     #[serde(default)]
     pub peer: Option<String>,
     /// Its Redis address.
@@ -238,16 +242,16 @@ pub struct Member {
     /// The version that it runs.
     #[serde(default)]
     pub version: Option<String>,
-    /// Since when it runs, in Unix time.
+    /// Its start time, in Unix milliseconds.
     #[serde(default)]
     pub up_since_ms: Option<u64>,
-    /// Since when it cannot be reached.
+    /// When it became unreachable, in Unix milliseconds.
     #[serde(default)]
     pub unreachable_since_ms: Option<u64>,
-    /// Free bytes of its disk.
+    /// The free space on its disk.
     #[serde(default)]
     pub disk_free_bytes: Option<u64>,
-    /// How far its clock is ahead of its peers'; below 0: behind.
+    /// The offset of its clock from its peers'. Negative if it is behind.
     #[serde(default)]
     pub clock_ahead_ms: Option<i64>,
 }
@@ -261,34 +265,35 @@ fn yes() -> bool {
 pub struct Members {
     /// The cluster's id.
     pub cluster: String,
-    /// The ring's number.
+    /// The epoch of the ring.
     pub epoch: u64,
-    /// Who writes the next ring.
+    /// The claimant: the member that computes the next ring.
     pub claimant: Option<String>,
-    /// Everybody, by name.
+    /// All members, sorted by name.
     pub members: Vec<Member>,
 }
 
 /// `GET /v1/cluster/status`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ClusterStatus {
-    /// Same ring everywhere, no transfer, no hint for a reachable member.
+    /// Whether all members have the same ring, with no transfers and no hints for reachable
+    /// members.
     pub settled: bool,
-    /// Every reachable member holds the same ring.
+    /// Whether every reachable member has the same ring.
     pub ring_ready: bool,
-    /// The ring's number.
+    /// The epoch of the ring.
     pub epoch: u64,
-    /// Its digest, in hex.
+    /// The ring's digest, in hex.
     pub ring_digest: String,
-    /// Transfers that wait.
+    /// The number of waiting transfers.
     pub transfers_pending: u64,
-    /// Transfers that run.
+    /// The number of active transfers.
     pub transfers_active: u64,
-    /// Hints held anywhere.
+    /// The number of hints stored in the cluster.
     pub hints: u64,
     /// Members that cannot be reached.
     pub unreachable: Vec<String>,
-    /// Whether operators hold transfers.
+    /// Whether an operator has paused transfers.
     #[serde(default)]
     pub handoff_paused: bool,
     /// Which members the cluster waits for, and why.
@@ -299,13 +304,13 @@ pub struct ClusterStatus {
 /// `GET /v1/cluster/ring`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RingTable {
-    /// The ring's number.
+    /// The epoch of the ring.
     pub epoch: u64,
-    /// Q.
+    /// The number of partitions (Q).
     pub partitions: u16,
-    /// N.
+    /// The number of replicas per partition (N).
     pub replicas: u8,
-    /// A row of N owners a partition.
+    /// The N owners of each partition.
     pub owners: Vec<Vec<String>>,
 }
 
@@ -318,16 +323,16 @@ pub struct KeyPlace {
     pub slot: u16,
     /// Its partition.
     pub partition: u16,
-    /// Who is asked for it now, in order.
+    /// The current preference list.
     pub preflist: Vec<Place>,
 }
 
-/// One place of a preference list.
+/// One entry of a preference list.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Place {
-    /// Who.
+    /// The name of the node.
     pub node: String,
-    /// For which place of the row.
+    /// The position in the preference list.
     pub replica: u8,
     /// `primary` or `fallback`.
     pub role: String,
@@ -338,19 +343,19 @@ pub struct Place {
 pub struct Change {
     /// `join`, `leave`, ...
     pub action: String,
-    /// Whom it is about; left out where it is the whole ring.
+    /// The affected node. Omitted for a change to the whole ring.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
-    /// Who takes its places.
+    /// The replacement node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub with: Option<String>,
-    /// Its share from then on.
+    /// The new weight.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<f64>,
-    /// Its failure domain from then on; null: that of all who name none.
+    /// The new zone. Null is the zone shared by all nodes without one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<Option<String>>,
-    /// How many partitions there are to be.
+    /// The new number of partitions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<u16>,
 }
@@ -360,16 +365,16 @@ pub struct Change {
 pub struct PlannedTransfer {
     /// `ownership`.
     pub kind: String,
-    /// Of which partition.
+    /// The partition.
     pub partition: u16,
-    /// From whom.
+    /// The source node.
     pub from: String,
-    /// To whom.
+    /// The target node.
     pub to: String,
-    /// Keys that the source holds; 0 when it cannot be asked.
+    /// The number of keys on the source, or 0 if it is unreachable.
     #[serde(default)]
     pub keys: u64,
-    /// Their bytes.
+    /// Their size in bytes.
     #[serde(default)]
     pub bytes: u64,
 }
@@ -377,36 +382,36 @@ pub struct PlannedTransfer {
 /// `GET /v1/cluster/plan`. With nothing staged `plan` is null and the lists are empty.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Plan {
-    /// Its id.
+    /// The ID of the plan.
     pub plan: Option<String>,
-    /// The ring's number.
+    /// The epoch of the ring.
     #[serde(default)]
     pub epoch: u64,
-    /// What is staged.
+    /// The staged changes.
     #[serde(default)]
     pub changes: Vec<Change>,
-    /// Members as the commit leaves them.
+    /// The members after the commit.
     #[serde(default)]
     pub members: Vec<Member>,
-    /// What will be copied.
+    /// The transfers that the commit would start.
     #[serde(default)]
     pub transfers: Vec<PlannedTransfer>,
-    /// Copies that are lost, by who fills them again from the other owners.
+    /// The lost replicas, each with the node that will rebuild it from the other owners.
     #[serde(default)]
     pub refills: Vec<PlannedTransfer>,
-    /// What should be known before.
+    /// Warnings to review before committing.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
 
-/// The answer to join and leave.
+/// The response to a request that stages a change.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Staged {
-    /// Always.
+    /// Always `true`.
     pub ok: bool,
-    /// What has been staged.
+    /// The staged change.
     pub staged: Change,
-    /// The ring that lists it: of the cluster that a joiner is on its way into.
+    /// The epoch of the ring that lists the change. For a join, that is the target cluster's ring.
     #[serde(default)]
     pub epoch: u64,
 }
@@ -415,60 +420,61 @@ pub struct Staged {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RecoverRequest {
-    /// Who is gone for good; nobody: only strong keyspaces that lost most of their copies go on from what is left.
+    /// The permanently lost nodes. If empty, only strong keyspaces that lost a majority of their
+    /// replicas are recovered, from the surviving ones.
     #[serde(default)]
     pub without: Vec<String>,
-    /// Whether what may be lost is accepted.
+    /// Whether the operator accepts the possible loss of data.
     #[serde(default)]
     pub accept_data_loss: bool,
 }
 
-/// The answer to recover.
+/// The response to `recover`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Recovered {
-    /// Always.
+    /// Always `true`.
     pub ok: bool,
-    /// Who was left behind.
+    /// The nodes that were removed.
     pub without: Vec<String>,
-    /// The ring without them.
+    /// The epoch of the ring without them.
     pub epoch: u64,
 }
 
-/// The answer to down.
+/// The response to `down`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MarkedDown {
-    /// Always.
+    /// Always `true`.
     pub ok: bool,
-    /// Who is marked.
+    /// The node that was marked as down.
     pub down: String,
-    /// The ring that says so.
+    /// The epoch of the ring that records the change.
     #[serde(default)]
     pub epoch: u64,
 }
 
-/// The answer to cancel.
+/// The response to `cancel`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Cancelled {
-    /// Always.
+    /// Always `true`.
     pub ok: bool,
-    /// Transfers that were given up.
+    /// The number of cancelled transfers.
     #[serde(default)]
     pub cancelled: u64,
-    /// The ring that says so.
+    /// The epoch of the ring that records the change.
     #[serde(default)]
     pub epoch: u64,
 }
 
-/// The answer to commit.
+/// The response to `commit`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Committed {
-    /// Always.
+    /// Always `true`.
     pub ok: bool,
-    /// The plan that is carried out.
+    /// The ID of the committed plan.
     pub plan: String,
-    /// The ring that carries it out.
+    /// The epoch of the resulting ring.
     pub epoch: u64,
-    /// How many transfers it takes.
+    /// The number of transfers that the plan requires.
     #[serde(default)]
     pub transfers: u64,
 }
@@ -477,30 +483,30 @@ pub struct Committed {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum HandoffRequest {
-    /// Hold moves, hints and anti-entropy.
+    /// Pauses ownership handoff, hinted handoff and anti-entropy.
     Pause,
-    /// Let them go on.
+    /// Resumes them.
     Resume,
-    /// So many at once on each node, in and out; null: as each node's configuration says.
+    /// Limits the concurrent transfers per node, in each direction.
     Limit {
-        /// 1 or more.
+        /// At least 1. Null reverts to each node's configuration.
         limit: Option<u64>,
     },
 }
 
-/// `GET /v1/cluster/handoff`, and the answer to a change of it.
+/// The response to `GET` and `POST /v1/cluster/handoff`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HandoffSetting {
-    /// Always.
+    /// Always `true`.
     #[serde(default = "yes")]
     pub ok: bool,
-    /// Whether transfers are held.
+    /// Whether transfers are paused.
     pub paused: bool,
-    /// How many at once on the node that answers.
+    /// The maximum number of concurrent transfers on the responding node.
     pub limit: u64,
-    /// Whether operators said so, for all nodes.
+    /// Whether an operator has set that limit for the whole cluster.
     pub limit_is_set: bool,
-    /// The ring's number.
+    /// The epoch of the ring.
     #[serde(default)]
     pub epoch: u64,
 }
@@ -508,9 +514,9 @@ pub struct HandoffSetting {
 /// A keyspace to be created or changed.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct KeyspaceRequest {
-    /// Which.
+    /// The name of the keyspace.
     pub name: String,
-    /// Properties by name; `default` takes one back.
+    /// Properties by name. The value `default` unsets a property.
     pub properties: BTreeMap<String, String>,
 }
 
@@ -519,55 +525,55 @@ pub struct KeyspaceRequest {
 pub struct Keyspace {
     /// Its name.
     pub name: String,
-    /// `lww`, `strong` or `machine`.
+    /// `lww`, `siblings`, `strong` or `machine`.
     pub rule: String,
-    /// Those that are set.
+    /// The properties that are set explicitly.
     pub properties: BTreeMap<String, serde_json::Value>,
-    /// How many keys it has.
+    /// The number of keys.
     pub keys: u64,
-    /// The shards of a strong one.
+    /// The shards, if it is a strong keyspace.
     #[serde(default)]
     pub shards: Vec<Shard>,
 }
 
-/// A part of a strong keyspace.
+/// A shard of a strong keyspace: one Raft group that serves a range of slots.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Shard {
     /// Its first slot.
     pub first_slot: u16,
-    /// Its last one.
+    /// Its last slot, inclusive.
     pub last_slot: u16,
-    /// Who leads it.
+    /// The current leader, if any.
     pub leader: Option<String>,
-    /// The nodes that decide.
+    /// The voting members.
     pub nodes: Vec<String>,
-    /// How many keys it has.
+    /// The number of keys.
     pub keys: u64,
-    /// How many bytes, where that is counted.
+    /// The size in bytes, if it is tracked.
     pub bytes: Option<u64>,
-    /// Commands a second.
+    /// Commands per second.
     pub load: Option<u64>,
     /// `splitting` or `merging`.
     pub state: Option<String>,
-    /// Why it is not split or merged.
+    /// What blocks a due split or merge.
     pub waits_for: Option<String>,
 }
 
 /// The shards of all strong keyspaces.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct ShardCounts {
-    /// How many there are.
+    /// The total number of shards.
     pub all: usize,
-    /// How many of them serve nothing.
+    /// The number of shards that are unavailable because they have no leader.
     pub without_leader: usize,
-    /// How many are being split or merged.
+    /// The number of shards being split or merged.
     pub changing: usize,
 }
 
 /// All keyspaces.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Keyspaces {
-    /// By number.
+    /// Sorted by keyspace number.
     pub keyspaces: Vec<Keyspace>,
     /// `None` from a node whose version does not list them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -583,87 +589,87 @@ pub struct Custom {
     pub services: Vec<String>,
 }
 
-/// The answer to a creation or a change.
+/// The response to creating or changing a keyspace.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct KeyspaceChanged {
-    /// Always.
+    /// Always `true`.
     pub ok: bool,
-    /// As it is now.
+    /// The keyspace after the change.
     pub keyspace: Keyspace,
 }
 
-/// The answer to a drop.
+/// The response to dropping a keyspace.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct KeyspaceDropped {
-    /// Always.
+    /// Always `true`.
     pub ok: bool,
-    /// Which one is gone.
+    /// The name of the dropped keyspace.
     pub dropped: String,
 }
 
-/// The answer to lines that were written.
+/// The response to `POST /v1/import`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Imported {
-    /// How many were.
+    /// The number of lines written.
     pub written: u64,
-    /// How many were left out, as their time had come.
+    /// The number of lines skipped because the key had expired.
     pub ended: u64,
 }
 
-/// The answer to clear.
+/// The response to `clear`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Cleared {
-    /// Always.
+    /// Always `true`.
     pub ok: bool,
-    /// What was staged and is no more.
+    /// The staged changes that were discarded.
     #[serde(default)]
     pub cleared: Vec<Change>,
-    /// The ring that says so.
+    /// The epoch of the ring that records the change.
     #[serde(default)]
     pub epoch: u64,
 }
 
-/// A transfer that waits or runs.
+/// A waiting or active transfer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Transfer {
     /// `ownership`, `hinted`, `repair` or `resize`.
     pub kind: String,
-    /// The strong keyspace that it is a copy of.
+    /// The strong keyspace that the replica belongs to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<String>,
-    /// Of which partition.
+    /// The partition.
     pub partition: u16,
-    /// From whom.
+    /// The source node.
     pub from: String,
-    /// To whom.
+    /// The target node.
     pub to: String,
     /// `waiting` or `active`.
     pub state: String,
     /// Keys sent.
     #[serde(default)]
     pub keys_done: u64,
-    /// Keys in all, as far as known.
+    /// The total number of keys, as far as known.
     #[serde(default)]
     pub keys_total: u64,
     /// Bytes sent.
     #[serde(default)]
     pub bytes_done: u64,
-    /// Bytes in all, as far as known.
+    /// The total number of bytes, as far as known.
     #[serde(default)]
     pub bytes_total: u64,
-    /// The rate.
+    /// The current rate.
     #[serde(default)]
     pub keys_per_s: f64,
-    /// How long it will take, if that can be said.
+    /// The estimated remaining time, if known.
     #[serde(default)]
     pub eta_s: Option<f64>,
-    /// Why it waits.
+    /// What a waiting transfer is blocked on.
     #[serde(default)]
     pub waiting_for: Option<String>,
-    /// Why it failed the last time.
+    /// The error of the last failed attempt.
     #[serde(default)]
     pub last_error: Option<String>,
-    /// Whether the cluster counts as settled all the same.
+    /// Whether the cluster counts as settled despite this transfer.
     #[serde(default)]
     pub settled: bool,
 }
@@ -671,66 +677,66 @@ pub struct Transfer {
 /// `GET /v1/cluster/transfers`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Transfers {
-    /// All of the cluster, as far as the node that answers knows.
+    /// All transfers in the cluster that the responding node knows of.
     pub transfers: Vec<Transfer>,
 }
 
-/// `POST /v1/cluster/repair`: which copies; all when nothing is said.
+/// `POST /v1/cluster/repair`. Selects all replicas unless a filter is set.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RepairRequest {
-    /// Of one partition.
+    /// Selects only the replicas of this partition.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partition: Option<u16>,
-    /// Of one member.
+    /// Selects only the replicas on this member.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
 
-/// What comes of it.
+/// The response to `POST /v1/cluster/repair`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct RepairBegun {
-    /// Copies that are compared with their peers.
+    /// The number of replicas for which anti-entropy was started.
     pub begun: u64,
-    /// Members with copies concerned that did not answer.
+    /// Members with selected replicas that did not respond.
     pub unreachable: Vec<String>,
 }
 
-/// How one copy compares with its peers'.
+/// The anti-entropy state of one replica.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Repair {
-    /// Whose copy.
+    /// The node that stores the replica.
     pub node: String,
-    /// Of which partition.
+    /// The partition.
     pub partition: u16,
-    /// `idle`, `exchanging`, `waiting`, or what brings it up to date otherwise.
+    /// `idle`, `exchanging`, `waiting`, or the name of another mechanism that is updating it.
     pub state: String,
-    /// With whom.
+    /// The peer of the current exchange.
     pub with: Option<String>,
-    /// How long ago it had been exchanged in full with every other owner.
+    /// Seconds since it last completed an exchange with every other owner.
     pub last_full_exchange_s_ago: Option<u64>,
-    /// Keys of it that exchanges mended.
+    /// The number of its keys that exchanges have repaired.
     pub keys_repaired: u64,
-    /// Slots that are known to differ.
+    /// The number of slots known to differ.
     pub divergence: u64,
-    /// Why an exchange was given up.
+    /// The error of the last failed exchange.
     pub last_error: Option<String>,
 }
 
 /// `GET /v1/cluster/repair`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Repairs {
-    /// All copies asked about.
+    /// The selected replicas.
     pub repairs: Vec<Repair>,
-    /// Members with copies concerned that did not answer.
+    /// Members with selected replicas that did not respond.
     pub unreachable: Vec<String>,
 }
 
 /// `GET /v1/cluster/can-stop`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct CanStop {
-    /// The answer.
+    /// Whether the node can be stopped safely.
     pub can_stop: bool,
-    /// About whom.
+    /// The node that was checked.
     pub node: String,
     /// Partitions that would lose their quorum.
     #[serde(default)]
@@ -738,7 +744,7 @@ pub struct CanStop {
     /// Strong keyspaces that would lose their majority.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keyspaces: Vec<String>,
-    /// Why not.
+    /// The reason why it cannot be stopped.
     #[serde(default)]
     pub reason: Option<String>,
 }
@@ -754,30 +760,30 @@ pub struct PartitionHealth {
     pub no_quorum: u64,
 }
 
-/// One thing that is wrong.
+/// An alarm: a problem that needs an operator's attention.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Trouble {
-    /// With whom.
+    /// The affected node.
     pub node: String,
-    /// A word for its kind.
+    /// A machine-readable identifier of the problem.
     pub cause: String,
-    /// What is wrong.
+    /// A description of the problem.
     pub what: String,
-    /// What to do about it.
+    /// The suggested remedy.
     pub remedy: String,
-    /// Since when, in Unix time.
+    /// When the problem started, in Unix milliseconds.
     #[serde(default)]
     pub since_ms: Option<u64>,
 }
 
-/// A partition that is asked much.
+/// A partition with a high request rate.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Busy {
-    /// Which.
+    /// The partition.
     pub partition: u16,
     /// Its owners.
     pub nodes: Vec<String>,
-    /// Commands a second of all its copies together.
+    /// Commands per second, summed over its replicas.
     pub per_s: f64,
 }
 
@@ -786,55 +792,56 @@ pub struct Busy {
 pub struct Status {
     /// `ok`, `degraded` or `no-quorum`.
     pub health: String,
-    /// What is wrong, the worst first.
+    /// The alarms, most severe first.
     #[serde(default)]
     pub troubles: Vec<Trouble>,
-    /// When this was so, in Unix time.
+    /// The time of this report, in Unix milliseconds.
     #[serde(default)]
     pub now_ms: u64,
     /// Partitions by health.
     pub partitions: PartitionHealth,
-    /// Those of strong keyspaces.
+    /// The shards of strong keyspaces.
     #[serde(default)]
     pub shards: ShardCounts,
     /// As in [`Members`].
     pub members: Vec<Member>,
     /// As in [`Transfers`].
     pub transfers: Vec<Transfer>,
-    /// The partitions that are asked the most.
+    /// The partitions with the highest request rates.
     #[serde(default)]
     pub busiest: Vec<Busy>,
-    /// Who answers.
+    /// The responding node.
     #[serde(default)]
     pub node: Option<String>,
     /// The cluster's name.
     #[serde(default)]
     pub cluster: Option<String>,
-    /// The ring's number.
+    /// The epoch of the ring.
     #[serde(default)]
     pub epoch: Option<u64>,
-    /// Who writes the next ring.
+    /// The claimant: the member that computes the next ring.
     #[serde(default)]
     pub claimant: Option<String>,
-    /// Hints held anywhere.
+    /// The number of hints stored in the cluster.
     #[serde(default)]
     pub hints: Option<u64>,
-    /// Traces of what was deleted or has ended, once for each copy.
+    /// The number of tombstones of deleted or expired keys, counted once per replica.
     #[serde(default)]
     pub traces: u64,
-    /// What those that are old enough to go wait for.
+    /// What blocks the reaping of tombstones that are old enough.
     #[serde(default)]
     pub reaping_waits_for: Vec<String>,
-    /// Whether operators hold transfers.
+    /// Whether an operator has paused transfers.
     #[serde(default)]
     pub handoff_paused: bool,
-    /// The version of the ring document that a program must read to be a member.
+    /// The ring format version that a node must support to be a member.
     #[serde(default)]
     pub ring_version: u16,
-    /// What an operator should look at: folders set aside, a configuration that differs from the ring, a full disk.
+    /// Conditions to check, such as quarantined directories, a configuration that differs from the
+    /// ring, or a full disk.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// The member of another cluster that the node has asked to let it join.
+    /// The member of another cluster to which this node has sent a join request.
     #[serde(default)]
     pub joining: Option<String>,
     /// Whether the node rejects data requests because it has no data and is not a member yet.

@@ -1,9 +1,11 @@
-//! A key with all that it holds, on its way out of a keyspace or into one: what export, import, backup and restore move.
+//! Records: keys with their complete values, as export, import, backup and restore transfer them.
 //!
-//! [`json`] encodes a record as a line of text. [`by_command`] reads and writes one with Redis commands.
+//! [`json`] encodes a record as a line of text. [`by_command`] reads and writes one with Redis
+//! commands.
 //!
-//! A large collection is several records: each after the first *continues*, and adds to what those before it have written. So memory is
-//! bounded by a piece, whatever a key holds.
+//! A large collection is split into chunks, one record each. Every record after the first is a
+//! *continuation*, which appends to the earlier ones. Memory use is therefore bounded by the chunk
+//! size, however large the key is.
 
 pub mod by_command;
 pub mod json;
@@ -13,20 +15,22 @@ use rkv_ring::Slot;
 use rkv_storage::order::{HASH_BYTES, HEADER_BYTES};
 use rkv_storage::{Space, StoreKey};
 
-/// A record is about as large as this, or as its largest part.
+/// The approximate maximum size of a chunk. A single larger element gets a chunk of its own.
 pub const PIECE_BYTES: usize = 1 << 20;
 
-/// What keys are ordered by on their way: as they lie in every store, whatever the ring.
+/// Returns the sort key of `key`. Records are exported in this order, which is the order of every
+/// store and independent of the ring.
 pub fn place(key: &[u8]) -> Bytes {
     StoreKey::entry(Space::Data, 0, Slot::of(key).0, 0, key)
 }
 
-/// The key that lies at a place.
+/// Returns the key that a sort key encodes.
 pub fn key_at(place: &Bytes) -> Bytes {
     place.slice(HEADER_BYTES.min(place.len())..)
 }
 
-/// The position of a place, as the cursors of SCAN have it: the slot, and the upper 38 bits of the key's hash.
+/// Converts a sort key to a position, in the format of SCAN cursors: the slot, then the upper 38
+/// bits of the key's hash.
 pub fn position(place: &[u8]) -> u64 {
     let number = |bytes: &[u8]| {
         bytes
@@ -37,27 +41,27 @@ pub fn position(place: &[u8]) -> u64 {
     number(&place[2..4]) << 38 | number(hash) >> 10
 }
 
-/// A key, or a piece of a large one.
+/// A key with its value, or with one chunk of a large value.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Record {
     /// The key.
     pub key: Bytes,
-    /// Its value, or this piece of it.
+    /// The value or chunk.
     pub content: Content,
-    /// When the key ends, in unix milliseconds.
+    /// The expiry time, in Unix milliseconds.
     pub ends_ms: Option<u64>,
-    /// It adds to the record before it; otherwise it replaces whatever the key held.
+    /// Whether this record appends to the previous one. Otherwise it replaces the key's value.
     pub continues: bool,
 }
 
-/// What a key holds.
+/// The value of a key.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Content {
-    /// Nothing: the key is deleted.
+    /// No value: the key was deleted.
     Nothing,
     /// A string.
     String(Bytes),
-    /// Values that were written side by side. Who can have but one takes the last.
+    /// Concurrently written values. A keyspace without siblings keeps only the last.
     Siblings(Vec<Bytes>),
     /// Fields and values.
     Hash(Vec<(Bytes, Bytes)>),
@@ -71,25 +75,25 @@ pub enum Content {
     Stream(Stream),
 }
 
-/// A stream, or a piece of one: its entries come first, then the rest.
+/// A stream or a chunk of one. The entries are transferred first, then the metadata.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Stream {
-    /// Ids, each with fields and values in turn.
+    /// Entry IDs, each with alternating fields and values.
     pub entries: Vec<(Bytes, Vec<Bytes>)>,
-    /// The last id that was given, also if its entry is gone.
+    /// The last generated ID, even if its entry was deleted.
     pub last: Option<Bytes>,
     /// The consumer groups.
     pub groups: Vec<Group>,
 }
 
-/// A group of consumers.
+/// A consumer group.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Group {
     /// The name of the group.
     pub name: Bytes,
-    /// The last id that it was given.
+    /// The last ID delivered to the group.
     pub last: Bytes,
-    /// What was delivered and not acknowledged.
+    /// The entries that were delivered but not acknowledged.
     pub pending: Vec<Pending>,
 }
 
@@ -100,32 +104,39 @@ pub struct Pending {
     pub id: Bytes,
     /// The consumer that the entry was delivered to.
     pub consumer: Bytes,
-    /// How often it was delivered.
+    /// The delivery count.
     pub count: u64,
 }
 
 impl Content {
-    /// About how many bytes it takes.
+    /// Returns the approximate size in bytes.
     pub fn bytes(&self) -> usize {
-        const EACH: usize = 8;
+        const ELEMENT_OVERHEAD: usize = 8;
         match self {
             Content::Nothing => 0,
             Content::String(value) => value.len(),
-            Content::Hash(all) => all.iter().map(|(a, b)| a.len() + b.len() + EACH).sum(),
+            Content::Hash(all) => all
+                .iter()
+                .map(|(a, b)| a.len() + b.len() + ELEMENT_OVERHEAD)
+                .sum(),
             Content::Set(all) | Content::List(all) | Content::Siblings(all) => {
-                all.iter().map(|it| it.len() + EACH).sum()
+                all.iter().map(|it| it.len() + ELEMENT_OVERHEAD).sum()
             }
-            Content::SortedSet(all) => all.iter().map(|(it, _)| it.len() + 2 * EACH).sum(),
+            Content::SortedSet(all) => all
+                .iter()
+                .map(|(it, _)| it.len() + 2 * ELEMENT_OVERHEAD)
+                .sum(),
             Content::Stream(stream) => {
                 let entries = stream.entries.iter().flat_map(|(_, fields)| fields);
                 let pending = stream.groups.iter().flat_map(|group| &group.pending);
-                let pending = pending.map(|it| it.consumer.len() + 4 * EACH);
-                entries.map(|it| it.len() + EACH).sum::<usize>() + pending.sum::<usize>()
+                let pending = pending.map(|it| it.consumer.len() + 4 * ELEMENT_OVERHEAD);
+                entries.map(|it| it.len() + ELEMENT_OVERHEAD).sum::<usize>()
+                    + pending.sum::<usize>()
             }
         }
     }
 
-    /// How long its longest text is.
+    /// Returns the length of the longest string, field or element.
     pub fn longest(&self) -> usize {
         let all = |all: &[Bytes]| all.iter().map(Bytes::len).max();
         let longest = match self {
@@ -141,7 +152,7 @@ impl Content {
         longest.unwrap_or(0)
     }
 
-    /// Takes in the next piece of the same collection.
+    /// Appends the next chunk of the same collection.
     pub fn append(&mut self, more: Content) {
         match (self, more) {
             (Content::Hash(all), Content::Hash(more)) => all.extend(more),
@@ -159,11 +170,11 @@ impl Content {
                     }
                 }
             }
-            (all, more) => debug_assert!(false, "{all:?} is not continued by {more:?}"),
+            (all, more) => debug_assert!(false, "cannot append {more:?} to {all:?}"),
         }
     }
 
-    /// What is left behind the first `PIECE_BYTES`; a part is never split.
+    /// Keeps the first `PIECE_BYTES` and returns the rest, if any. Elements are never split.
     pub fn split_off(&mut self) -> Option<Content> {
         fn cut<T>(all: &mut Vec<T>, bytes: impl Fn(&T) -> usize) -> Option<Vec<T>> {
             let mut sum = 0;
@@ -182,7 +193,7 @@ impl Content {
             Content::Stream(stream) => {
                 let bytes = |fields: &[Bytes]| fields.iter().map(|it| it.len() + 8).sum();
                 let entries = cut(&mut stream.entries, |(_, fields)| bytes(fields))?;
-                // What stands behind the entries stays there.
+                // The metadata follows the last entry, so it moves to the remainder.
                 Some(Content::Stream(Stream {
                     entries,
                     last: stream.last.take(),
@@ -196,7 +207,7 @@ impl Content {
 }
 
 impl Record {
-    /// The same in pieces that are not too large.
+    /// Splits the record into chunks of about `PIECE_BYTES`.
     pub fn in_pieces(self) -> impl Iterator<Item = Record> {
         let mut rest = Some(self);
         std::iter::from_fn(move || {
@@ -216,9 +227,8 @@ impl Record {
 mod tests {
     use super::*;
 
-    /// Lost without it: a large collection goes out as one line that no node takes in, or loses a part at a border.
     #[test]
-    fn a_large_collection_is_cut_between_its_parts() {
+    fn large_collection_is_split_between_elements() {
         let element = Bytes::from(vec![b'x'; 400_000]);
         let all: Vec<Bytes> = vec![element; 7];
         let record = Record {

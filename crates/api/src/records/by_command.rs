@@ -1,13 +1,14 @@
-//! The Redis commands that read a key in pieces, and those that write one: for strong keyspaces, and for any Redis.
+//! The Redis commands that read a key in chunks and write it back, on a strong keyspace or on any
+//! Redis server.
 //!
-//! Nothing here asks anybody: callers send the commands and hand in the replies.
+//! This module performs no I/O: callers send the commands and pass in the replies.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
 
 use super::{Content, Group, Pending, Record, Stream};
 
-/// What a key is, as TYPE tells it.
+/// The type of a key, as reported by TYPE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the variants are the Redis types")]
 pub enum Kind {
@@ -20,7 +21,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// None: the key is not there, or is something that only a module of Redis knows.
+    /// Parses a reply to TYPE. Returns `None` if the key does not exist or has a Redis module type.
     pub fn of(reply: &Reply) -> Option<Kind> {
         Some(match text(reply)?.as_ref() {
             b"string" => Kind::String,
@@ -34,37 +35,38 @@ impl Kind {
     }
 }
 
-/// How far a key has been read.
+/// A cursor for reading one key in chunks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reading {
     kind: Kind,
-    at: At,
+    at: ReadState,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum At {
+enum ReadState {
     /// A string.
-    Whole,
+    String,
     /// The cursor of HSCAN, SSCAN or ZSCAN.
     Cursor(Bytes),
-    /// A place in a list.
-    Place(usize),
-    /// Behind this position of a list, which stays while others push and pop. Only strong keyspaces tell positions.
+    /// An index into a list.
+    Index(usize),
+    /// After this position in a list. Unlike an index, it is stable under concurrent pushes and
+    /// pops. Only strong keyspaces provide positions.
     Position(Bytes),
-    /// From this id of a stream on.
+    /// The entries of a stream, starting at this ID.
     Entries(Bytes),
     LastId,
     Groups,
-    /// From this id on, of the last of these groups.
+    /// The pending entries of the last of these groups, starting at this ID.
     Pending(Vec<Group>, Bytes),
 }
 
-/// Why a reply is no piece.
+/// The reason why a reply yielded no chunk.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Stop {
-    /// The key is another one now, or gone: it is to be read from its beginning.
+    /// The key was deleted or changed its type, and must be read again from the start.
     Changed,
-    /// The keyspace says so.
+    /// The server returned this error, or an unexpected reply.
     Refused(String),
 }
 
@@ -72,7 +74,7 @@ fn word(text: impl Into<Bytes>) -> Bytes {
     text.into()
 }
 
-/// The text of a reply that is one.
+/// Returns the contents of a string reply, or `None` for any other reply.
 pub fn text(reply: &Reply) -> Option<Bytes> {
     match reply {
         Reply::Bulk(bytes) | Reply::Verbatim(bytes) => Some(bytes.clone()),
@@ -92,84 +94,86 @@ fn texts(reply: &Reply) -> Vec<Bytes> {
     list(reply).iter().filter_map(text).collect()
 }
 
-/// The texts two by two.
+/// Returns the strings of an array reply in pairs.
 fn pairs(reply: &Reply) -> impl Iterator<Item = (Bytes, Bytes)> {
     let mut all = texts(reply).into_iter();
     std::iter::from_fn(move || Some((all.next()?, all.next()?)))
 }
 
-/// The field of a flat map.
+/// Returns a field of a map that is encoded as a flat array.
 fn field(reply: &Reply, name: &str) -> Option<Bytes> {
     let mut pairs = list(reply).chunks_exact(2);
     let found = pairs.find(|pair| text(&pair[0]).is_some_and(|it| it == name))?;
     text(&found[1])
 }
 
-fn behind(id: &Bytes) -> Bytes {
+fn exclusive_start(id: &Bytes) -> Bytes {
     [b"(", &id[..]].concat().into()
 }
 
 impl Reading {
-    /// From the beginning. `has_positions`: it is on a strong keyspace of ours.
+    /// Creates a cursor at the start of a key. `has_positions` is true on an rkv strong keyspace,
+    /// which supports `RKV.LIST`.
     pub fn begin(kind: Kind, has_positions: bool) -> Reading {
         let at = match kind {
-            Kind::String => At::Whole,
-            Kind::Hash | Kind::Set | Kind::SortedSet => At::Cursor(word("0")),
-            Kind::List if has_positions => At::Position(Bytes::new()),
-            Kind::List => At::Place(0),
-            Kind::Stream => At::Entries(word("-")),
+            Kind::String => ReadState::String,
+            Kind::Hash | Kind::Set | Kind::SortedSet => ReadState::Cursor(word("0")),
+            Kind::List if has_positions => ReadState::Position(Bytes::new()),
+            Kind::List => ReadState::Index(0),
+            Kind::Stream => ReadState::Entries(word("-")),
         };
         Reading { kind, at }
     }
 
-    /// What to ask next; the reply has about `count` parts.
+    /// Returns the next command to send. Its reply will have about `count` elements.
     pub fn command(&self, key: &Bytes, count: usize) -> Vec<Bytes> {
-        let (key, most) = (key.clone(), word(count.to_string()));
+        let (key, limit) = (key.clone(), word(count.to_string()));
         match &self.at {
-            At::Whole => vec![word("GET"), key],
-            At::Cursor(cursor) => {
+            ReadState::String => vec![word("GET"), key],
+            ReadState::Cursor(cursor) => {
                 let name = match self.kind {
                     Kind::Hash => "HSCAN",
                     Kind::Set => "SSCAN",
                     _ => "ZSCAN",
                 };
-                vec![word(name), key, cursor.clone(), word("COUNT"), most]
+                vec![word(name), key, cursor.clone(), word("COUNT"), limit]
             }
-            At::Place(place) => {
-                let last = place + count - 1;
+            ReadState::Index(index) => {
+                let last = index + count - 1;
                 vec![
                     word("LRANGE"),
                     key,
-                    word(place.to_string()),
+                    word(index.to_string()),
                     word(last.to_string()),
                 ]
             }
-            At::Position(position) => vec![word("RKV.LIST"), key, position.clone(), most],
-            At::Entries(from) => {
+            ReadState::Position(position) => vec![word("RKV.LIST"), key, position.clone(), limit],
+            ReadState::Entries(from) => {
                 let to = word("+");
-                vec![word("XRANGE"), key, from.clone(), to, word("COUNT"), most]
+                vec![word("XRANGE"), key, from.clone(), to, word("COUNT"), limit]
             }
-            At::LastId => vec![word("XINFO"), word("STREAM"), key],
-            At::Groups => vec![word("XINFO"), word("GROUPS"), key],
-            At::Pending(groups, from) => {
+            ReadState::LastId => vec![word("XINFO"), word("STREAM"), key],
+            ReadState::Groups => vec![word("XINFO"), word("GROUPS"), key],
+            ReadState::Pending(groups, from) => {
                 let name = groups
                     .last()
                     .map_or_else(Bytes::new, |group| group.name.clone());
-                vec![word("XPENDING"), key, name, from.clone(), word("+"), most]
+                vec![word("XPENDING"), key, name, from.clone(), word("+"), limit]
             }
         }
     }
 
-    /// The piece that the reply to [`Reading::command`] is, and how far the key has been read with it; none: to its end.
+    /// Consumes the reply to [`Reading::command`]. Returns the chunk and the advanced cursor, which
+    /// is `None` at the end of the key.
     pub fn take(self, reply: &Reply, count: usize) -> Result<(Content, Option<Reading>), Stop> {
         let kind = self.kind;
-        let on = |at: At| Some(Reading { kind, at });
+        let on = |at: ReadState| Some(Reading { kind, at });
         if let Reply::Error(text) = reply {
             let is_other = |start: &str| text.starts_with(start);
             return match self.at {
-                // A leader that runs an older version.
-                At::Position(_) if is_other("ERR unknown command") => {
-                    Ok((Content::List(Vec::new()), on(At::Place(0))))
+                // The leader runs an older version without `RKV.LIST`.
+                ReadState::Position(_) if is_other("ERR unknown command") => {
+                    Ok((Content::List(Vec::new()), on(ReadState::Index(0))))
                 }
                 _ if ["WRONGTYPE", "NOGROUP", "ERR no such key"]
                     .into_iter()
@@ -181,13 +185,13 @@ impl Reading {
             };
         }
         Ok(match self.at {
-            At::Whole => match text(reply) {
+            ReadState::String => match text(reply) {
                 Some(value) => (Content::String(value), None),
                 None => return Err(Stop::Changed),
             },
-            At::Cursor(_) => {
+            ReadState::Cursor(_) => {
                 let [cursor, page] = list(reply) else {
-                    return Err(Stop::Refused(format!("a page is expected, not {reply:?}")));
+                    return Err(Stop::Refused(format!("expected a page, got {reply:?}")));
                 };
                 let content = match kind {
                     Kind::Hash => Content::Hash(pairs(page).collect()),
@@ -195,34 +199,36 @@ impl Reading {
                     _ => Content::SortedSet(pairs(page).map(scored).collect::<Result<_, _>>()?),
                 };
                 let next = text(cursor).filter(|it| it != "0");
-                (content, next.and_then(|next| on(At::Cursor(next))))
+                (content, next.and_then(|next| on(ReadState::Cursor(next))))
             }
-            At::Place(place) => {
+            ReadState::Index(index) => {
                 let elements = texts(reply);
-                let next = (elements.len() >= count).then(|| place + elements.len());
+                let next = (elements.len() >= count).then(|| index + elements.len());
                 (
                     Content::List(elements),
-                    next.and_then(|next| on(At::Place(next))),
+                    next.and_then(|next| on(ReadState::Index(next))),
                 )
             }
-            At::Position(_) => {
+            ReadState::Position(_) => {
                 let [position, elements] = list(reply) else {
-                    return Err(Stop::Refused(format!("a page is expected, not {reply:?}")));
+                    return Err(Stop::Refused(format!("expected a page, got {reply:?}")));
                 };
                 let elements = texts(elements);
                 let next = text(position).filter(|_| elements.len() >= count);
-                let next = next.and_then(|next| on(At::Position(next)));
+                let next = next.and_then(|next| on(ReadState::Position(next)));
                 (Content::List(elements), next)
             }
-            At::Entries(_) => {
+            ReadState::Entries(_) => {
                 let entries = list(reply).iter().filter_map(|entry| match list(entry) {
                     [id, fields] => Some((text(id)?, texts(fields))),
                     _ => None,
                 });
                 let entries: Vec<_> = entries.collect();
                 let next = match entries.last() {
-                    Some((id, _)) if entries.len() >= count => At::Entries(behind(id)),
-                    _ => At::LastId,
+                    Some((id, _)) if entries.len() >= count => {
+                        ReadState::Entries(exclusive_start(id))
+                    }
+                    _ => ReadState::LastId,
                 };
                 let stream = Stream {
                     entries,
@@ -230,15 +236,15 @@ impl Reading {
                 };
                 (Content::Stream(stream), on(next))
             }
-            At::LastId => {
+            ReadState::LastId => {
                 let last = field(reply, "last-generated-id");
                 let stream = Stream {
                     last,
                     ..Stream::default()
                 };
-                (Content::Stream(stream), on(At::Groups))
+                (Content::Stream(stream), on(ReadState::Groups))
             }
-            At::Groups => {
+            ReadState::Groups => {
                 let groups = list(reply).iter().filter_map(|group| {
                     Some(Group {
                         name: field(group, "name")?,
@@ -247,17 +253,18 @@ impl Reading {
                     })
                 });
                 let groups: Vec<Group> = groups.collect();
-                let next = (!groups.is_empty()).then(|| At::Pending(groups.clone(), word("-")));
+                let next =
+                    (!groups.is_empty()).then(|| ReadState::Pending(groups.clone(), word("-")));
                 let stream = Stream {
                     groups,
                     ..Stream::default()
                 };
                 (Content::Stream(stream), next.and_then(on))
             }
-            At::Pending(mut groups, _) => {
+            ReadState::Pending(mut groups, _) => {
                 let pending: Vec<Pending> = list(reply).iter().filter_map(pending).collect();
                 let next = pending.last().filter(|_| pending.len() >= count);
-                let next = next.map(|last| behind(&last.id));
+                let next = next.map(|last| exclusive_start(&last.id));
                 let of = match &next {
                     Some(_) => groups.last().cloned(),
                     None => groups.pop(),
@@ -268,7 +275,7 @@ impl Reading {
                     ..Stream::default()
                 };
                 let next = (!groups.is_empty())
-                    .then(|| At::Pending(groups, next.unwrap_or_else(|| word("-"))));
+                    .then(|| ReadState::Pending(groups, next.unwrap_or_else(|| word("-"))));
                 (Content::Stream(stream), next.and_then(on))
             }
         })
@@ -279,7 +286,7 @@ fn scored((member, score): (Bytes, Bytes)) -> Result<(Bytes, f64), Stop> {
     let number = std::str::from_utf8(&score)
         .ok()
         .and_then(|it| it.parse().ok());
-    let number = number.ok_or_else(|| Stop::Refused(format!("{score:?} is no score")))?;
+    let number = number.ok_or_else(|| Stop::Refused(format!("invalid score {score:?}")))?;
     Ok((member, number))
 }
 
@@ -294,8 +301,8 @@ fn pending(reply: &Reply) -> Option<Pending> {
     })
 }
 
-/// The commands that write a record. Together they take effect at one moment; said twice they do no harm, but for pieces of lists and
-/// streams that continue.
+/// Returns the commands that write a record, which must be executed atomically. They are
+/// idempotent, except for continuations of lists and streams.
 pub fn writes(record: &Record) -> Vec<Vec<Bytes>> {
     let key = || record.key.clone();
     let ends = record.ends_ms.map(|ms| word(ms.to_string()));
@@ -349,7 +356,7 @@ pub fn writes(record: &Record) -> Vec<Vec<Bytes>> {
 fn write_stream(record: &Record, stream: &Stream, all: &mut Vec<Vec<Bytes>>) {
     let key = || record.key.clone();
     if !record.continues && stream.entries.is_empty() {
-        // It is there without an entry.
+        // Create the empty stream by way of a temporary group.
         let group = || [word("XGROUP"), word("CREATE"), key(), word("rkv")];
         all.push(
             group()
@@ -388,10 +395,10 @@ fn write_stream(record: &Record, stream: &Stream, all: &mut Vec<Vec<Bytes>>) {
     }
 }
 
-/// Whether a reply to one of [`writes`] says that it did not take effect.
+/// Returns the error if a reply to one of the commands of [`writes`] indicates a failure.
 pub fn failed(reply: &Reply) -> Option<String> {
     match reply {
-        // An earlier piece has begun the group.
+        // BUSYGROUP means that an earlier chunk has already created the group.
         Reply::Error(text) if !text.starts_with("BUSYGROUP") => Some(text.to_string()),
         _ => None,
     }
@@ -420,20 +427,20 @@ mod tests {
             let reply = evaluation.run(args).unwrap();
             let writes = evaluation.finish().writes;
             apply(&mut self.0, writes);
-            // As it arrives.
+            // Round-trip through RESP2, as a real reply would.
             let mut out = bytes::BytesMut::new();
             reply.write(Protocol::Resp2, &mut out);
             let mut parser = ReplyParser::new(ReplyLimits::default());
             parser.next(&mut out).unwrap().unwrap()
         }
 
-        fn say(&mut self, line: &str) -> Reply {
+        fn command(&mut self, line: &str) -> Reply {
             let args: Vec<Bytes> = line.split(' ').map(|it| it.to_owned().into()).collect();
             self.run(&args)
         }
 
         fn read(&mut self, key: &str, count: usize, has_positions: bool) -> Vec<Record> {
-            let kind = Kind::of(&self.say(&format!("type {key}"))).unwrap();
+            let kind = Kind::of(&self.command(&format!("type {key}"))).unwrap();
             let mut reading = Some(Reading::begin(kind, has_positions));
             let mut all: Vec<Record> = Vec::new();
             while let Some(now) = reading {
@@ -451,27 +458,26 @@ mod tests {
         }
     }
 
-    /// Lost without it: a type of Redis, or what only a long key has, does not survive a backup.
     #[test]
-    fn every_type_is_read_and_written_back() {
+    fn every_type_survives_a_chunked_round_trip() {
         let mut from = Keyspace::default();
-        from.say("set text a");
+        from.command("set text a");
         for number in 0..300 {
-            from.say(&format!("hset hash f{number} {number}"));
-            from.say(&format!("sadd set m{number}"));
-            from.say(&format!("zadd zset {} m{number}", f64::from(number) / 7.0));
-            from.say(&format!("rpush list {}", number % 5));
-            from.say(&format!("xadd stream {number}-1 f {number}"));
+            from.command(&format!("hset hash f{number} {number}"));
+            from.command(&format!("sadd set m{number}"));
+            from.command(&format!("zadd zset {} m{number}", f64::from(number) / 7.0));
+            from.command(&format!("rpush list {}", number % 5));
+            from.command(&format!("xadd stream {number}-1 f {number}"));
         }
-        from.say("xgroup create stream workers 0");
-        from.say("xgroup create stream others 7-0");
-        from.say("xreadgroup group workers ann count 20 streams stream >");
-        from.say("xack stream workers 0-1 5-1");
-        from.say("xdel stream 299-1");
-        from.say("xgroup create empty g 0 mkstream");
+        from.command("xgroup create stream workers 0");
+        from.command("xgroup create stream others 7-0");
+        from.command("xreadgroup group workers ann count 20 streams stream >");
+        from.command("xack stream workers 0-1 5-1");
+        from.command("xdel stream 299-1");
+        from.command("xgroup create empty g 0 mkstream");
         for has_positions in [true, false] {
             let mut to = Keyspace::default();
-            to.say("lpush hash other");
+            to.command("lpush hash other");
             for key in ["text", "hash", "set", "zset", "list", "stream", "empty"] {
                 for record in from.read(key, 7, has_positions) {
                     for command in writes(&record) {
@@ -480,7 +486,7 @@ mod tests {
                     }
                 }
             }
-            for look in [
+            for query in [
                 "get text",
                 "hgetall hash",
                 "smembers set",
@@ -492,16 +498,16 @@ mod tests {
                 "xlen empty",
                 "pexpiretime text",
             ] {
-                let (before, after) = (from.say(look), to.say(look));
-                match look {
+                let (before, after) = (from.command(query), to.command(query));
+                match query {
                     "pexpiretime text" => assert_eq!(after, Reply::Integer(9_000)),
-                    _ => assert_eq!(before, after, "{look}"),
+                    _ => assert_eq!(before, after, "{query}"),
                 }
             }
             let last =
-                |it: &mut Keyspace| field(&it.say("xinfo stream stream"), "last-generated-id");
+                |it: &mut Keyspace| field(&it.command("xinfo stream stream"), "last-generated-id");
             assert_eq!(last(&mut from), last(&mut to));
-            assert_eq!(to.say("pexpiretime stream"), Reply::Integer(9_000));
+            assert_eq!(to.command("pexpiretime stream"), Reply::Integer(9_000));
         }
     }
 }

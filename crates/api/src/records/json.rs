@@ -1,19 +1,20 @@
-//! A record as a line of JSON.
+//! Encodes a record as a line of JSON.
 //!
-//! | field | holds |
+//! | field | contents |
 //! |---|---|
 //! | `key` | the key |
 //! | `value` | a string |
-//! | `siblings` | `["older", "newer"]`: values that were written side by side |
+//! | `siblings` | `["older", "newer"]`: concurrently written values |
 //! | `hash` | `{"field": "value"}` |
 //! | `set`, `list` | `["member"]` |
-//! | `zset` | `{"member": 1.5}`; a score that JSON's numbers do not hold exactly is text |
-//! | `stream` | `[["1-0", ["field", "value"]]]`; beside it `last_id` and `groups`, or these alone |
-//! | `expires_at_ms` | when the key ends, in unix milliseconds |
-//! | `continued` | true: it adds to what the lines before it have of the same key |
-//! | `deleted` | true: the key is gone; in backups |
+//! | `zset` | `{"member": 1.5}`; a score is a string if a JSON number would lose precision |
+//! | `stream` | `[["1-0", ["field", "value"]]]`; `last_id` and `groups` may accompany or replace it |
+//! | `expires_at_ms` | the expiry time, in Unix milliseconds |
+//! | `continued` | true: the line appends to the earlier lines of the same key |
+//! | `deleted` | true: the key was deleted (in backups) |
 //!
-//! A field whose name ends in `_base64` holds the same with every text in base64: where something in it is no UTF-8.
+//! With the suffix `_base64`, a field has the same structure, but every string in it is encoded in
+//! base64. This form is used if any of them is not UTF-8 or has many control characters.
 
 use std::fmt;
 use std::io::Write;
@@ -27,7 +28,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Content, Group, Pending, Record, Stream};
 
-/// Names and values in their order, as an object.
+/// A JSON object that preserves the order of its fields.
 #[derive(Debug)]
 struct Pairs<T>(Vec<(String, T)>);
 
@@ -59,7 +60,7 @@ impl<T: Serialize> Serialize for Pairs<T> {
     }
 }
 
-/// A score: a number, or text where a number would be read back as another one.
+/// A score: a number, or a string if the number would not round-trip exactly.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 enum Score {
@@ -81,17 +82,17 @@ impl Score {
             Score::Number(score) => Some(*score),
             Score::Text(text) => text.parse().ok().filter(|score: &f64| !score.is_nan()),
         };
-        score.ok_or_else(|| format!("{self:?} is no score"))
+        score.ok_or_else(|| format!("invalid score {self:?}"))
     }
 }
 
-/// A group of a stream's consumers.
+/// A consumer group of a stream.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GroupLine {
     name: String,
     last_id: String,
-    /// Id, consumer, how often it was delivered.
+    /// Entry ID, consumer and delivery count.
     #[serde(default)]
     pending: Vec<(String, String, u64)>,
 }
@@ -124,39 +125,41 @@ struct Line {
     deleted: bool,
 }
 
-/// How texts of one field are written.
+/// The encoding of the strings in one field.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum Encoding {
     Text,
     Base64,
 }
 
-impl Form {
-    /// Text, if all of it is; what consists of control characters would take six times its room.
-    fn of<'a>(all: impl IntoIterator<Item = &'a Bytes>) -> Form {
+impl Encoding {
+    /// Chooses plain text if every string is UTF-8 with few control characters, each of which JSON
+    /// escapes as six bytes.
+    fn of<'a>(all: impl IntoIterator<Item = &'a Bytes>) -> Encoding {
         let is_text = |bytes: &Bytes| {
             let control = bytes.iter().filter(|byte| **byte < b' ').count();
             control <= 16 + bytes.len() / 16 && std::str::from_utf8(bytes).is_ok()
         };
         match all.into_iter().all(is_text) {
-            true => Form::Text,
-            false => Form::Base64,
+            true => Encoding::Text,
+            false => Encoding::Base64,
         }
     }
 
     fn write(self, bytes: &Bytes) -> String {
         match self {
-            Form::Text => String::from_utf8_lossy(bytes).into_owned(),
-            Form::Base64 => STANDARD.encode(bytes),
+            Encoding::Text => String::from_utf8_lossy(bytes).into_owned(),
+            Encoding::Base64 => STANDARD.encode(bytes),
         }
     }
 
     fn read(self, text: String) -> Result<Bytes, String> {
         match self {
-            Form::Text => Ok(text.into()),
-            Form::Base64 => {
+            Encoding::Text => Ok(text.into()),
+            Encoding::Base64 => {
                 let bytes = STANDARD.decode(&text);
-                let bytes = bytes.map_err(|error| format!("{text:?} is no base64: {error}"))?;
+                let bytes =
+                    bytes.map_err(|error| format!("{text:?} is not valid base64: {error}"))?;
                 Ok(bytes.into())
             }
         }
@@ -167,66 +170,71 @@ impl Form {
     }
 }
 
-/// Appends a field, whose name says how it is written.
-fn put(out: &mut Vec<u8>, name: &str, form: Form, value: &impl Serialize) {
-    let ending = if form == Form::Base64 { "_base64" } else { "" };
+/// Appends a field, with the suffix `_base64` if it uses that encoding.
+fn put(out: &mut Vec<u8>, name: &str, encoding: Encoding, value: &impl Serialize) {
+    let ending = if encoding == Encoding::Base64 {
+        "_base64"
+    } else {
+        ""
+    };
     let start = if out.ends_with(b"{") { "" } else { "," };
-    write!(out, "{start}\"{name}{ending}\":").expect("memory takes what is written");
-    serde_json::to_writer(out, value).expect("texts and numbers are JSON");
+    write!(out, "{start}\"{name}{ending}\":").expect("writing to a Vec cannot fail");
+    serde_json::to_writer(out, value).expect("strings and numbers always serialize");
 }
 
 const CONTINUED: &[u8] = br#"{"continued":true,"#;
 const DELETED: &[u8] = br#","deleted":true}"#;
 
-/// Whether a line that [`Record::write_line`] wrote adds to those before it.
+/// Returns whether a line written by [`Record::write_line`] is a continuation.
 pub fn continues(line: &[u8]) -> bool {
     line.starts_with(CONTINUED)
 }
 
-/// Whether it says that the key is gone. A text that ends so is followed by a quotation mark.
+/// Returns whether such a line is a deletion. A string value cannot be mistaken for one, because it
+/// would be followed by a quotation mark.
 pub fn is_deletion(line: &[u8]) -> bool {
     line.trim_ascii_end().ends_with(DELETED)
 }
 
-/// The key of such a line; nothing else of it is looked at.
+/// Returns the key of such a line, without parsing the rest.
 pub fn key_of(line: &[u8]) -> Option<Bytes> {
     let line = line.strip_prefix(CONTINUED).or(line.strip_prefix(b"{"))?;
-    let (form, rest) = match line.strip_prefix(br#""key":"#) {
-        Some(rest) => (Form::Text, rest),
-        None => (Form::Base64, line.strip_prefix(br#""key_base64":"#)?),
+    let (encoding, rest) = match line.strip_prefix(br#""key":"#) {
+        Some(rest) => (Encoding::Text, rest),
+        None => (Encoding::Base64, line.strip_prefix(br#""key_base64":"#)?),
     };
     let mut texts = serde_json::Deserializer::from_slice(rest).into_iter::<String>();
-    form.read(texts.next()?.ok()?).ok()
+    encoding.read(texts.next()?.ok()?).ok()
 }
 
 impl Record {
-    /// Appends the record as a line, its end included.
+    /// Appends the record as one line, including the newline.
     pub fn write_line(&self, out: &mut Vec<u8>) {
         out.push(b'{');
         if self.continues {
-            put(out, "continued", Form::Text, &true);
+            put(out, "continued", Encoding::Text, &true);
         }
-        let form = Form::of([&self.key]);
-        put(out, "key", form, &form.write(&self.key));
+        let encoding = Encoding::of([&self.key]);
+        put(out, "key", encoding, &encoding.write(&self.key));
         write_content(&self.content, out);
         if let Some(ends_ms) = self.ends_ms {
-            put(out, "expires_at_ms", Form::Text, &ends_ms);
+            put(out, "expires_at_ms", Encoding::Text, &ends_ms);
         }
         out.extend_from_slice(b"}\n");
     }
 
-    /// Reads a line; the error says what is wrong in it.
+    /// Parses a line. The error describes what is invalid.
     pub fn read_line(line: &[u8]) -> Result<Record, String> {
         let mut line: Line = serde_json::from_slice(line).map_err(|error| error.to_string())?;
         let key = match (line.key.take(), line.key_base64.take()) {
             (Some(key), None) => key.into(),
-            (None, Some(key)) => Form::Base64.read(key)?,
-            _ => return Err("give `key` or `key_base64`".to_owned()),
+            (None, Some(key)) => Encoding::Base64.read(key)?,
+            _ => return Err("expected exactly one of `key` and `key_base64`".to_owned()),
         };
         let (ends_ms, continues) = (line.expires_at_ms, line.continued);
         let content = line.content()?;
         if continues && matches!(content, Content::String(_) | Content::Nothing) {
-            return Err("only collections are continued".to_owned());
+            return Err("only collections can be continued".to_owned());
         }
         Ok(Record {
             key,
@@ -239,22 +247,24 @@ impl Record {
 
 fn write_content(content: &Content, out: &mut Vec<u8>) {
     match content {
-        Content::Nothing => put(out, "deleted", Form::Text, &true),
+        Content::Nothing => put(out, "deleted", Encoding::Text, &true),
         Content::String(value) => {
-            let form = Form::of([value]);
-            put(out, "value", form, &form.write(value));
+            let encoding = Encoding::of([value]);
+            put(out, "value", encoding, &encoding.write(value));
         }
         Content::Hash(all) => {
-            let form = Form::of(all.iter().flat_map(|(name, value)| [name, value]));
-            let pairs = all.iter().map(|(a, b)| (form.write(a), form.write(b)));
-            put(out, "hash", form, &Pairs(pairs.collect()));
-        }
-        Content::SortedSet(all) => {
-            let form = Form::of(all.iter().map(|(member, _)| member));
+            let encoding = Encoding::of(all.iter().flat_map(|(name, value)| [name, value]));
             let pairs = all
                 .iter()
-                .map(|(it, score)| (form.write(it), Score::of(*score)));
-            put(out, "zset", form, &Pairs(pairs.collect()));
+                .map(|(a, b)| (encoding.write(a), encoding.write(b)));
+            put(out, "hash", encoding, &Pairs(pairs.collect()));
+        }
+        Content::SortedSet(all) => {
+            let encoding = Encoding::of(all.iter().map(|(member, _)| member));
+            let pairs = all
+                .iter()
+                .map(|(it, score)| (encoding.write(it), Score::of(*score)));
+            put(out, "zset", encoding, &Pairs(pairs.collect()));
         }
         Content::Siblings(all) => write_list("siblings", all, out),
         Content::Set(all) => write_list("set", all, out),
@@ -264,23 +274,23 @@ fn write_content(content: &Content, out: &mut Vec<u8>) {
 }
 
 fn write_list(name: &str, all: &[Bytes], out: &mut Vec<u8>) {
-    let form = Form::of(all);
-    let texts: Vec<String> = all.iter().map(|it| form.write(it)).collect();
-    put(out, name, form, &texts);
+    let encoding = Encoding::of(all);
+    let texts: Vec<String> = all.iter().map(|it| encoding.write(it)).collect();
+    put(out, name, encoding, &texts);
 }
 
 fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
-    // Ids are texts in any case.
-    let id = |id: &Bytes| Form::Text.write(id);
-    let form = Form::of(stream.entries.iter().flat_map(|(_, fields)| fields));
+    // IDs are always plain text.
+    let id = |id: &Bytes| Encoding::Text.write(id);
+    let encoding = Encoding::of(stream.entries.iter().flat_map(|(_, fields)| fields));
     let entry = |(of, fields): &(Bytes, Vec<Bytes>)| {
-        let fields = fields.iter().map(|it| form.write(it));
+        let fields = fields.iter().map(|it| encoding.write(it));
         (id(of), fields.collect::<Vec<_>>())
     };
     let entries: Vec<_> = stream.entries.iter().map(entry).collect();
-    put(out, "stream", form, &entries);
+    put(out, "stream", encoding, &entries);
     if let Some(last) = &stream.last {
-        put(out, "last_id", Form::Text, &id(last));
+        put(out, "last_id", Encoding::Text, &id(last));
     }
     if stream.groups.is_empty() {
         return;
@@ -288,77 +298,78 @@ fn write_stream(stream: &Stream, out: &mut Vec<u8>) {
     let groups = stream.groups.iter();
     let names = groups.clone().map(|group| &group.name);
     let consumers = groups.clone().flat_map(|group| &group.pending);
-    let form = Form::of(names.chain(consumers.map(|it| &it.consumer)));
+    let encoding = Encoding::of(names.chain(consumers.map(|it| &it.consumer)));
     let groups = groups.map(|group| GroupLine {
-        name: form.write(&group.name),
+        name: encoding.write(&group.name),
         last_id: id(&group.last),
         pending: {
             let pending = group.pending.iter();
-            let pending = pending.map(|it| (id(&it.id), form.write(&it.consumer), it.count));
+            let pending = pending.map(|it| (id(&it.id), encoding.write(&it.consumer), it.count));
             pending.collect()
         },
     });
-    put(out, "groups", form, &groups.collect::<Vec<_>>());
+    put(out, "groups", encoding, &groups.collect::<Vec<_>>());
 }
 
 impl Line {
     fn content(self) -> Result<Content, String> {
-        let (text, base64) = (Form::Text, Form::Base64);
+        let (text, base64) = (Encoding::Text, Encoding::Base64);
         let mut found = Vec::new();
         if self.deleted {
             found.push(Content::Nothing);
         }
-        for (form, value) in [(text, self.value), (base64, self.value_base64)] {
+        for (encoding, value) in [(text, self.value), (base64, self.value_base64)] {
             if let Some(value) = value {
-                found.push(Content::String(form.read(value)?));
+                found.push(Content::String(encoding.read(value)?));
             }
         }
-        for (form, values) in [(text, self.siblings), (base64, self.siblings_base64)] {
+        for (encoding, values) in [(text, self.siblings), (base64, self.siblings_base64)] {
             if let Some(all) = values {
                 if all.is_empty() {
-                    return Err("`siblings` names no value".to_owned());
+                    return Err("`siblings` must not be empty".to_owned());
                 }
-                found.push(Content::Siblings(form.read_all(all)?));
+                found.push(Content::Siblings(encoding.read_all(all)?));
             }
         }
-        for (form, hash) in [(text, self.hash), (base64, self.hash_base64)] {
+        for (encoding, hash) in [(text, self.hash), (base64, self.hash_base64)] {
             if let Some(Pairs(all)) = hash {
                 let pairs = all
                     .into_iter()
-                    .map(|(a, b)| Ok((form.read(a)?, form.read(b)?)));
+                    .map(|(a, b)| Ok((encoding.read(a)?, encoding.read(b)?)));
                 found.push(Content::Hash(pairs.collect::<Result<_, String>>()?));
             }
         }
-        for (form, zset) in [(text, self.zset), (base64, self.zset_base64)] {
+        for (encoding, zset) in [(text, self.zset), (base64, self.zset_base64)] {
             if let Some(Pairs(all)) = zset {
                 let pairs = all.into_iter();
-                let pairs = pairs.map(|(member, score)| Ok((form.read(member)?, score.read()?)));
+                let pairs =
+                    pairs.map(|(member, score)| Ok((encoding.read(member)?, score.read()?)));
                 found.push(Content::SortedSet(pairs.collect::<Result<_, String>>()?));
             }
         }
-        for (form, set) in [(text, self.set), (base64, self.set_base64)] {
+        for (encoding, set) in [(text, self.set), (base64, self.set_base64)] {
             if let Some(all) = set {
-                found.push(Content::Set(form.read_all(all)?));
+                found.push(Content::Set(encoding.read_all(all)?));
             }
         }
-        for (form, list) in [(text, self.list), (base64, self.list_base64)] {
+        for (encoding, list) in [(text, self.list), (base64, self.list_base64)] {
             if let Some(all) = list {
-                found.push(Content::List(form.read_all(all)?));
+                found.push(Content::List(encoding.read_all(all)?));
             }
         }
         let (mut stream, mut is_stream) = (Stream::default(), self.last_id.is_some());
-        for (form, entries) in [(text, self.stream), (base64, self.stream_base64)] {
+        for (encoding, entries) in [(text, self.stream), (base64, self.stream_base64)] {
             for (id, fields) in entries.into_iter().flat_map(|all| {
                 is_stream = true;
                 all
             }) {
-                stream.entries.push((id.into(), form.read_all(fields)?));
+                stream.entries.push((id.into(), encoding.read_all(fields)?));
             }
         }
-        for (form, groups) in [(text, self.groups), (base64, self.groups_base64)] {
+        for (encoding, groups) in [(text, self.groups), (base64, self.groups_base64)] {
             for group in groups.into_iter().flatten() {
                 is_stream = true;
-                stream.groups.push(read_group(form, group)?);
+                stream.groups.push(read_group(encoding, group)?);
             }
         }
         if is_stream {
@@ -368,27 +379,27 @@ impl Line {
         match (found.pop(), found.pop()) {
             (Some(content), None) => Ok(content),
             (None, _) => Err(
-                "give what the key holds: `value`, `hash`, `set`, `zset`, `list` or `stream`"
+                "missing value: expected `value`, `hash`, `set`, `zset`, `list` or `stream`"
                     .to_owned(),
             ),
             _ => Err(
-                "a key holds one thing: `value`, `hash`, `set`, `zset`, `list` or `stream`"
+                "expected only one of `value`, `hash`, `set`, `zset`, `list` and `stream`"
                     .to_owned(),
             ),
         }
     }
 }
 
-fn read_group(form: Form, group: GroupLine) -> Result<Group, String> {
+fn read_group(encoding: Encoding, group: GroupLine) -> Result<Group, String> {
     let pending = group.pending.into_iter().map(|(id, consumer, count)| {
         Ok(Pending {
             id: id.into(),
-            consumer: form.read(consumer)?,
+            consumer: encoding.read(consumer)?,
             count,
         })
     });
     Ok(Group {
-        name: form.read(group.name)?,
+        name: encoding.read(group.name)?,
         last: group.last_id.into(),
         pending: pending.collect::<Result<_, String>>()?,
     })
@@ -413,9 +424,8 @@ mod tests {
         String::from_utf8(out).unwrap()
     }
 
-    /// Lost without it: files that somebody else's program reads say another thing, or a key comes back changed.
     #[test]
-    fn lines_are_as_documented_and_are_read_back() {
+    fn lines_match_the_documented_format_and_round_trip() {
         let b = Bytes::from_static;
         let group = Group {
             name: b(b"g"),
@@ -483,18 +493,17 @@ mod tests {
         assert!(continues(line.as_bytes()));
         assert_eq!(key_of(line.as_bytes()), Some(b(b"\xfe")));
         assert_eq!(Record::read_line(line.as_bytes()), Ok(piece));
-        let sly = record(
+        let lookalike = record(
             b"{\"continued\":true,",
             Content::String(b(b",\"deleted\":true}")),
         );
-        let line = self::line(&sly);
+        let line = self::line(&lookalike);
         assert!(!continues(line.as_bytes()) && !is_deletion(line.as_bytes()));
-        assert_eq!(key_of(line.as_bytes()), Some(sly.key));
+        assert_eq!(key_of(line.as_bytes()), Some(lookalike.key));
     }
 
-    /// Lost without it: a leaderboard whose scores are a little off after a restore.
     #[test]
-    fn scores_are_exact() {
+    fn scores_round_trip_exactly() {
         let scores = [
             0.1,
             1.0 / 3.0,
@@ -511,9 +520,8 @@ mod tests {
         assert_eq!(Record::read_line(line(&sorted).as_bytes()), Ok(sorted));
     }
 
-    /// Lost without it: a line that means something else than its author thought is taken in without a word.
     #[test]
-    fn what_is_no_record_is_refused() {
+    fn invalid_lines_are_rejected() {
         for wrong in [
             r#"{"value":"a"}"#,
             r#"{"key":"a"}"#,
