@@ -1,4 +1,4 @@
-//! Whom a client trusts, and what it shows of itself.
+//! TLS configuration for clients: trusted CAs and the client certificate.
 
 use std::sync::Arc;
 
@@ -13,66 +13,66 @@ use rustls::{
 
 use crate::{Source, Unusable, pem, provider};
 
-/// Accepts servers whose certificate is signed by an authority, or is one itself that stands in the client's own list: what
-/// `openssl req -x509` makes is both.
+/// Accepts a server certificate that is signed by a trusted CA, or that is itself in the trusted
+/// list. `openssl req -x509` creates such self-signed CA certificates.
 #[derive(Debug)]
-struct KnownServers {
+struct TrustedListVerifier {
     listed: Vec<CertificateDer<'static>>,
-    /// None: nobody is trusted.
+    /// `None` if there are no trusted CAs.
     signed: Option<Arc<WebPkiServerVerifier>>,
 }
 
-impl KnownServers {
-    fn among(listed: Vec<CertificateDer<'static>>) -> Arc<KnownServers> {
+impl TrustedListVerifier {
+    fn new(listed: Vec<CertificateDer<'static>>) -> Arc<TrustedListVerifier> {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(listed.iter().cloned());
         let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
         let signed = signed.build().ok();
-        Arc::new(KnownServers { listed, signed })
+        Arc::new(TrustedListVerifier { listed, signed })
     }
 }
 
-impl ServerCertVerifier for KnownServers {
+impl ServerCertVerifier for TrustedListVerifier {
     fn verify_server_cert(
         &self,
-        shown: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
         server: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let unknown = Error::InvalidCertificate(CertificateError::UnknownIssuer);
         let signed = self.signed.as_ref().ok_or(unknown)?;
-        match signed.verify_server_cert(shown, between, server, ocsp, now) {
-            // What has expired, or is broken, has errors of its own.
+        match signed.verify_server_cert(certificate, intermediates, server, ocsp, now) {
+            // Expired or malformed certificates yield other errors, so they stay rejected.
             Err(Error::InvalidCertificate(CertificateError::Other(_)))
-                if self.listed.contains(shown) =>
+                if self.listed.contains(certificate) =>
             {
-                verify_server_name(&ParsedCertificate::try_from(shown)?, server)?;
+                verify_server_name(&ParsedCertificate::try_from(certificate)?, server)?;
                 Ok(ServerCertVerified::assertion())
             }
-            judged => judged,
+            result => result,
         }
     }
 
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &provider().signature_verification_algorithms;
-        verify_tls12_signature(message, shown, signature, algorithms)
+        verify_tls12_signature(message, certificate, signature, algorithms)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
         let algorithms = &provider().signature_verification_algorithms;
-        verify_tls13_signature(message, shown, signature, algorithms)
+        verify_tls13_signature(message, certificate, signature, algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -81,25 +81,25 @@ impl ServerCertVerifier for KnownServers {
     }
 }
 
-/// What a client of a node is told.
+/// The TLS files of a client.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Files {
-    /// Who signs the certificates of nodes; none: whoever the system trusts.
+    /// The CA certificates for verifying nodes. `None` uses the system trust store.
     pub authorities: Option<Source>,
-    /// The client's own certificate and its key, where nodes ask for one.
+    /// The client certificate and its private key, if nodes require one.
     pub own: Option<(Source, Source)>,
 }
 
-/// What the files hold.
+/// The parsed contents of a client's [`Files`].
 #[derive(Debug)]
 pub struct Trust {
-    /// Who signs the certificates of nodes.
+    /// The CA certificates for verifying nodes.
     pub authorities: Vec<CertificateDer<'static>>,
-    /// The client's own certificate and its key.
+    /// The client's certificate chain and private key.
     pub own: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
 
-/// Whoever the system trusts.
+/// Returns the system trust store.
 pub(crate) fn system() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -107,7 +107,7 @@ pub(crate) fn system() -> RootCertStore {
 }
 
 impl Files {
-    /// Reads the files, or asks the system.
+    /// Reads and parses the files, using the system trust store if no CA file is given.
     pub fn read(&self) -> Result<Trust, Unusable> {
         let authorities = match &self.authorities {
             Some(file) => pem::certificates(file, &pem::read(file)?)?,
@@ -123,14 +123,14 @@ impl Files {
         Ok(Trust { authorities, own })
     }
 
-    /// What connections begin with.
+    /// Builds the rustls configuration for new connections.
     pub fn config(&self) -> Result<Arc<ClientConfig>, Unusable> {
         let trust = self.read()?;
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
-            .expect("its ciphers serve all versions")
+            .expect("the provider supports the default TLS versions")
             .dangerous()
-            .with_custom_certificate_verifier(KnownServers::among(trust.authorities));
+            .with_custom_certificate_verifier(TrustedListVerifier::new(trust.authorities));
         Ok(Arc::new(match (trust.own, &self.own) {
             (Some((chain, key)), Some((_, file))) => {
                 let config = builder.with_client_auth_cert(chain, key);

@@ -1,10 +1,14 @@
-//! Certificates: read from files, judged, and renewed without a restart.
+//! Loads and validates TLS certificates, and reloads them without a restart.
 //!
-//! **Invariant:** a listener always has a certificate that worked when it was read. Files that are broken change nothing.
+//! **Invariant:** a listener always has a certificate that was usable when it was loaded. Invalid
+//! files never replace it. Errors name the configuration key or flag, the file and the cause.
 //!
-//! In reading order: `pem` what a file holds · [`server`] the certificate of a listener · [`gate`] accepts TLS and plaintext
-//! on one port · [`client`] whom a client trusts.
-//! Errors name the key or flag, the file and the cause.
+//! In reading order:
+//!
+//! - `pem`: parses certificates and keys
+//! - [`server`]: the certificate of a node's listeners
+//! - [`gate`]: accepts TLS and plaintext on one port
+//! - [`client`]: the TLS configuration of clients
 
 pub mod client;
 pub mod gate;
@@ -25,9 +29,9 @@ pub use rustls;
 /// A file, and the configuration key or flag that names it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Source {
-    /// `tls.cert_file`, `--ca-file`
+    /// The key or flag, such as `tls.cert_file` or `--ca-file`.
     pub name: &'static str,
-    /// Where it is.
+    /// The path of the file.
     pub path: PathBuf,
 }
 
@@ -37,13 +41,13 @@ impl fmt::Display for Source {
     }
 }
 
-/// Why a file cannot be used.
+/// The error for a certificate or key file that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {why}")]
 pub struct Unusable {
-    /// Which.
+    /// The file.
     pub file: Source,
-    /// The cause, and what helps.
+    /// The cause and, where known, the remedy.
     pub why: String,
 }
 
@@ -56,20 +60,22 @@ impl Unusable {
     }
 }
 
-/// The ciphers of all connections.
+/// Returns the crypto provider of all connections, `ring`.
 ///
-/// The other provider also resists computers that do not exist yet, and takes minutes to build.
+/// The alternative, aws-lc-rs, adds post-quantum key exchange but takes minutes to build.
 #[allow(deprecated)]
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// Why the other end of a connection was not accepted, or did not accept this one, in words that say what to do.
+/// Describes why a handshake failed, in terms that point to the remedy.
 pub fn why(error: &Error) -> String {
     let Error::InvalidCertificate(error) = error else {
         return match error {
-            Error::InvalidMessage(_) => "it does not speak TLS".to_owned(),
-            Error::AlertReceived(alert) => format!("it refused with {alert:?}"),
+            Error::InvalidMessage(_) => "the peer does not use TLS".to_owned(),
+            Error::AlertReceived(alert) => {
+                format!("the peer rejected the connection with {alert:?}")
+            }
             other => other.to_string(),
         };
     };
@@ -78,11 +84,11 @@ pub fn why(error: &Error) -> String {
             format!("its certificate expired on {}", day(*not_after))
         }
         CertificateError::NotValidYetContext { not_before, .. } => format!(
-            "its certificate is valid from {} on: is the clock right?",
+            "its certificate is not valid until {}: check the clock",
             day(*not_before)
         ),
         CertificateError::UnknownIssuer => {
-            "its certificate is signed by no authority that is trusted here".to_owned()
+            "its certificate is signed by no authority in the trust store".to_owned()
         }
         CertificateError::NotValidForNameContext {
             expected,
@@ -91,7 +97,7 @@ pub fn why(error: &Error) -> String {
             let names: Vec<&str> = presented.iter().map(|name| plain_name(name)).collect();
             let expected = expected.to_str();
             match names.as_slice() {
-                [] => format!("its certificate names no host, and not {expected}"),
+                [] => format!("its certificate lists no host names, expected {expected}"),
                 names => format!(
                     "its certificate is for {}, not {expected}",
                     names.join(", ")
@@ -99,23 +105,23 @@ pub fn why(error: &Error) -> String {
             }
         }
         other if format!("{other:?}").contains("CaUsedAsEndEntity") => {
-            "its certificate is an authority's own: sign another one with it for the server"
+            "its certificate is a CA certificate: use it to sign a separate server certificate"
                 .to_owned()
         }
         other => format!("its certificate is not accepted: {other}"),
     }
 }
 
-/// `DnsName("db1")` as `db1`.
+/// Converts `DnsName("db1")` to `db1`.
 fn plain_name(name: &str) -> &str {
     let inner = name.split_once('(').map_or(name, |(_, rest)| rest);
     inner.trim_end_matches(')').trim_matches('"')
 }
 
-/// As people write it: 2026-12-24.
+/// Formats a time as a UTC date, such as 2026-12-24.
 pub fn day(time: UnixTime) -> String {
     let days = i64::try_from(time.as_secs() / 86_400).unwrap_or(i64::MAX / 2);
-    // Howard Hinnant's `civil_from_days`, for days since 1970: years begin in March, so that leap days come last.
+    // Howard Hinnant's `civil_from_days`. Years start in March, so that the leap day comes last.
     let shifted = days + 719_468;
     let era = shifted / 146_097;
     let day_of_era = shifted % 146_097;
@@ -129,7 +135,7 @@ pub fn day(time: UnixTime) -> String {
     format!("{year:04}-{month:02}-{day:02}")
 }
 
-/// This machine's time.
+/// Returns the current system time.
 fn now() -> UnixTime {
     let since = std::time::SystemTime::now().duration_since(UNIX_EPOCH);
     UnixTime::since_unix_epoch(since.unwrap_or(Duration::ZERO))
@@ -139,10 +145,9 @@ fn now() -> UnixTime {
 mod tests {
     use super::*;
 
-    /// Lost without it: an operator looks for a certificate that ended on another day.
     #[test]
-    fn days_are_those_of_the_calendar() {
-        for (seconds, said) in [
+    fn formats_calendar_dates() {
+        for (seconds, expected) in [
             (0, "1970-01-01"),
             (951_782_400, "2000-02-29"),
             (951_868_800, "2000-03-01"),
@@ -150,7 +155,7 @@ mod tests {
             (4_102_444_800, "2100-01-01"),
         ] {
             let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-            assert_eq!(day(time), said);
+            assert_eq!(day(time), expected);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Reads certificates and keys from files in PEM form, whatever program saved them.
+//! Parses certificates and private keys from PEM files.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -6,79 +6,81 @@ use rustls::{RootCertStore, server};
 
 use crate::{Source, Unusable};
 
-/// Some editors put it in front of a text.
+/// The UTF-8 byte-order mark, which some editors write at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// The bytes of a file.
 pub(crate) fn read(file: &Source) -> Result<Vec<u8>, Unusable> {
     let read = std::fs::read(&file.path);
     read.map_err(|error| Unusable::new(file, format!("cannot be read: {error}")))
 }
 
-fn text(bytes: &[u8]) -> &[u8] {
+fn strip_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)
 }
 
-fn holds(bytes: &[u8], words: &str) -> bool {
+fn contains(bytes: &[u8], words: &str) -> bool {
     let words = words.as_bytes();
     bytes.windows(words.len()).any(|some| some == words)
 }
 
-/// The certificates in a file, in their order.
+/// Parses the certificates of a file, in order. Fails if there are none or one is corrupt.
 pub(crate) fn certificates(
     file: &Source,
     bytes: &[u8],
 ) -> Result<Vec<CertificateDer<'static>>, Unusable> {
-    let bytes = text(bytes);
+    let bytes = strip_bom(bytes);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
-    let found = found.map_err(|why| Unusable::new(file, format!("is damaged: {why}")))?;
+    let found = found.map_err(|why| Unusable::new(file, format!("is corrupt: {why}")))?;
     if let Some(at) = found
         .iter()
         .position(|it| server::ParsedCertificate::try_from(it).is_err())
     {
-        let why = format!("its certificate number {} is damaged", at + 1);
+        let why = format!("certificate number {} is corrupt", at + 1);
         return Err(Unusable::new(file, why));
     }
     match found.is_empty() {
         false => Ok(found),
-        true if holds(bytes, "PRIVATE KEY-----") => Err(Unusable::new(
+        true if contains(bytes, "PRIVATE KEY-----") => Err(Unusable::new(
             file,
-            "holds a private key and no certificate",
+            "contains a private key and no certificate",
         )),
         true if bytes.first() == Some(&0x30) => Err(Unusable::new(
             file,
-            "is in binary form (DER): convert it with `openssl x509 -inform DER -in FILE -out FILE.pem`",
+            "is in binary format (DER): convert it with `openssl x509 -inform DER -in FILE -out FILE.pem`",
         )),
         true => Err(Unusable::new(
             file,
-            "holds no certificate: it begins with `-----BEGIN CERTIFICATE-----`",
+            "contains no certificate: expected `-----BEGIN CERTIFICATE-----`",
         )),
     }
 }
 
-/// The private key in a file.
+/// Parses the first private key of a file. Fails if there is none or it is encrypted.
 pub(crate) fn key(file: &Source, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, Unusable> {
-    let bytes = text(bytes);
+    let bytes = strip_bom(bytes);
     let is_encrypted =
-        holds(bytes, "ENCRYPTED PRIVATE KEY") || holds(bytes, "Proc-Type: 4,ENCRYPTED");
+        contains(bytes, "ENCRYPTED PRIVATE KEY") || contains(bytes, "Proc-Type: 4,ENCRYPTED");
     let why = if is_encrypted {
-        "is encrypted with a passphrase, which nobody could enter at a start: remove it with `openssl pkey -in FILE -out FILE.key`"
+        "is encrypted with a passphrase, which is not supported: remove it \
+         with `openssl pkey -in FILE -out FILE.key`"
     } else if let Some(key) = PrivateKeyDer::pem_slice_iter(bytes).next() {
-        return key.map_err(|why| Unusable::new(file, format!("is damaged: {why}")));
-    } else if holds(bytes, "BEGIN CERTIFICATE") {
-        "holds a certificate and no private key"
+        return key.map_err(|why| Unusable::new(file, format!("is corrupt: {why}")));
+    } else if contains(bytes, "BEGIN CERTIFICATE") {
+        "contains a certificate and no private key"
     } else {
-        "holds no private key: it begins with `-----BEGIN PRIVATE KEY-----`"
+        "contains no private key: expected `-----BEGIN PRIVATE KEY-----`"
     };
     Err(Unusable::new(file, why))
 }
 
-/// Whoever is signed by the certificates in a file is trusted.
+/// Builds a trust store from the CA certificates in a file.
 pub(crate) fn authorities(file: &Source, bytes: &[u8]) -> Result<RootCertStore, Unusable> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(file, bytes)? {
         let added = roots.add(certificate);
-        added.map_err(|why| Unusable::new(file, format!("holds no authority: {why}")))?;
+        added.map_err(|why| {
+            Unusable::new(file, format!("contains an invalid CA certificate: {why}"))
+        })?;
     }
     Ok(roots)
 }

@@ -1,7 +1,8 @@
-//! The certificate of a node's listeners, renewed when its files change.
+//! The certificate of a node's listeners, reloaded when its files change.
 //!
-//! Files are replaced one by one, and a secret's mount in another way on each system. So they are read again every few
-//! seconds and compared by what they hold; what has changed is used once it is the same twice, and only if it is good.
+//! The files are not replaced atomically, and each platform updates mounted secrets differently.
+//! They are therefore polled every few seconds and compared by content. New contents are used only
+//! if two consecutive polls return them and they are valid.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,23 +18,24 @@ use rustls::{
 
 use crate::{Source, Unusable, client, day, now, pem, provider};
 
-/// So long before its end a certificate is worth a warning.
-const SOON: Duration = Duration::from_secs(14 * 86_400);
+/// How long before its expiry a certificate causes a warning.
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(14 * 86_400);
 
-/// What a listener is told.
+/// The TLS files and settings of a listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
-    /// The certificate, with those between it and its authority behind it.
+    /// The certificate, followed by any intermediates.
     pub certificate: Source,
     /// Its private key.
     pub key: Source,
-    /// Who signs the certificates of other nodes and of clients; none: whoever the system trusts, for nodes alone.
+    /// The CA certificates for verifying other nodes and clients. `None` uses the system trust
+    /// store, for nodes only.
     pub authorities: Option<Source>,
-    /// Whether whoever connects must have a certificate.
+    /// Whether incoming connections must present a certificate.
     pub asks_clients: bool,
 }
 
-/// What the files hold.
+/// The raw contents of the files.
 #[derive(PartialEq, Eq, Clone)]
 struct Contents {
     certificate: Vec<u8>,
@@ -41,105 +43,108 @@ struct Contents {
     authorities: Option<Vec<u8>>,
 }
 
-/// What listeners use.
-struct InUse {
+/// The configuration currently in use.
+struct Active {
     contents: Contents,
     config: Arc<ServerConfig>,
-    /// For connections to other nodes, where this one shows the same certificate.
+    /// For connections to other nodes, to which this node presents the same certificate.
     peers: Arc<ClientConfig>,
-    /// When the certificate ends.
-    until: Option<UnixTime>,
+    /// The expiry time of the certificate.
+    expiry: Option<UnixTime>,
 }
 
 /// The certificate of this node's listeners.
 pub struct Certificates {
     files: Files,
-    in_use: ArcSwap<InUse>,
-    /// What the files held at the last look, if that is not in use.
-    seen: Mutex<Option<Result<Contents, Unusable>>>,
+    active: ArcSwap<Active>,
+    /// The result of the last poll, if it differed from the contents in use.
+    last_poll: Mutex<Option<Result<Contents, Unusable>>>,
 }
 
-/// What a look at the files came to.
+/// The result of polling the files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Look {
-    /// They hold what is in use, or are being written.
+    /// The files are unchanged, or may still be being written.
     Same,
-    /// They held something new, which is in use now.
+    /// The files changed, and the new certificate is now in use.
     Renewed,
-    /// They hold something that cannot be used: what was in use stays so.
+    /// The files changed but are unusable. The previous certificate stays in use.
     Refused(Unusable),
 }
 
 impl Certificates {
-    /// Reads the files.
+    /// Loads the files. Fails if they are unreadable or invalid, but not if the certificate has
+    /// expired.
     pub fn open(files: Files) -> Result<Certificates, Unusable> {
         let contents = files.read()?;
-        let in_use = files.understand(contents)?;
+        let active = files.build(contents)?;
         Ok(Certificates {
             files,
-            in_use: ArcSwap::from_pointee(in_use),
-            seen: Mutex::new(None),
+            active: ArcSwap::from_pointee(active),
+            last_poll: Mutex::new(None),
         })
     }
 
-    /// What the next connection begins with.
+    /// Returns the configuration for a new incoming connection.
     pub fn config(&self) -> Arc<ServerConfig> {
-        self.in_use.load().config.clone()
+        self.active.load().config.clone()
     }
 
-    /// What the next connection to another node begins with.
+    /// Returns the configuration for a new connection to another node.
     pub fn peers(&self) -> Arc<ClientConfig> {
-        self.in_use.load().peers.clone()
+        self.active.load().peers.clone()
     }
 
-    /// Looks whether the files have changed; to be called every few seconds.
+    /// Polls the files and reloads them if they have changed. Call this every few seconds.
     pub fn look(&self) -> Look {
         let read = self.files.read();
-        let mut seen = self.seen.lock();
+        let mut last_poll = self.last_poll.lock();
         if read
             .as_ref()
-            .is_ok_and(|read| *read == self.in_use.load().contents)
+            .is_ok_and(|read| *read == self.active.load().contents)
         {
-            *seen = None;
+            *last_poll = None;
             return Look::Same;
         }
-        if seen.as_ref() != Some(&read) {
-            *seen = Some(read);
+        if last_poll.as_ref() != Some(&read) {
+            *last_poll = Some(read);
             return Look::Same;
         }
-        let in_use = read.and_then(|read| self.files.understand(read));
-        match in_use.and_then(|new| self.is_no_worse(new)) {
+        let active = read.and_then(|read| self.files.build(read));
+        match active.and_then(|new| self.reject_expired(new)) {
             Ok(new) => {
-                self.in_use.store(Arc::new(new));
-                *seen = None;
+                self.active.store(Arc::new(new));
+                *last_poll = None;
                 Look::Renewed
             }
             Err(why) => Look::Refused(why),
         }
     }
 
-    /// Refuses a certificate that has ended.
-    fn is_no_worse(&self, new: InUse) -> Result<InUse, Unusable> {
-        match new.until.filter(|until| *until < now()) {
+    /// Fails if the new certificate has expired.
+    fn reject_expired(&self, new: Active) -> Result<Active, Unusable> {
+        match new.expiry.filter(|expiry| *expiry < now()) {
             None => Ok(new),
-            Some(until) => Err(Unusable::new(
+            Some(expiry) => Err(Unusable::new(
                 &self.files.certificate,
-                format!("expired on {}", day(until)),
+                format!("expired on {}", day(expiry)),
             )),
         }
     }
 
-    /// What is wrong with the certificate in use: it has ended, or will soon.
+    /// Returns a warning if the certificate in use has expired or expires within 14 days.
     pub fn ends_soon(&self) -> Option<Unusable> {
-        self.ends_soon_at(now())
+        self.expiry_warning_at(now())
     }
 
-    fn ends_soon_at(&self, now: UnixTime) -> Option<Unusable> {
-        let until = self.in_use.load().until?;
-        let left = until.as_secs().checked_sub(now.as_secs());
+    fn expiry_warning_at(&self, now: UnixTime) -> Option<Unusable> {
+        let expiry = self.active.load().expiry?;
+        let left = expiry.as_secs().checked_sub(now.as_secs());
         let why = match left {
-            None => format!("expired on {}: no client accepts it", day(until)),
-            Some(left) if left < SOON.as_secs() => format!("expires on {}", day(until)),
+            None => format!("expired on {}: clients will reject it", day(expiry)),
+            Some(left) if left < EXPIRY_WARNING_PERIOD.as_secs() => {
+                format!("expires on {}", day(expiry))
+            }
             Some(_) => return None,
         };
         Some(Unusable::new(&self.files.certificate, why))
@@ -155,16 +160,16 @@ impl Files {
         })
     }
 
-    fn understand(&self, contents: Contents) -> Result<InUse, Unusable> {
+    fn build(&self, contents: Contents) -> Result<Active, Unusable> {
         let chain = pem::certificates(&self.certificate, &contents.certificate)?;
         let key = pem::key(&self.key, &contents.key)?;
         let provider = provider();
-        let until = until(&chain);
+        let expiry = expiry(&chain);
         let certified = CertifiedKey::from_der(chain, key, &provider);
-        let certified = certified.map_err(|error| self.blame(&error))?;
+        let certified = certified.map_err(|error| self.attribute_error(&error))?;
         let builder = ServerConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()
-            .expect("its ciphers serve all versions");
+            .expect("the provider supports the default TLS versions");
         let authorities = self.authorities.as_ref().zip(contents.authorities.as_ref());
         let roots = match authorities {
             Some((file, bytes)) => Arc::new(pem::authorities(file, bytes)?),
@@ -183,19 +188,19 @@ impl Files {
         let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(certified));
         let peers = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("its ciphers serve all versions")
+            .expect("the provider supports the default TLS versions")
             .with_root_certificates(roots)
             .with_client_cert_resolver(resolver.clone());
-        Ok(InUse {
+        Ok(Active {
             contents,
             config: Arc::new(builder.with_cert_resolver(resolver)),
             peers: Arc::new(peers),
-            until,
+            expiry,
         })
     }
 
-    /// Whose fault it is that certificate and key do not go together.
-    fn blame(&self, error: &Error) -> Unusable {
+    /// Attributes an error to either the certificate file or the key file.
+    fn attribute_error(&self, error: &Error) -> Unusable {
         match error {
             Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => Unusable::new(
                 &self.key,
@@ -207,20 +212,22 @@ impl Files {
     }
 }
 
-/// When the first certificate of a chain ends. It is judged at the end of all time, and the refusal says until when it would
-/// have done.
-fn until(chain: &[CertificateDer<'_>]) -> Option<UnixTime> {
+/// Returns the expiry time of the first certificate of a chain.
+///
+/// rustls does not expose it, so this verifies the certificate in the year 10000 and reads the time
+/// from the resulting error.
+fn expiry(chain: &[CertificateDer<'_>]) -> Option<UnixTime> {
     let first = chain.first()?;
     let mut roots = RootCertStore::empty();
     roots.add(first.clone().into_owned()).ok()?;
-    let judged = rustls::client::verify_server_cert_signed_by_trust_anchor(
+    let result = rustls::client::verify_server_cert_signed_by_trust_anchor(
         &ParsedCertificate::try_from(first).ok()?,
         &roots,
         &[],
         UnixTime::since_unix_epoch(Duration::from_secs(253_402_300_800)),
         provider().signature_verification_algorithms.all,
     );
-    match judged {
+    match result {
         Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
             Some(not_after)
         }

@@ -1,6 +1,6 @@
-//! Makes certificates for tests, here and in other crates.
+//! Generates certificates for the tests of this and other crates.
 
-#![allow(dead_code, unreachable_pub)] // not each test uses all of it
+#![allow(dead_code, unreachable_pub)] // No test binary uses every item.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use rcgen::{
 use rkv_tls::Source;
 use rkv_tls::server::{Certificates, Files};
 
-/// Who signs certificates.
+/// A certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its own certificate, which others trust.
+    /// The CA certificate in PEM format.
     pub pem: String,
 }
 
@@ -28,7 +28,7 @@ pub struct Made {
 }
 
 impl Authority {
-    /// A new one, which trusts nobody else.
+    /// Creates a self-signed root CA.
     pub fn new(name: &str) -> Authority {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -42,7 +42,7 @@ impl Authority {
         }
     }
 
-    /// A certificate for a host of this name that is an authority's own, as `openssl req -x509` makes it.
+    /// Creates a self-signed CA certificate for a host, as `openssl req -x509` does.
     pub fn alone(name: &str, year: i32) -> Made {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -55,7 +55,7 @@ impl Authority {
         }
     }
 
-    /// A certificate for a host of this name or address, until the end of `year`.
+    /// Issues a certificate for a host name or IP address, valid until the end of `year`.
     pub fn make(&self, name: &str, year: i32) -> Made {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
         params.not_before = date_time_ymd(2020, 1, 1);
@@ -68,9 +68,9 @@ impl Authority {
     }
 }
 
-/// `text` in a file of `folder`.
-pub fn file(folder: &Path, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
-    let path = folder.join(name);
+/// Writes `text` to the file `name` in `dir` and returns its path.
+pub fn file(dir: &Path, name: &str, text: impl AsRef<[u8]>) -> PathBuf {
+    let path = dir.join(name);
     std::fs::write(&path, text).unwrap();
     path
 }
