@@ -37,7 +37,7 @@ fn codec(c: &mut Criterion) {
     for (name, body) in [("100 B", 100), ("1 MiB", 1 << 20)] {
         let envelope = put(body);
         let mut batch = Batch::new();
-        batch.push(&envelope).expect("within its bounds");
+        batch.push(&envelope).expect("within the size limits");
         let mut frame = BytesMut::new();
         batch.copy_to(&mut frame);
         let frame = frame.freeze();
@@ -46,16 +46,21 @@ fn codec(c: &mut Criterion) {
         group.bench_function("encode", |b| {
             b.iter(|| {
                 batch.clear();
-                batch.push(black_box(&envelope)).expect("within its bounds");
+                batch
+                    .push(black_box(&envelope))
+                    .expect("within the size limits");
                 batch.len()
             });
         });
         group.bench_function("decode", |b| {
-            // The receive buffer is the socket's: filling it is not the codec's.
+            // Filling the receive buffer is the socket's work, so it is not measured.
             b.iter_batched_ref(
                 || (Decoder::new(Limits::NODE), BytesMut::from(&frame[..])),
                 |(decoder, buffer)| {
-                    let frame = decoder.next(buffer).expect("a frame").expect("a whole one");
+                    let frame = decoder
+                        .next(buffer)
+                        .expect("a frame")
+                        .expect("a complete frame");
                     frame.into_message().expect("a message")
                 },
                 criterion::BatchSize::LargeInput,

@@ -1,6 +1,6 @@
 //! Encodes messages into frames, and decodes them.
 //!
-//! A frame is a fixed prefix, a header, a body. All integers are little-endian:
+//! A frame consists of a fixed prefix, a header and a body. All integers are little-endian:
 //!
 //! ```text
 //! 0   magic          4 bytes, "rkv" and 0x01
@@ -10,15 +10,18 @@
 //! 8   header length  u32, at most MAX_HEADER
 //! 12  body length    u32, at most MAX_BODY
 //! 16  header crc32c  u32
-//! 20  prefix crc32c  u32, of bytes 0 to 19: a length is believed only when this holds
-//! 24  header         MessagePack with named maps, so that versions may differ by fields; of the messages
-//!                    of which there are most a layout of their own: see `compact`
-//! ..  body           raw, never through serde
+//! 20  prefix crc32c  u32, of bytes 0 to 19; verified before the lengths are used
+//! 24  header         MessagePack with named fields, so that versions can add fields;
+//!                    the most frequent messages use the fixed layout in `compact`
+//! ..  body           raw bytes, never passed through serde
 //! ```
 //!
-//! The body has no checksum here: what is stored carries its own from its coordinator on, and TCP has one against
-//! accidents. Bytes from outside never panic and never make us allocate by their own claim: room for a large frame
-//! grows with what has come ([`Decoder::room`]). A frame that breaks a rule ends its connection.
+//! The body has no checksum at this layer: stored values carry their own from the coordinator
+//! onwards, and TCP's checksum covers accidental corruption.
+//!
+//! Untrusted input never causes a panic, and a declared length alone never causes a large
+//! allocation: the receive buffer grows with the bytes actually received ([`Decoder::room`]). An
+//! invalid frame closes its connection.
 
 use std::io::IoSlice;
 
@@ -29,37 +32,38 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::compact;
 use crate::message::Envelope;
 
-/// Longest header between nodes. A ring travels in one: 16,384 partitions of three owners come to 12.6 MB where the
-/// nodes' names are as long as they may be.
+/// Maximum header size between nodes, in bytes. A header must be able to hold a ring: 16,384
+/// partitions with three owners each take 12.6 MB if all node names have the maximum length.
 pub const MAX_HEADER: usize = 16 * 1024 * 1024;
-/// Longest header from a client, who only sends requests and pulls the ring.
+/// Maximum header size from a client, in bytes. Clients only send requests and fetch the ring.
 pub const MAX_CLIENT_HEADER: usize = 1024 * 1024;
-/// Longest body.
+/// Maximum body size in bytes.
 pub const MAX_BODY: usize = 64 * 1024 * 1024;
-/// Bodies at least this long are handed to the socket as they are; a shorter one is cheaper copied beside its header.
+/// Minimum size of a body that is passed to the socket without copying. Copying a shorter one next
+/// to its header is cheaper.
 pub const SPLICE_FROM: usize = 4096;
-/// Bytes before the header.
+/// Size of the frame prefix in bytes.
 pub const PREFIX: usize = 24;
-/// How much room a read gets at least, where nothing says that more is coming.
-const READ_ROOM: usize = 64 * 1024;
-/// A read with less room than this would not be worth its system call.
-const LEAST_ROOM: usize = 4 * 1024;
-/// Scratch space beyond this is given back after the batch that needed it.
-const KEPT_SCRATCH: usize = 1024 * 1024;
+/// Minimum number of bytes by which the receive buffer grows.
+const READ_RESERVE_BYTES: usize = 64 * 1024;
+/// Minimum free buffer space that makes a read worth its system call.
+const MIN_READ_BYTES: usize = 4 * 1024;
+/// Maximum capacity that the scratch buffer retains between batches.
+const MAX_RETAINED_SCRATCH_BYTES: usize = 1024 * 1024;
 
 const MAGIC: [u8; 4] = *b"rkv\x01";
 const LAYOUT: u8 = 1;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// A step of the handshake.
+    /// A handshake message.
     Handshake,
-    /// A message.
+    /// A message with a MessagePack header.
     Message,
-    /// Nothing but a sign of life.
+    /// A heartbeat.
     Beat,
-    /// A message of one of the sorts of which there are most.
+    /// A message with a header in the compact layout.
     Plain,
 }
 
@@ -84,91 +88,91 @@ impl Kind {
     }
 }
 
-/// Why bytes are no frame, or a frame no message. Ends the connection.
+/// An error in encoding or decoding a frame. A decoding error closes the connection.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// Something else than rkv speaks here.
+    /// The other end does not speak the rkv peer protocol.
     #[error("not the peer protocol of rkv")]
     Magic,
-    /// A prefix from another time.
-    #[error("frame layout {0}, only {LAYOUT} is known")]
+    /// The prefix has an unknown layout version.
+    #[error("unknown frame layout {0}: only {LAYOUT} is supported")]
     Layout(u8),
-    /// A kind from another time.
+    /// The frame type is unknown.
     #[error("frame of unknown kind {0}")]
     Kind(u8),
-    /// Flags from another time.
+    /// Unknown flags are set.
     #[error("frame with unknown flags {0:#06x}")]
     Flags(u16),
-    /// A frame of a kind that has no place here.
-    #[error("{0:?} frame out of place")]
+    /// The frame type is not allowed in this phase of the connection.
+    #[error("unexpected {0:?} frame")]
     OutOfPlace(Kind),
-    /// A header over its bound.
-    #[error("header of {length} bytes, at most {bound} are taken")]
+    /// The header exceeds the size limit.
+    #[error("header of {length} bytes exceeds the limit of {bound}")]
     HeaderTooLong {
-        /// Claimed, or reached.
+        /// The declared or encoded length in bytes.
         length: usize,
-        /// What is allowed here.
+        /// The limit in bytes.
         bound: usize,
     },
-    /// A body over its bound.
-    #[error("body of {length} bytes, at most {bound} are taken")]
+    /// The body exceeds the size limit.
+    #[error("body of {length} bytes exceeds the limit of {bound}")]
     BodyTooLong {
-        /// Claimed, or reached.
+        /// The declared or encoded length in bytes.
         length: usize,
-        /// What is allowed here.
+        /// The limit in bytes.
         bound: usize,
     },
-    /// Bytes changed on their way.
-    #[error("frame damaged: checksum of its {0} does not hold")]
+    /// The checksum of the named part does not match.
+    #[error("corrupt frame: {0} checksum mismatch")]
     Damaged(&'static str),
-    /// A body behind a header that has none.
-    #[error("body behind a message that has none")]
+    /// The frame has a body, but its message type has none.
+    #[error("unexpected body for this message type")]
     StrayBody,
-    /// Bytes behind the header's value.
-    #[error("header longer than its value")]
+    /// The header has trailing bytes after its value.
+    #[error("trailing bytes after the header")]
     StrayHeader,
-    /// A client that speaks as a node does.
-    #[error("a client may send requests and pull the ring, nothing else")]
+    /// A client sent a message that only nodes may send.
+    #[error("clients may only send requests and fetch the ring")]
     NotAClients,
-    /// A plain message in no layout that is known.
-    #[error("not the header of a plain message")]
+    /// The header of a compact message is invalid.
+    #[error("invalid compact message header")]
     Plain,
-    /// The header is no value of its type (or of a later version's).
-    #[error("header not understood: {0}")]
+    /// The header does not decode as the expected type, even allowing for fields of newer versions.
+    #[error("failed to decode the header: {0}")]
     Header(#[from] rmp_serde::decode::Error),
-    /// The header cannot be written: our mistake.
-    #[error("header cannot be written: {0}")]
+    /// The header cannot be encoded, which indicates a local bug.
+    #[error("failed to encode the header: {0}")]
     Unwritable(#[from] rmp_serde::encode::Error),
 }
 
-/// What one connection takes at most.
+/// The frame size limits of a connection.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Header bytes.
+    /// Maximum header size in bytes.
     pub header: usize,
-    /// Body bytes.
+    /// Maximum body size in bytes.
     pub body: usize,
 }
 
 impl Limits {
-    /// What is taken from a node.
+    /// Limits for frames from a node.
     pub const NODE: Limits = Limits {
         header: MAX_HEADER,
         body: MAX_BODY,
     };
-    /// What is taken from a client.
+    /// Limits for frames from a client.
     pub const CLIENT: Limits = Limits {
         header: MAX_CLIENT_HEADER,
         body: MAX_BODY,
     };
-    /// What is taken from who has not proved to be either.
+    /// Limits for frames from an unauthenticated peer.
     pub const HANDSHAKE: Limits = Limits {
         header: 4096,
         body: 0,
     };
 }
 
-/// One whole frame, a slice of the receive buffer.
+/// A complete frame, held as a slice of the receive buffer.
 #[derive(Debug)]
 pub struct Frame {
     kind: Kind,
@@ -177,17 +181,20 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// What it is.
+    /// Returns the frame type.
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Its header's bytes.
+    /// Returns the encoded header.
     pub fn header(&self) -> &[u8] {
         &self.bytes[..self.header]
     }
 
-    /// Its message. Body and key go on sharing the receive buffer, so whoever keeps a small one for long copies it.
+    /// Decodes the message. Fails if the frame is not a valid message.
+    ///
+    /// The body and the key share the receive buffer and keep it alive. Copy small ones before
+    /// retaining them for long.
     #[inline]
     pub fn into_message(mut self) -> Result<Envelope, FrameError> {
         let header = self.bytes.split_to(self.header);
@@ -218,7 +225,7 @@ pub fn read_header<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FrameError> {
     }
 }
 
-/// The prefix of a frame whose rest has not come yet.
+/// The fixed prefix of a frame.
 #[derive(Debug, Clone, Copy)]
 struct Prefix {
     kind: Kind,
@@ -256,7 +263,7 @@ impl Prefix {
     }
 
     fn write(&self) -> [u8; PREFIX] {
-        // both lengths were checked against bounds far below 4 GiB
+        // Both lengths were checked against limits far below 4 GiB.
         let length = |bytes: usize| u32::try_from(bytes).expect("frame lengths are bounded");
         let mut bytes = [0; PREFIX];
         bytes[..4].copy_from_slice(&MAGIC);
@@ -291,7 +298,7 @@ fn check_lengths(header: usize, body: usize, limits: Limits) -> Result<(), Frame
     Ok(())
 }
 
-/// Takes frames out of a receive buffer, as they become whole.
+/// Extracts complete frames from a receive buffer.
 #[derive(Debug)]
 pub struct Decoder {
     limits: Limits,
@@ -299,7 +306,7 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// A decoder at the start of a stream.
+    /// Creates a decoder for the start of a stream.
     pub fn new(limits: Limits) -> Decoder {
         Decoder {
             limits,
@@ -307,18 +314,19 @@ impl Decoder {
         }
     }
 
-    /// From the next frame on other limits hold: the handshake is done.
+    /// Sets the limits for subsequent frames. Called after the handshake.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
-    /// The next whole frame of `buffer`, if there is one. After an error the stream is lost.
+    /// Removes and returns the next frame in `buffer`, or `None` if it is incomplete. After an
+    /// error the stream is unusable.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>, FrameError> {
         let prefix = match self.pending {
             Some(prefix) => prefix,
             None => {
                 let Some(bytes) = buffer.first_chunk::<PREFIX>() else {
-                    // what never was a frame is told at its first bytes, not by a timeout
+                    // Reject a foreign protocol at its first bytes rather than by a timeout.
                     return match MAGIC.starts_with(&buffer[..buffer.len().min(4)]) {
                         true => Ok(None),
                         false => Err(FrameError::Magic),
@@ -345,42 +353,46 @@ impl Decoder {
         }))
     }
 
-    /// Makes room in `buffer` for the next read: for the rest of a frame that has begun, yet never more than as
-    /// much again as has already come, so that a claim alone costs its sender as much as us.
+    /// Reserves capacity in `buffer` for the next read.
+    ///
+    /// For a partial frame, this reserves the missing bytes, but no more than have already been
+    /// received (or 64 KiB). A peer therefore has to send about as much as it makes us allocate.
     pub fn room(&self, buffer: &mut BytesMut) {
         let missing = self
             .pending
             .map_or(0, |prefix| prefix.rest().saturating_sub(buffer.len()));
-        let wanted = missing.min(buffer.len().max(READ_ROOM));
+        let wanted = missing.min(buffer.len().max(READ_RESERVE_BYTES));
         let spare = buffer.capacity() - buffer.len();
-        if spare < wanted.max(LEAST_ROOM) {
-            buffer.reserve(wanted.max(READ_ROOM));
+        if spare < wanted.max(MIN_READ_BYTES) {
+            buffer.reserve(wanted.max(READ_RESERVE_BYTES));
         }
     }
 }
 
-/// Frames on their way out, to be written together: prefixes, headers and small bodies back to back in one scratch
-/// buffer, large bodies beside it. It is used again for the next batch, so a message costs no allocation here.
+/// Outgoing frames that are written together.
+///
+/// Prefixes, headers and small bodies are stored contiguously in a scratch buffer; large bodies are
+/// held by reference. The buffer is reused across batches, so adding a message does not allocate.
 #[derive(Debug, Default)]
 pub struct Batch {
-    /// Of the protocol, as both ends speak it; 0: any.
+    /// The negotiated protocol version, or 0 for frames that every version can read.
     version: u16,
     scratch: Vec<u8>,
-    /// Large bodies, each with the place in `scratch` before which it goes.
+    /// Large bodies, each with the offset in `scratch` at which it belongs.
     spliced: Vec<(usize, Bytes)>,
-    /// Length of the whole batch up to the end of each message pushed.
+    /// The end offset of each message within the batch.
     ends: Vec<usize>,
     length: usize,
     written: usize,
 }
 
 impl Batch {
-    /// An empty batch whose frames every version reads.
+    /// Creates an empty batch whose frames every protocol version can read.
     pub fn new() -> Batch {
         Batch::default()
     }
 
-    /// An empty batch for a connection that speaks this version of the protocol.
+    /// Creates an empty batch for a connection with the given protocol version.
     pub fn of_version(version: u16) -> Batch {
         Batch {
             version,
@@ -388,7 +400,8 @@ impl Batch {
         }
     }
 
-    /// Adds a message. On an error the batch is as before.
+    /// Appends a message. Fails, leaving the batch unchanged, if the message is too large or cannot
+    /// be encoded.
     pub fn push(&mut self, envelope: &Envelope) -> Result<(), FrameError> {
         let body = envelope.message.body();
         let length = body.map_or(0, Bytes::len);
@@ -412,7 +425,7 @@ impl Batch {
                 return Err(error);
             }
         };
-        self.seal(before, kind, header, length);
+        self.write_prefix(before, kind, header, length);
         match body {
             Some(body) if length >= SPLICE_FROM => {
                 self.spliced.push((self.scratch.len(), body.clone()));
@@ -425,16 +438,16 @@ impl Batch {
         Ok(())
     }
 
-    /// Adds a frame that is all header: a step of the handshake, or (with an empty one) a beat.
+    /// Appends a frame without a body: a handshake message, or a heartbeat with an empty header.
     pub fn push_bare(&mut self, kind: Kind, header: &[u8]) {
         let before = self.scratch.len();
         self.scratch.resize(before + PREFIX, 0);
         self.scratch.extend_from_slice(header);
-        self.seal(before, kind, header.len(), 0);
+        self.write_prefix(before, kind, header.len(), 0);
         self.length += PREFIX + header.len();
     }
 
-    fn seal(&mut self, at: usize, kind: Kind, header: usize, body: usize) {
+    fn write_prefix(&mut self, at: usize, kind: Kind, header: usize, body: usize) {
         let prefix = Prefix {
             kind,
             header,
@@ -444,22 +457,23 @@ impl Batch {
         self.scratch[at..at + PREFIX].copy_from_slice(&prefix.write());
     }
 
-    /// Bytes in the batch, written or not.
+    /// Returns the size of the batch in bytes, including those already written.
     pub fn len(&self) -> usize {
         self.length
     }
 
-    /// Whether nothing was pushed.
+    /// Returns whether the batch has no frames.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// Whether all of it is written.
+    /// Returns whether the whole batch has been written.
     pub fn is_done(&self) -> bool {
         self.written == self.length
     }
 
-    /// What is still to be written, as far as `slices` has room; returns how many it filled.
+    /// Fills `slices` with as much of the unwritten data as fits. Returns the number of slices
+    /// used.
     pub fn fill<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
         let mut skip = self.written;
         let mut filled = 0;
@@ -482,19 +496,22 @@ impl Batch {
         filled
     }
 
-    /// `bytes` more were written.
+    /// Records that `bytes` more bytes were written. Panics if that exceeds the batch.
     pub fn advance(&mut self, bytes: usize) {
         self.written += bytes;
-        assert!(self.written <= self.length, "more was written than given");
+        assert!(
+            self.written <= self.length,
+            "advanced past the end of the batch"
+        );
     }
 
-    /// How many of the messages, in the order of their pushes, are written to their last byte. One that is not
-    /// cannot have been understood by anybody.
+    /// Returns the number of leading messages that have been written completely. The receiver
+    /// cannot have decoded any of the others.
     pub fn messages_written(&self) -> usize {
         self.ends.partition_point(|&end| end <= self.written)
     }
 
-    /// Copies all of it behind what `buffer` holds.
+    /// Appends the whole batch to `buffer`.
     pub fn copy_to(&self, buffer: &mut BytesMut) {
         let mut from = 0;
         for (at, body) in &self.spliced {
@@ -505,10 +522,10 @@ impl Batch {
         buffer.extend_from_slice(&self.scratch[from..]);
     }
 
-    /// Ready for the next batch; lets the bodies go.
+    /// Resets the batch for reuse and releases the bodies.
     pub fn clear(&mut self) {
         self.scratch.clear();
-        self.scratch.shrink_to(KEPT_SCRATCH);
+        self.scratch.shrink_to(MAX_RETAINED_SCRATCH_BYTES);
         self.spliced.clear();
         self.ends.clear();
         self.length = 0;
@@ -574,7 +591,7 @@ mod tests {
         all
     }
 
-    /// A prefix that says what it likes, with checksums that hold.
+    /// Returns a prefix with arbitrary fields and a valid checksum.
     fn forged(kind: u8, header: u32, body: u32) -> BytesMut {
         let mut bytes = [0; PREFIX];
         bytes[..4].copy_from_slice(&MAGIC);
@@ -587,16 +604,14 @@ mod tests {
         BytesMut::from(&bytes[..])
     }
 
-    /// Lost without it: messages that change on their way.
     #[test]
-    fn messages_come_out_as_they_went_in() {
+    fn messages_round_trip() {
         let sent = sample();
         assert_eq!(decode_all(&mut encoded(&sent)).unwrap(), sent);
     }
 
-    /// Lost without it: messages that break when the network cuts them where it likes.
     #[test]
-    fn messages_survive_any_cut_of_the_stream() {
+    fn decoding_is_independent_of_read_boundaries() {
         let sent = sample();
         let stream = encoded(&sent);
         let mut rng = ChaCha8Rng::seed_from_u64(1);
@@ -606,8 +621,8 @@ mod tests {
             let mut received = Vec::new();
             let mut rest = &stream[..];
             while !rest.is_empty() {
-                let most = if rng.next_u32() % 2 == 0 { 40 } else { 30_000 };
-                let cut = (1 + rng.next_u32() as usize % most).min(rest.len());
+                let max_len = if rng.next_u32() % 2 == 0 { 40 } else { 30_000 };
+                let cut = (1 + rng.next_u32() as usize % max_len).min(rest.len());
                 decoder.room(&mut buffer);
                 buffer.extend_from_slice(&rest[..cut]);
                 rest = &rest[cut..];
@@ -619,8 +634,7 @@ mod tests {
         }
     }
 
-    /// Lost without it: bytes sent twice or skipped after a write that took only a part, and messages reported as
-    /// never sent that were.
+    /// Also verifies that `messages_written` counts exactly the messages that can be decoded.
     #[test]
     fn partial_writes_lose_and_repeat_nothing() {
         let sent = sample();
@@ -639,15 +653,14 @@ mod tests {
                 let take = 1 + rng.next_u32() as usize % offered.len();
                 written.extend_from_slice(&offered[..take]);
                 batch.advance(take);
-                let understood = decode_all(&mut written.clone()).unwrap();
-                assert_eq!(understood, sent[..batch.messages_written()]);
+                let decoded = decode_all(&mut written.clone()).unwrap();
+                assert_eq!(decoded, sent[..batch.messages_written()]);
             }
             assert_eq!(written, whole);
             assert_eq!(batch.messages_written(), sent.len());
         }
     }
 
-    /// Lost without it: copies of large bodies on the way out and in.
     #[test]
     fn large_bodies_are_not_copied() {
         let body = Bytes::from(vec![7; SPLICE_FROM]);
@@ -663,9 +676,8 @@ mod tests {
         assert!(range.contains(&received[0].message.body().unwrap().as_ptr()));
     }
 
-    /// Lost without it: a node that a stranger's bytes bring down.
     #[test]
-    fn damaged_and_random_bytes_never_panic() {
+    fn corrupt_and_random_bytes_never_panic() {
         let mut rng = ChaCha8Rng::seed_from_u64(3);
         let good = encoded(&sample()[..3]);
         for _ in 0..20_000 {
@@ -676,7 +688,7 @@ mod tests {
             }
             let _ = decode_all(&mut bytes);
 
-            // random header bytes behind a prefix that holds
+            // Random header bytes after a valid prefix.
             let mut header = vec![0; rng.next_u32() as usize % 64];
             rng.fill_bytes(&mut header);
             let mut batch = Batch::new();
@@ -693,9 +705,8 @@ mod tests {
         ));
     }
 
-    /// Lost without it: changed bytes that are taken for what was sent.
     #[test]
-    fn every_changed_byte_before_the_body_is_noticed() {
+    fn corruption_of_prefix_or_header_is_detected() {
         let sent = [answer(5, Bytes::from_static(b"body"))];
         let good = encoded(&sent);
         for at in 0..good.len() - 4 {
@@ -705,9 +716,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: memory taken because a stranger claims that much will come.
     #[test]
-    fn claims_are_bounded_and_cost_nothing() {
+    fn declared_lengths_are_limited_and_not_preallocated() {
         let next = |mut bytes: BytesMut, limits| Decoder::new(limits).next(&mut bytes);
         assert!(matches!(
             next(forged(1, MAX_HEADER as u32 + 1, 0), Limits::NODE),
@@ -734,12 +744,11 @@ mod tests {
         let mut buffer = forged(1, 100, MAX_BODY as u32);
         assert!(decoder.next(&mut buffer).unwrap().is_none());
         decoder.room(&mut buffer);
-        assert!(buffer.capacity() <= 2 * READ_ROOM);
+        assert!(buffer.capacity() <= 2 * READ_RESERVE_BYTES);
     }
 
-    /// Lost without it: a body that silently goes nowhere, or bytes hidden behind a header.
     #[test]
-    fn nothing_is_left_over() {
+    fn stray_body_and_trailing_header_bytes_are_rejected() {
         let header = rmp_serde::to_vec_named(&bodiless(1)).unwrap();
         let frame = |header: &[u8], body: &[u8]| Frame {
             kind: Kind::Message,
@@ -760,9 +769,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: one message over a bound that takes those beside it along.
     #[test]
-    fn what_breaks_a_bound_is_refused_alone() {
+    fn oversized_message_leaves_the_batch_intact() {
         let mut batch = Batch::new();
         batch.push(&bodiless(1)).unwrap();
         let before = batch.len();

@@ -1,24 +1,29 @@
-//! A compact layout for the most frequent messages.
+//! A compact header layout for the most frequent messages.
 //!
-//! These are a put or get of one key with its answer, between nodes and between a client and a node, and from version 2 of
-//! the protocol on a client's call of a service, which carries the commands of strong keyspaces. The layout takes a
-//! third of the time that MessagePack with its names does. A message with anything more to it (a hint, a refusal, a rare
-//! option) travels as MessagePack. The layout has no room for further fields: whoever adds one to these messages either
-//! says here when the message is plain, or gives it another tag.
+//! It covers single-key puts and gets and their replies, both between nodes and between a client
+//! and a node. From protocol version 2 it also covers a client's service calls, which carry the
+//! commands of strong keyspaces. It takes a third of the time of MessagePack with named fields.
 //!
-//! All integers are little-endian; of optional ones, all bits set mean none.
+//! A message that needs anything else (a hint, an error, a rare option) falls back to MessagePack.
+//! The layout is not extensible: when you add a field to one of these messages, either fall back
+//! whenever the field is set, or allocate a new tag.
+//!
+//! All integers are little-endian. An optional integer with all bits set is `None`.
 //!
 //! ```text
-//! all          tag u8 · clock u64 · id u64 · what follows by the tag
-//! PUT GET      within_ms u32 · service u8 · role u8 · slot u16 · ring · key to the end
-//! STORED FOUND NOT_FOUND      nothing
-//! ASK_PUT ASK_GET      within_ms u32 · has a cluster u8 · cluster u128 · n u64 · w or r u64 · key to the end
-//! WRITTEN GOT GOT_NONE      ring · has a stamp u8 · its time u64, boot u64, seq u32 · replicas to the end
-//! ASK_CUSTOM   within_ms u32 · has a cluster u8 · cluster u128 · name of the service · length of the key u32 · key · command to the end
-//! CUSTOM       ring · partition u16 · name of the node · answer to the end
-//! name         length u8 · UTF-8
-//! ring         cluster u128 · lineage u64 · epoch u64
-//! replica      partition u16 · replica u8 · role u8 · result u8 · name of its node
+//! every header            tag u8 · clock u64 · id u64 · then, depending on the tag:
+//! PUT GET                 within_ms u32 · service u8 · role u8 · slot u16 · ring · key (rest)
+//! STORED FOUND NOT_FOUND  nothing
+//! ASK_PUT ASK_GET         within_ms u32 · has_cluster u8 · cluster u128 · n u64 · w or r u64 ·
+//!                         key (rest)
+//! WRITTEN GOT GOT_NONE    ring · has_stamp u8 · time u64 · boot u64 · seq u32 · replicas (rest)
+//! ASK_CUSTOM              within_ms u32 · has_cluster u8 · cluster u128 · service name ·
+//!                         key length u32 · key · command (rest)
+//! CUSTOM                  ring · partition u16 · node name · answer (rest)
+//!
+//! name                    length u8 · UTF-8
+//! ring                    cluster u128 · lineage u64 · epoch u64
+//! replica                 partition u16 · replica u8 · role u8 · result u8 · node name
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
@@ -43,23 +48,24 @@ const GOT_NONE: u8 = 10;
 const ASK_CUSTOM: u8 = 11;
 const CUSTOM: u8 = 12;
 
-/// The first version of the protocol that has [`ASK_CUSTOM`] and [`CUSTOM`].
-const WITH_CUSTOM: u16 = 2;
+/// The first protocol version with [`ASK_CUSTOM`] and [`CUSTOM`].
+const MIN_CUSTOM_VERSION: u16 = 2;
 
-/// In place of a number that is not given.
+/// Encodes an absent number.
 const NONE: u64 = u64::MAX;
 
-/// Appends the header of a plain message; false: it is none in this `version` of the protocol, and `out` is as before.
+/// Appends the compact header of a message. Returns `false`, leaving `out` unchanged, if the
+/// message has no compact form in this protocol `version`.
 pub(crate) fn write(envelope: &Envelope, version: u16, out: &mut Vec<u8>) -> bool {
     let before = out.len();
-    let is_plain = lay_out(envelope, version, out).is_some();
-    if !is_plain {
+    let is_compact = try_write(envelope, version, out).is_some();
+    if !is_compact {
         out.truncate(before);
     }
-    is_plain
+    is_compact
 }
 
-fn lay_out(envelope: &Envelope, version: u16, out: &mut Vec<u8>) -> Option<()> {
+fn try_write(envelope: &Envelope, version: u16, out: &mut Vec<u8>) -> Option<()> {
     let mut head = |tag: u8, id: &RequestId| {
         out.put_u8(tag);
         out.put_u64_le(envelope.clock);
@@ -131,7 +137,7 @@ fn lay_out(envelope: &Envelope, version: u16, out: &mut Vec<u8>) -> Option<()> {
                     service,
                     key,
                     command,
-                } if version >= WITH_CUSTOM => {
+                } if version >= MIN_CUSTOM_VERSION => {
                     head(ASK_CUSTOM, id);
                     out.put_u32_le(*within_ms);
                     put_cluster(*cluster, out);
@@ -167,7 +173,7 @@ fn lay_out(envelope: &Envelope, version: u16, out: &mut Vec<u8>) -> Option<()> {
                     node,
                     partition,
                     answer,
-                } if version >= WITH_CUSTOM => {
+                } if version >= MIN_CUSTOM_VERSION => {
                     head(CUSTOM, id);
                     put_ring(ring, out);
                     out.put_u16_le(partition.0);
@@ -227,8 +233,10 @@ fn put_name(name: &str, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-/// The message of a header that [`write`] wrote, without its body; `None`: it is no such header. The key of a put or get is a slice of it.
-/// What goes to a service or its caller is a copy: they may keep it, and would keep the whole receive buffer.
+/// Decodes a compact header into a message without its body. Returns `None` if it is invalid.
+///
+/// The key of a put or get is a slice of `header`. Data for a service or its caller is copied,
+/// because they may retain it, which would keep the whole receive buffer alive.
 pub(crate) fn read(header: &Bytes) -> Option<Envelope> {
     let mut rest = &header[..];
     let tag = rest.try_get_u8().ok()?;
@@ -382,7 +390,7 @@ fn get_bool(rest: &mut &[u8]) -> Option<bool> {
     }
 }
 
-/// A number that may be missing; the outer `None`: it is neither.
+/// Reads an optional number. The outer `None` means that the input is invalid.
 fn get_number(rest: &mut &[u8]) -> Option<Option<u32>> {
     match rest.try_get_u64_le().ok()? {
         NONE => Some(None),
@@ -390,7 +398,7 @@ fn get_number(rest: &mut &[u8]) -> Option<Option<u32>> {
     }
 }
 
-/// A cluster that may be missing; the outer `None`: it is neither.
+/// Reads an optional cluster ID. The outer `None` means that the input is invalid.
 fn get_cluster(rest: &mut &[u8]) -> Option<Option<ClusterId>> {
     let has_cluster = get_bool(rest)?;
     Some(has_cluster.then_some(ClusterId(rest.try_get_u128_le().ok()?)))
@@ -485,7 +493,7 @@ mod tests {
         }
     }
 
-    fn ask_get(n: Option<u32>, pr: Option<u32>) -> Request {
+    fn get_request(n: Option<u32>, pr: Option<u32>) -> Request {
         Request::Get {
             keyspace: None,
             key: Bytes::from_static(b"k"),
@@ -495,7 +503,7 @@ mod tests {
         }
     }
 
-    fn ask_put(keyspace: Option<&str>, ttl_ms: Option<u64>) -> Request {
+    fn put_request(keyspace: Option<&str>, ttl_ms: Option<u64>) -> Request {
         Request::Put {
             keyspace: keyspace.map(str::to_owned),
             key: Bytes::new(),
@@ -533,7 +541,7 @@ mod tests {
         }
     }
 
-    fn plain() -> Vec<Message> {
+    fn compact_messages() -> Vec<Message> {
         let got = |found, context| Reply::Got {
             found,
             context,
@@ -546,9 +554,9 @@ mod tests {
             answer(Answer::Stored),
             answer(Answer::Found),
             answer(Answer::NotFound),
-            request(ask_get(None, None), None),
-            request(ask_get(Some(0), None), Some(ClusterId(0))),
-            request(ask_put(None, None), Some(ClusterId(u128::MAX))),
+            request(get_request(None, None), None),
+            request(get_request(Some(0), None), Some(ClusterId(0))),
+            request(put_request(None, None), Some(ClusterId(u128::MAX))),
             written(&[]),
             written(&[
                 replica("node1", ResultWord::Ok),
@@ -560,7 +568,7 @@ mod tests {
         ]
     }
 
-    /// A call of the service of this name, and the reply of a node of this name.
+    /// Returns a call to the service `name`, and a reply from the node `name`.
     fn custom(name: &str) -> [Message; 2] {
         let call = Request::Custom {
             service: name.to_owned(),
@@ -575,34 +583,34 @@ mod tests {
         [request(call, Some(ClusterId(3))), reply(answer)]
     }
 
-    /// Lost without it: an older node or client ends the connection at the first call of a service.
+    /// An older node or client would close the connection on an unknown tag.
     #[test]
-    fn version_1_gets_no_tag_that_came_later() {
-        let is_plain = |message| write(&Envelope { clock: 0, message }, 1, &mut Vec::new());
-        assert!(plain().into_iter().all(is_plain));
-        assert!(!custom("strong").into_iter().any(is_plain));
+    fn version_1_gets_no_newer_tags() {
+        let is_compact = |message| write(&Envelope { clock: 0, message }, 1, &mut Vec::new());
+        assert!(compact_messages().into_iter().all(is_compact));
+        assert!(!custom("strong").into_iter().any(is_compact));
     }
 
     fn header(message: Message) -> Option<(Envelope, Bytes)> {
         let clock = 1 << 61;
         let envelope = Envelope { clock, message };
         let mut header = vec![1, 2];
-        match write(&envelope, WITH_CUSTOM, &mut header) {
+        match write(&envelope, MIN_CUSTOM_VERSION, &mut header) {
             true => Some((envelope, Bytes::from(header.split_off(2)))),
             false => {
-                assert_eq!(header, [1, 2], "as before");
+                assert_eq!(header, [1, 2], "the buffer is unchanged");
                 None
             }
         }
     }
 
-    /// Lost without it: a field that changes on its way, or a header cut short that is taken for a whole one.
     #[test]
-    fn what_is_written_is_read() {
-        for message in plain().into_iter().chain(custom("strong")) {
-            let (envelope, header) = header(message).expect("it is plain");
+    fn compact_headers_round_trip() {
+        for message in compact_messages().into_iter().chain(custom("strong")) {
+            let (envelope, header) = header(message).expect("has a compact form");
             assert_eq!(read(&header).as_ref(), Some(&envelope));
-            // A shorter one is another key, or fewer replicas, or nothing; a longer one likewise.
+            // A truncated or extended header may decode, for example with another key or fewer
+            // replicas, but never to the same message.
             for cut in 0..header.len() {
                 let shorter = read(&header.slice(..cut));
                 assert_ne!(shorter.as_ref(), Some(&envelope));
@@ -612,9 +620,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: what the layout has no room for is left out on the way.
     #[test]
-    fn what_has_no_place_here_is_not_plain() {
+    fn unsupported_fields_fall_back_to_messagepack() {
         let session = crate::message::SessionId { boot: 1, number: 1 };
         let key = Bytes::new();
         let long = "n".repeat(256);
@@ -623,9 +630,9 @@ mod tests {
             command(Role::Owner, put(&["node2"])),
             command(Role::Owner, Command::Repair { key }),
             answer(Answer::Busy),
-            request(ask_get(None, Some(1)), None),
-            request(ask_put(Some("other"), None), None),
-            request(ask_put(None, Some(1)), None),
+            request(get_request(None, Some(1)), None),
+            request(put_request(Some("other"), None), None),
+            request(put_request(None, Some(1)), None),
             request(Request::Ring, None),
             written(&[
                 replica("node1", ResultWord::Ok),
@@ -639,25 +646,24 @@ mod tests {
         assert_eq!(custom(&long).map(header), [None, None]);
     }
 
-    /// Lost without it: a slot that no partition has, or a number that is none, from a peer that is broken.
     #[test]
-    fn what_nobody_writes_is_refused() {
+    fn invalid_field_values_are_rejected() {
         let changed = |message: Message, at: usize, byte: u8| {
-            let (_, bytes) = header(message).expect("it is plain");
+            let (_, bytes) = header(message).expect("has a compact form");
             let mut bytes = bytes.to_vec();
             bytes[at] = byte;
             read(&Bytes::from(bytes))
         };
         let put = || command(Role::Owner, put(&[]));
-        assert_eq!(changed(put(), 0, 99), None, "a tag");
-        assert_eq!(changed(put(), 22, 2), None, "a role");
-        assert_eq!(changed(put(), 24, 0x40), None, "a slot");
-        let get = || request(ask_get(None, None), None);
-        assert_eq!(changed(get(), 21, 2), None, "yes or no");
-        assert_eq!(changed(get(), 38, 0), None, "a number beyond 32 bits");
+        assert_eq!(changed(put(), 0, 99), None, "unknown tag");
+        assert_eq!(changed(put(), 22, 2), None, "unknown role");
+        assert_eq!(changed(put(), 24, 0x40), None, "slot out of range");
+        let get = || request(get_request(None, None), None);
+        assert_eq!(changed(get(), 21, 2), None, "invalid boolean");
+        assert_eq!(changed(get(), 38, 0), None, "number exceeds 32 bits");
         let written = || written(&[replica("node1", ResultWord::Ok)]);
-        assert_eq!(changed(written(), 49, 0), None, "no stamp of a write");
-        assert_eq!(changed(written(), 74, 9), None, "a result");
-        assert_eq!(changed(written(), 76, 0xff), None, "no text");
+        assert_eq!(changed(written(), 49, 0), None, "write without a timestamp");
+        assert_eq!(changed(written(), 74, 9), None, "unknown result");
+        assert_eq!(changed(written(), 76, 0xff), None, "invalid UTF-8");
     }
 }

@@ -1,7 +1,8 @@
-//! The messages between nodes about strongly consistent groups.
+//! The messages between nodes that concern Raft groups.
 //!
-//! Replicas talk in letters, those of all groups that two nodes share in one message. Besides, a node tells the others which
-//! store it has, asks a group's leader to carry out commands, and sends the state to a replica that lacks too much of the log.
+//! Raft messages of all groups that two nodes share are batched into one [`GroupMessage::Letters`].
+//! The other messages announce a node's store, forward client commands to a leader, transfer
+//! snapshots to lagging replicas, and coordinate shard merges.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,71 +13,73 @@ use serde::{Deserialize, Serialize};
 
 use crate::message::Lane;
 
-/// One message about groups.
+/// A message that concerns Raft groups.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum GroupMessage {
-    /// What replicas say to each other. The entries of all letters are the body, in their order.
+    /// A batch of Raft messages. The body holds their log entries, in the same order.
     Letters(Vec<Letter>),
-    /// What the sender has.
+    /// Announces the sender's store and replicas.
     Hello(Hello),
-    /// Carry out these commands of a client, which are the body.
+    /// Asks the leader to execute the client commands in the body.
     Ask {
-        /// Whom.
+        /// The Raft group.
         group: GroupId,
-        /// Names them, so that they are carried out once.
+        /// Identifies the commands, so that retries are deduplicated.
         id: CommandId,
-        /// How often they were sent, to whomever; it comes back with the answer.
+        /// Counts the attempts across all receivers. Echoed in the reply.
         attempt: u64,
-        /// They are about all keys of a shard: its first slot, and the first behind it. None: about some keys, or all of the
-        /// keyspace.
+        /// The half-open slot range of a shard, if the commands apply to all keys of that shard.
+        /// `None` if they apply to specific keys or to the whole keyspace.
         #[serde(default)]
         part: Option<(u16, u16)>,
     },
-    /// The client of a [`GroupMessage::Ask`] that waits is gone.
+    /// Cancels a blocked [`GroupMessage::Ask`] whose client has disconnected.
     Forget {
-        /// Whom.
+        /// The Raft group.
         group: GroupId,
-        /// What was asked.
+        /// The ID of the commands.
         id: CommandId,
     },
-    /// Answers [`GroupMessage::Ask`].
+    /// The reply to [`GroupMessage::Ask`].
     Answer {
-        /// [`CommandId::boot`] and [`CommandId::number`] of what was asked.
+        /// [`CommandId::boot`] and [`CommandId::number`] of the request.
         asked: (u64, u64),
-        /// Which attempt is answered.
+        /// The attempt that this replies to.
         attempt: u64,
-        /// What came of it.
+        /// The outcome.
         answer: GroupAnswer,
     },
-    /// A part of the state, for a replica that lacks too much of the log. Entries are the body.
+    /// A chunk of a snapshot, for a replica that is too far behind the log. The body holds the
+    /// key-value entries.
     Page {
-        /// Whose.
+        /// The Raft group.
         group: GroupId,
         /// The leader.
         from: ReplicaId,
-        /// For whom.
+        /// The receiving replica.
         to: ReplicaId,
-        /// What the state is applied up to.
+        /// The log position and configuration that the snapshot corresponds to.
         base: Box<Base>,
-        /// 0, 1, 2, ... With the highest bit set, the message is a loss probe and has no body.
+        /// The chunk number, starting at 0. If the highest bit is set, the message is a loss probe
+        /// and has no body.
         number: u64,
-        /// Whether the state is complete with it.
+        /// Whether this is the last chunk.
         is_last: bool,
     },
-    /// This page is stored; answers [`GroupMessage::Page`].
+    /// Acknowledges that a [`GroupMessage::Page`] is stored.
     Paged {
-        /// Whose.
+        /// The Raft group.
         group: GroupId,
-        /// Who has it.
+        /// The replica that stored the chunk.
         from: ReplicaId,
-        /// Who sent it.
+        /// The leader that sent it.
         to: ReplicaId,
-        /// The index of its base.
+        /// The log index of the snapshot.
         index: u64,
-        /// Its number, or that of a loss probe whose page has not arrived.
+        /// The chunk number, or the number of a loss probe whose chunk has not arrived.
         number: u64,
     },
-    /// Splits and merges.
+    /// Coordinates shard splits and merges.
     Shard(ShardMessage),
     /// An `Ask`, `Forget` or `Answer` on its way through a third node, because the direct link does
     /// not work. The body is one item: the encoded message and its own body. Sent only to nodes
@@ -89,110 +92,112 @@ pub enum GroupMessage {
     },
 }
 
-/// What groups of one keyspace say to each other.
+/// A message between two groups of the same keyspace.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ShardMessage {
-    /// What is your shard used for?
+    /// Requests the usage statistics of a shard.
     Measure {
-        /// Who is asked.
+        /// The group to measure.
         of: GroupId,
-        /// Who asks.
+        /// The requesting group.
         by: GroupId,
     },
-    /// Answers [`ShardMessage::Measure`].
+    /// The reply to [`ShardMessage::Measure`].
     Measured {
-        /// Who answers.
+        /// The measured group.
         of: GroupId,
-        /// Who asked.
+        /// The requesting group.
         by: GroupId,
-        /// What for.
+        /// The usage statistics.
         usage: Usage,
-        /// Whether it may be merged: nothing has changed there lately.
+        /// Whether the shard may be merged, because it has not changed recently.
         has_rested: bool,
     },
-    /// Hand out your state, if you are sealed.
+    /// Requests the state of a group, provided that it is sealed.
     Pull {
-        /// The right group.
+        /// The right-hand group of the merge.
         right: GroupId,
-        /// Who is to take it in.
+        /// The left-hand group, which absorbs it.
         left: GroupId,
-        /// The number of the wish.
+        /// The ID of the merge request.
         wish: u32,
     },
-    /// Answers [`ShardMessage::Pull`]: the body has the state.
+    /// The reply to [`ShardMessage::Pull`]. The body holds the state.
     Content {
-        /// The right group.
+        /// The right-hand group of the merge.
         right: GroupId,
-        /// Who is to take it in.
+        /// The left-hand group, which absorbs it.
         left: GroupId,
-        /// The number of the wish.
+        /// The ID of the merge request.
         wish: u32,
     },
-    /// A group is sealed: was it taken in?
+    /// Sent by a sealed group to ask whether it has been merged.
     Fate {
-        /// The right group.
+        /// The right-hand group of the merge.
         right: GroupId,
-        /// The number of the one that decides.
+        /// The number of the left-hand group, which decides the outcome.
         left: u64,
-        /// The number of the wish.
+        /// The ID of the merge request.
         wish: u32,
-        /// It has waited for long enough, and wants to open again.
+        /// Whether the sealed group has timed out and asks to abort the merge and reopen.
         gives_up: bool,
     },
-    /// Answers [`ShardMessage::Fate`].
+    /// The reply to [`ShardMessage::Fate`].
     FateIs {
-        /// The right group.
+        /// The right-hand group of the merge.
         right: GroupId,
-        /// The number of the wish.
+        /// The ID of the merge request.
         wish: u32,
-        /// Who has taken it in; none: it may open again.
+        /// The group that absorbed it. `None` if it may reopen.
         heir: Option<Elsewhere>,
     },
 }
 
-/// Slots, and the group that has them.
+/// A slot range and the group that owns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Elsewhere {
-    /// The first slot, and the first behind them.
+    /// The half-open slot range.
     pub slots: (u16, u16),
-    /// Which group.
+    /// The owning group.
     pub group: GroupId,
-    /// Where it was when this was written.
+    /// The nodes that hosted the group when this record was made.
     pub nodes: Vec<NodeName>,
 }
 
-/// A message from one replica to another.
+/// A Raft message with its addressing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Letter {
-    /// Whose.
+    /// The Raft group.
     pub group: GroupId,
-    /// Who says it.
+    /// The sending replica.
     pub from: ReplicaId,
-    /// To whom; none: whichever replica of the group the node has.
+    /// The receiving replica. `None` addresses whichever replica of the group the node has.
     pub to: Option<ReplicaId>,
-    /// What.
+    /// The Raft message.
     pub message: rkv_raft::Message,
 }
 
-/// What a node has.
+/// A node's announcement of its store, replicas and capabilities.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// Its store.
+    /// The ID of the node's store.
     pub store: StoreId,
-    /// The epoch of the ring that it knows, in its lineage.
+    /// The lineage and epoch of the node's ring.
     pub ring: (u64, Epoch),
-    /// The groups of which it has more than an empty replica.
+    /// The groups of which the node has a non-empty replica.
     pub holds: Vec<Held>,
-    /// Whether the receiver is to say the same of itself.
+    /// Whether the receiver should reply with its own `Hello`.
     pub asks: bool,
-    /// Its store goes with its process, which is about to end: groups are to let it go before.
+    /// Whether the node is about to exit and lose its non-persistent store. Groups should remove
+    /// its replicas first.
     #[serde(default)]
     pub leaves: bool,
-    /// Groups that have lost a majority for good and may go on from what is left: an operator has accepted that what they
-    /// acknowledged last may be lost.
+    /// Groups that have permanently lost their majority and may recover from the surviving
+    /// replicas. An operator has accepted that their latest acknowledged writes may be lost.
     #[serde(default)]
     pub accepts: BTreeSet<GroupId>,
-    /// The machines of its program, each with the latest version of its commands that it understands.
+    /// The state machines in the node's program, each with the newest command version that it
+    /// supports.
     #[serde(default)]
     pub machines: BTreeMap<String, u32>,
     /// Whether the node understands [`GroupMessage::Relayed`].
@@ -203,96 +208,97 @@ pub struct Hello {
     pub is_full: bool,
 }
 
-/// A replica with something in it.
+/// A non-empty replica, in a [`Hello`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Held {
-    /// Whose.
+    /// The Raft group.
     pub group: GroupId,
-    /// Where its log ends.
+    /// The position of its last log entry.
     pub last: Position,
-    /// Whether it knows a leader.
+    /// Whether it knows of a leader.
     #[serde(default)]
     pub is_led: bool,
 }
 
-/// What a node tells people about a replica.
+/// The status of a Raft replica, for operators.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupReport {
-    /// Whose.
+    /// The Raft group.
     pub group: GroupId,
-    /// The epoch of the ring that the node's groups go by, in its lineage.
+    /// The lineage and epoch of the ring that the node's groups use.
     pub ring: (u64, Epoch),
-    /// How many keys it has.
+    /// Number of keys.
     pub keys: u64,
-    /// Its slots: the first, and the first behind them.
+    /// The half-open slot range of the shard.
     #[serde(default)]
     pub slots: (u16, u16),
-    /// Whether most of the group's replicas are lost for good, and with them perhaps what it acknowledged last.
+    /// Whether a majority of the group's replicas is permanently lost, possibly with the latest
+    /// acknowledged writes.
     #[serde(default)]
     pub is_lost: bool,
     /// Whether the replica has stopped at data that it cannot apply. It does not vote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stopped: bool,
-    /// What only the leader knows.
+    /// The leader's view of the group. `None` on other replicas.
     #[serde(default)]
     pub led: Option<Led>,
 }
 
-/// What a leader knows of its group.
+/// A leader's view of its group.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Led {
-    /// The nodes of those that vote.
+    /// The nodes that host voters.
     pub voters: BTreeSet<NodeName>,
-    /// The nodes that receive a copy.
+    /// The nodes that host learners.
     pub learners: BTreeSet<NodeName>,
-    /// The nodes without any one of which there would be no majority.
+    /// The nodes whose individual loss would leave the group without a majority.
     pub needs: BTreeSet<NodeName>,
-    /// Whether it lies where the ring wants it.
+    /// Whether the replicas are on the nodes that the ring assigns.
     pub is_placed: bool,
-    /// How many of its keys end at some time, as of its last walk over all of them.
+    /// Number of keys with an expiry time, as of the last full scan.
     #[serde(default)]
     pub ending: u64,
-    /// What its shard is used for, where that may be split; none: that is being counted.
+    /// Usage statistics, if the shard can be split. `None` while they are being computed.
     #[serde(default)]
     pub usage: Option<Usage>,
-    /// Why its shard is not split or merged although it is too large or too small.
+    /// Why the shard is not split or merged although it is too large or too small.
     #[serde(default)]
     pub waits_for: Option<String>,
 }
 
-/// What came of commands.
+/// The outcome of a [`GroupMessage::Ask`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GroupAnswer {
-    /// They were carried out: the replies are the body.
+    /// The commands were executed. The body holds the replies.
     Done,
-    /// The leader has them and will answer: they wait for something, or take long. A non-empty body
-    /// is the request to send from now on, with `$` of `XREAD` resolved.
+    /// The leader has the commands and will reply later, because they block or are slow. A
+    /// non-empty body is the request to send from now on, with `$` of `XREAD` resolved.
     Waits,
-    /// Nothing was appended: ask the leader, if it is known.
+    /// Nothing was appended. Retry at the leader.
     NotLeader {
-        /// Who leads.
+        /// The leader's node, if known.
         leader: Option<NodeName>,
     },
-    /// Nothing was appended: these slots are not the group's.
+    /// Nothing was appended, because the group does not own these slots.
     WrongShard {
-        /// Its own: the first, and the first behind them.
+        /// The half-open slot range that it owns.
         slots: (u16, u16),
-        /// Where those are that it has had.
+        /// The current owners of slots that it used to own.
         others: Vec<Elsewhere>,
     },
-    /// Nothing was appended: ask again soon.
+    /// Nothing was appended. Retry soon.
     Busy,
-    /// They may have been appended: ask the next leader, under the same id.
+    /// The commands may have been appended. Retry at the next leader with the same ID.
     Unsure,
-    /// Nothing was appended, nor will be.
+    /// The commands were rejected and will not be appended.
     Refused {
-        /// The error that the client gets, its code first.
+        /// The error for the client, starting with its code.
         text: String,
     },
 }
 
 impl GroupMessage {
-    /// Returns the connection that the message uses.
+    /// Returns the traffic class of the message.
     pub fn lane(&self) -> Lane {
         let is_bulk = |letter: &Letter| letter.message.class() == TrafficClass::Bulk;
         match self {

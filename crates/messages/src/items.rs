@@ -1,10 +1,11 @@
-//! Packs many entries into one message body.
+//! Packs many key-value entries into one message body.
 //!
-//! Back to back: key length, value length (u32 little-endian each), key, value. Read as slices of the body.
+//! Each item consists of the key length, the value length (both little-endian `u32`), the key and
+//! the value. Items are decoded as slices of the body, without copying.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// Collects items into one body.
+/// Builds a body from items.
 #[derive(Debug, Default)]
 pub struct ItemsWriter {
     buffer: BytesMut,
@@ -12,12 +13,12 @@ pub struct ItemsWriter {
 }
 
 impl ItemsWriter {
-    /// An empty body.
+    /// Creates an empty body.
     pub fn new() -> ItemsWriter {
         ItemsWriter::default()
     }
 
-    /// Adds one.
+    /// Appends an item.
     pub fn push(&mut self, key: &[u8], value: &[u8]) {
         let length = |part: &[u8]| u32::try_from(part.len()).expect("keys and values are bounded");
         self.buffer.reserve(8 + key.len() + value.len());
@@ -28,35 +29,35 @@ impl ItemsWriter {
         self.count += 1;
     }
 
-    /// Bytes so far.
+    /// Returns the encoded size in bytes.
     pub fn bytes(&self) -> usize {
         self.buffer.len()
     }
 
-    /// Items so far.
+    /// Returns the number of items.
     pub fn count(&self) -> usize {
         self.count
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no items.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The body.
+    /// Returns the body.
     pub fn finish(self) -> Bytes {
         self.buffer.freeze()
     }
 }
 
-/// One item as a body.
+/// Encodes a single item as a body.
 pub fn one_item(key: &[u8], value: &[u8]) -> Bytes {
     let mut writer = ItemsWriter::new();
     writer.push(key, value);
     writer.finish()
 }
 
-/// Reads a body; stops at the first item that does not fit, with an error.
+/// Decodes a body into key-value pairs. Fails if an item is truncated.
 pub fn read_items(mut body: Bytes) -> Result<Vec<(Bytes, Bytes)>, BadItems> {
     let mut items = Vec::new();
     while !body.is_empty() {
@@ -73,18 +74,17 @@ pub fn read_items(mut body: Bytes) -> Result<Vec<(Bytes, Bytes)>, BadItems> {
     Ok(items)
 }
 
-/// A body that holds no whole number of items.
+/// The error for a body that ends in the middle of an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the body of a message is cut short")]
+#[error("truncated message body")]
 pub struct BadItems;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Lost without it: entries that change on their way, or a node that panics on a cut body.
     #[test]
-    fn items_come_out_as_they_went_in() {
+    fn items_round_trip_and_truncation_does_not_panic() {
         let mut writer = ItemsWriter::new();
         writer.push(b"a", b"1");
         writer.push(b"", b"");

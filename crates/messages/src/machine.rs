@@ -1,11 +1,14 @@
-//! What a Rust client asks of a machine: the `command` of a [`Request::Custom`](crate::request::Request::Custom), or its body where that
-//! is long, as MessagePack with named fields. The answer comes as the caller's type, in MessagePack too.
+//! The requests of a Rust client to a replicated state machine.
+//!
+//! A request is encoded as MessagePack with named fields. It is sent as the `command` of a
+//! [`Request::Custom`](crate::request::Request::Custom), or as the body if it is large. The reply
+//! is the caller's type, also in MessagePack.
 
 use bytes::Bytes;
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 
-/// Commands and questions longer than this travel as the body.
+/// Commands and queries larger than this many bytes are sent as the body.
 pub const BODY_FROM: usize = 64 << 10;
 
 /// Maximum size of the keys, commands and replies that travel in a message's header. The rest of
@@ -24,60 +27,60 @@ pub fn check_size(what: &str, bytes: usize, max_bytes: usize) -> Result<(), Stri
     }
 }
 
-/// What a machine is asked.
+/// A request to a state machine with commands `C` and queries `Q`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Ask<C, Q> {
-    /// To carry out a command.
+    /// Applies a command.
     Write(C),
-    /// To answer.
+    /// Runs a linearizable query.
     Read(Q),
-    /// To answer from any replica, by what that has.
+    /// Runs a query on any replica, whose state may be stale.
     Stale(Q),
-    /// Who leads it. The answer is the node's name.
+    /// Requests the name of the leader's node.
     Leader(()),
-    /// To let this node lead, or whichever is furthest. The answer is its name.
+    /// Transfers leadership to this node, or to the most up-to-date replica if `None`. The reply is
+    /// the node's name.
     HandOver(Option<NodeName>),
 }
 
-/// The same for who does not know the machine's types: the commands and questions are bytes.
+/// An [`Ask`] whose command or query is left encoded, for code that does not know the types.
 pub type Opaque = Ask<Bytes, Bytes>;
 
-/// Reads what somebody asks who knows the types; none: it is damaged.
-pub fn opaque(asked: &Bytes) -> Option<Opaque> {
+/// Decodes a request without decoding its command or query. Returns `None` if it is malformed.
+pub fn opaque(encoded: &Bytes) -> Option<Opaque> {
     let body = |name: &str| {
-        // A map of one field.
+        // A MessagePack map with a single field.
         let start = [&[0x81, 0xa0 | name.len() as u8], name.as_bytes()].concat();
-        let is_this = asked.starts_with(&start);
-        is_this.then(|| asked.slice(start.len()..))
+        let is_this = encoded.starts_with(&start);
+        is_this.then(|| encoded.slice(start.len()..))
     };
     let command = body("Write").map(Ask::Write);
-    let question = || body("Read").map(Ask::Read);
+    let query = || body("Read").map(Ask::Read);
     let stale = || body("Stale").map(Ask::Stale);
-    let other = || rmp_serde::from_slice(asked).ok();
-    command.or_else(question).or_else(stale).or_else(other)
+    let other = || rmp_serde::from_slice(encoded).ok();
+    command.or_else(query).or_else(stale).or_else(other)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Lost without it: a node logs a question, or answers a command without carrying it out.
     #[test]
-    fn what_is_asked_can_be_told_without_its_types() {
-        let told = |ask: Ask<(u8, String), u64>| {
-            let asked = rmp_serde::to_vec_named(&ask).unwrap();
-            opaque(&asked.into())
+    fn request_kind_is_decoded_without_its_types() {
+        let decode = |ask: Ask<(u8, String), u64>| {
+            let encoded = rmp_serde::to_vec_named(&ask).unwrap();
+            opaque(&encoded.into())
         };
         let command = (7, "seven".to_owned());
         let packed = |value: Vec<u8>| Bytes::from(value);
         let body = packed(rmp_serde::to_vec_named(&command).unwrap());
-        assert_eq!(told(Ask::Write(command)), Some(Ask::Write(body)));
+        assert_eq!(decode(Ask::Write(command)), Some(Ask::Write(body)));
         let body = packed(rmp_serde::to_vec_named(&9_u64).unwrap());
-        assert_eq!(told(Ask::Read(9)), Some(Ask::Read(body.clone())));
-        assert_eq!(told(Ask::Stale(9)), Some(Ask::Stale(body)));
-        assert_eq!(told(Ask::Leader(())), Some(Ask::Leader(())));
+        assert_eq!(decode(Ask::Read(9)), Some(Ask::Read(body.clone())));
+        assert_eq!(decode(Ask::Stale(9)), Some(Ask::Stale(body)));
+        assert_eq!(decode(Ask::Leader(())), Some(Ask::Leader(())));
         let to = Some(NodeName::from("b"));
-        assert_eq!(told(Ask::HandOver(to.clone())), Some(Ask::HandOver(to)));
+        assert_eq!(decode(Ask::HandOver(to.clone())), Some(Ask::HandOver(to)));
         assert_eq!(opaque(&Bytes::from_static(b"\x01")), None);
     }
 }

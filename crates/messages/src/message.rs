@@ -1,9 +1,14 @@
-//! Every message that one node may send to another.
+//! All messages that one node can send to another.
 //!
-//! A message travels as a MessagePack header with named maps, so that versions may differ, and a raw body behind it where
-//! it has one. Bodies are slices of the receive buffer and never pass through serde; the most frequent messages have a
-//! compact header (`compact`). Every message is one way; an answer is a message that names the request's id. Nothing here is
-//! reliable: a message arrives once, late or never, and each conversation says what then.
+//! A message consists of a header and an optional raw body. The header is MessagePack with named
+//! fields, so that different versions interoperate; the most frequent messages use a compact layout
+//! instead. Bodies are slices of the receive buffer and never pass through serde.
+//!
+//! Every message is one-way: a reply is a separate message that carries the request's ID. Delivery
+//! is at most once and may be late, so each protocol handles loss itself.
+//!
+//! Variant and field names are part of the wire format. In them, a "copy" is a replica of a
+//! partition, "sums" are range hashes, and a "trace" is a tombstone or an expired-value marker.
 
 use std::collections::BTreeMap;
 
@@ -18,210 +23,221 @@ use crate::redis::RedisMessage;
 use crate::request::{Reply, Request};
 use crate::trouble::Trouble;
 
-/// What travels: a message and the sender's clock, which every receiver learns from.
+/// A message together with the sender's clock, which advances the receiver's.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Envelope {
-    /// The sender's hybrid time when it sent this.
+    /// The sender's hybrid logical clock (HLC) at the time of sending.
     pub clock: u64,
-    /// What it said.
+    /// The message.
     pub message: Message,
 }
 
-/// Which of the two connections to a peer a message takes.
+/// The traffic class of a message. Each class has its own connection to a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Lane {
-    /// Requests, answers and whatever a request waits for.
+    /// Requests, replies and anything else that a request waits for.
     Requests,
     /// Large transfers, which must not delay requests.
     Bulk,
 }
 
-/// A request's number, unique within the sender's boot. The answer names it.
+/// Identifies a request within one boot of its sender. The reply echoes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RequestId(pub u64);
 
-/// A service's number: the first byte of its entries in the store.
+/// Identifies a service. It is the first byte of the service's store keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ServiceId(pub u8);
 
-/// Names one copy on a node: the vnode of a service for a partition.
+/// Identifies a replica on a node: the vnode of one service for one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CopyId {
-    /// Whose data.
+    /// The service.
     pub service: ServiceId,
-    /// Which slots.
+    /// The partition.
     pub partition: Partition,
 }
 
-/// One transfer between two copies: unique for ever (the opener's boot and a number within it).
+/// Identifies a transfer session between two replicas. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId {
-    /// Boot id of the node that opened it.
+    /// Boot ID of the node that opened the session.
     pub boot: u64,
-    /// Number within that boot.
+    /// Sequence number within that boot.
     pub number: u64,
 }
 
-/// In what capacity a node is asked.
+/// The role in which a node receives a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
-    /// It stands in the partition's row.
+    /// The node is in the partition's replica set.
     Owner,
-    /// It stands outside the row and keeps what it is given as a hint.
+    /// The node is outside the replica set and stores writes as hints.
     Fallback,
-    /// It is the target of a move and answers for the mover, who sent this on.
+    /// The node is the target of a handoff and replies on behalf of the source, which forwarded the
+    /// command.
     Relayed(SessionId),
 }
 
-/// What a vnode is asked to do. Keys are store keys ([`rkv_storage`'s order]): they name service, slot and keyspace.
+/// A command for a vnode. Keys are store keys (see [`rkv_storage`]), which encode the service, slot
+/// and keyspace.
 ///
-/// [`rkv_storage`'s order]: https://docs.rs/rkv-storage
+/// [`rkv_storage`]: https://docs.rs/rkv-storage
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Merge the object in the body, unless a newer version is held. `hint_for` names owners that this node keeps
-    /// a hint for, in the same batch.
+    /// Merges the object in the body, unless a newer version is stored.
     Put {
-        /// Where.
+        /// The key.
         key: Bytes,
-        /// Owners that could not be asked.
+        /// Unreachable owners, for which the node stores a hint in the same write batch.
         hint_for: Vec<NodeName>,
     },
-    /// Read.
+    /// Reads a key.
     Get {
-        /// What.
+        /// The key.
         key: Bytes,
     },
-    /// Merge the object in the body whatever is held: read repair and drained hints, which are no new writes.
+    /// Merges the object in the body regardless of the stored version. Used for read repair and
+    /// hinted handoff, which are not new writes.
     Repair {
-        /// Where.
+        /// The key.
         key: Bytes,
     },
-    /// Keep a hint for owners that turned out silent; on a node outside the row the body is the object.
+    /// Stores a hint for owners that did not reply. For a node outside the replica set, the body
+    /// holds the object.
     Hint {
-        /// Where.
+        /// The key.
         key: Bytes,
-        /// Owners that have not stored it.
+        /// The owners that have not stored the write.
         missing: Vec<NodeName>,
     },
-    /// What this node holds, without judging it: for `RKV.REPLICAS`.
+    /// Returns the stored object without interpreting it, for `RKV.REPLICAS`.
     Inspect {
-        /// What.
+        /// The key.
         key: Bytes,
     },
-    /// Which keys are live, of these store keys? A page at a time, and only of what this copy holds: for those who look
-    /// around.
+    /// Lists one page of the live keys in a range, from this replica only. Used for key scans.
     Keys {
-        /// The first.
+        /// Start of the range, inclusive.
         from: Bytes,
-        /// The first behind them; of the same partition.
+        /// End of the range, exclusive. Must be in the same partition.
         to: Bytes,
-        /// How many are to be named at most.
+        /// Maximum number of keys to return.
         most: u32,
     },
-    /// What does this copy hold under `whole`, and of the parts of that in `from..to`? A page at a time. Only asked where the ring
-    /// says that there are such: then all members know it.
+    /// Returns a collection's metadata record and one page of its elements in `from..to`. Sent only
+    /// if the ring enables collections, which implies that all members support it.
     Parts {
-        /// The key of a collection.
+        /// The key of the collection.
         whole: Bytes,
-        /// The first part.
+        /// Start of the element range, inclusive.
         from: Box<Bytes>,
-        /// The first behind them.
+        /// End of the element range, exclusive.
         to: Box<Bytes>,
-        /// How many are to be sent at most.
+        /// Maximum number of elements to return.
         most: u32,
-        /// Whether it is enough to say which are there: their values are left out.
+        /// Whether to omit the values of the elements.
         bare: bool,
     },
-    /// Another service's command; what it means is between that service and its callers.
+    /// A command of a custom service, opaque to the framework.
     Custom(Bytes),
 }
 
-/// What a replica answers to a [`Command`].
+/// A replica's reply to a [`Command`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// Stored at the level that the configuration promises.
+    /// The write is stored with the configured durability.
     Stored,
-    /// Refused: this newer version is held. Proves nothing about an earlier copy of the same request.
+    /// Rejected, because this newer version is stored. An earlier delivery of the same request may
+    /// still have been applied.
     Newer(Stamp),
-    /// Refused: nothing stamped at or below this is taken, and nothing newer need be held. The write is missing here.
+    /// Rejected, because the timestamp is at or below this watermark. The replica lacks the write
+    /// and need not have a newer version.
     Floor(Stamp),
-    /// Here it is: the object is the body.
+    /// The key exists. The body holds the object.
     Found,
-    /// Nothing here; to a put of a deadline: not the value that it is for.
+    /// The key does not exist. For a put of an expiry time: the value that it applies to is not
+    /// stored.
     NotFound,
-    /// This copy may lack what it once acknowledged: what it has is the body (empty: nothing). Merged, not counted.
+    /// The replica may lack writes that it once acknowledged. The body holds its object, or is
+    /// empty. The reply is merged but does not count towards the quorum.
     CatchingUp,
-    /// Not mine by this later or equal ring: counts as nothing.
+    /// The node is not an owner in this ring, which is at least as new as the sender's. Does not
+    /// count towards the quorum.
     NotOwner(RingId),
-    /// A write that was under way when its partition moved, by this ring: this copy has it, its owners may lack it. Counts
-    /// as nothing; to be asked again by that ring.
+    /// The partition moved, in this ring, while the write was in flight. This replica has the
+    /// write, but the new owners may not. Does not count towards the quorum; retry with that ring.
     Moved(RingId),
-    /// I am behind your ring and fetching it: counts as nothing.
+    /// The node's ring is older than the sender's, and it is fetching the newer one. Does not count
+    /// towards the quorum.
     Behind(RingId),
-    /// Too much to do. Nothing was applied.
+    /// The replica is overloaded. Nothing was applied.
     Busy,
-    /// Failed.
+    /// The command failed.
     Failed {
-        /// Why.
+        /// The error message.
         text: String,
         /// Whether the write may nevertheless have been applied.
         maybe_applied: bool,
     },
-    /// To [`Command::Inspect`]: the state of the copy; the object is the body (empty: nothing).
+    /// The reply to [`Command::Inspect`]: the replica's state. The body holds the object, or is
+    /// empty.
     Held(CopyState),
-    /// To [`Command::Keys`]: the body names the first ones, as items without values. To [`Command::Parts`]: it has the entries, those of
-    /// parts behind that of the whole, if that is there.
+    /// The reply to [`Command::Keys`], with the keys in the body as items without values. Also the
+    /// reply to [`Command::Parts`], with the metadata record, if any, followed by the elements.
     Keys {
-        /// How many are live, of those looked at; of parts how many there are.
+        /// Number of live keys among those scanned, or the number of elements.
         live: u32,
-        /// Where to go on; `None`: all were looked at.
+        /// The key at which to resume. `None` if the range is exhausted.
         next: Option<Bytes>,
     },
-    /// Another service's answer.
+    /// The reply of a custom service.
     Custom(Bytes),
 }
 
-/// The states of a copy as its node tells others.
+/// The state of a replica, as reported to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum CopyState {
-    /// Answers for its places.
+    /// Serves reads and writes as an owner.
     Serving,
-    /// May lack what it once acknowledged: takes writes, does not count for reads.
+    /// May lack writes that it once acknowledged. Accepts writes but does not count for reads.
     CatchingUp,
-    /// Answers, and sends every write on to the target of a move.
+    /// Serves requests, and forwards every write to the target of a handoff.
     Sending,
-    /// The target of a move is ready: everything is sent on to it until an epoch decides.
+    /// The handoff target is ready. All requests are forwarded to it until a new epoch decides the
+    /// outcome.
     Forwarding,
-    /// The target of a move, not yet an owner.
+    /// The target of a handoff, not yet an owner.
     Receiving,
-    /// No longer in the row: kept until the owner covers it.
+    /// No longer in the replica set. Kept until the owners have all of its data.
     Draining,
-    /// Only hints.
+    /// Holds only hints.
     Hinted,
-    /// Nothing.
+    /// Holds no data.
     Absent,
 }
 
-/// How much a copy holds.
+/// A summary of a replica's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Totals {
-    /// Entries, tombstones included.
+    /// Number of entries, including tombstones.
     pub entries: u64,
-    /// Bytes of keys and values.
+    /// Total size of the keys and values.
     pub bytes: u64,
     /// Sum, modulo 2^64, of a hash of each entry's key and digest.
     pub hash: u64,
 }
 
 impl Totals {
-    /// Whether the copies are equal (to 1 in 2^64). Bytes do not tell: of equal copies one may have let go of what ended.
+    /// Returns whether two replicas are equal, with an error probability of 2^-64. Sizes are
+    /// ignored, because one of two equal replicas may already have dropped expired values.
     pub fn is_equal_copy(&self, other: &Totals) -> bool {
         (self.entries, self.hash) == (other.entries, other.hash)
     }
 
-    /// How many bytes so many of the entries come to, if all are alike.
+    /// Estimates the size of `entries` entries in bytes, from the average entry size.
     pub fn share(&self, entries: u64) -> u64 {
         let bytes = u128::from(self.bytes) * u128::from(entries);
         let share = bytes.checked_div(u128::from(self.entries)).unwrap_or(0);
@@ -229,31 +245,31 @@ impl Totals {
     }
 }
 
-/// Consecutive slots.
+/// An inclusive range of slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Span {
-    /// The first.
+    /// The first slot.
     pub first: u16,
-    /// The last.
+    /// The last slot.
     pub last: u16,
 }
 
-/// What the entries of some slots amount to.
+/// The hash of the entries in a slot range: a Merkle tree node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Sum {
-    /// Entries, tombstones included.
+    /// Number of entries, including tombstones.
     pub entries: u64,
     /// Sum, modulo 2^64, of a hash of each entry's key and digest.
     pub hash: u64,
 }
 
-/// What one copy holds of a span.
+/// A replica's hash of a slot range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u16, u16, u64, u64)", into = "(u16, u16, u64, u64)")]
 pub struct SpanSum {
-    /// Which slots.
+    /// The slot range.
     pub span: Span,
-    /// What it holds of them.
+    /// The hash of its entries.
     pub sum: Sum,
 }
 
@@ -277,396 +293,412 @@ fn is_zero(number: &u16) -> bool {
     *number == 0
 }
 
-/// All that one node may say to another.
+/// A message between nodes, or between a client and a node.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Message {
-    // ---- one request, one replica -------------------------------------------------------------------------------
-    /// Asks the vnode of (service, partition of slot). The receiver answers only if the sender's ring is its own:
-    /// who is behind pulls first.
+    // ---- Requests to one replica ----
+    /// A command for the vnode of a service and slot. The receiver executes it only if both nodes
+    /// have the same ring; the node with the older ring fetches the newer one first.
     Command {
-        /// Names it.
+        /// The request ID.
         id: RequestId,
-        /// Whose vnode.
+        /// The service.
         service: ServiceId,
         /// The key's slot.
         slot: Slot,
-        /// The ring that the sender routed by.
+        /// The ring that the sender used for routing.
         ring: RingId,
-        /// In what capacity.
+        /// The receiver's role.
         role: Role,
-        /// What remains of the request's time; void afterwards.
+        /// The remaining timeout in milliseconds. The command is void after that.
         within_ms: u32,
-        /// What to do.
+        /// The command.
         command: Command,
-        /// The object, where the command has one.
+        /// The object, if the command has one.
         #[serde(skip)]
         body: Bytes,
     },
-    /// Answers a [`Message::Command`].
+    /// The reply to [`Message::Command`].
     Answer {
-        /// Of which.
+        /// The ID of the request.
         id: RequestId,
-        /// What.
+        /// The reply.
         answer: Answer,
-        /// The object, where the answer has one.
+        /// The object, if the reply has one.
         #[serde(skip)]
         body: Bytes,
     },
 
-    // ---- a move A -> B: A speaks first -----------------------------------------------------------------------------
-    /// A: begin. Repeated until answered.
+    // ---- Ownership handoff, initiated by the source ----
+    /// From the source: opens a session. Retransmitted until the target replies.
     HandoffOpen {
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The session that begins.
+        /// The new session.
         session: SessionId,
-        /// The ring that lists the move.
+        /// The ring that lists the handoff.
         ring: RingId,
-        /// The move's attempt in that ring.
+        /// The attempt number of the handoff in that ring.
         attempt: u32,
-        /// Whether B may keep what earlier sessions of the same move left there; otherwise it begins with an empty copy.
+        /// Whether the target may keep data from earlier sessions of the same handoff. Otherwise it
+        /// starts with an empty replica.
         #[serde(default)]
         resume: bool,
-        /// The highest hybrid time of a trace of something deleted that A has let go of.
+        /// The highest HLC time of any tombstone that the source has reaped.
         #[serde(default)]
         reaped: u64,
     },
-    /// B: begun, or why not (A tries again later).
+    /// From the target: accepts or rejects the session. After a rejection the source retries later.
     HandoffOpened {
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The session.
+        /// The transfer session.
         session: SessionId,
-        /// What an earlier session left and B kept: only what differs is to be sent.
+        /// A summary of the data kept from an earlier session. Only the difference needs to be
+        /// sent.
         #[serde(default)]
         kept: Option<Totals>,
-        /// Why not, in words for people.
+        /// The human-readable reason, if the session is rejected.
         refused: Option<String>,
-        /// Whether that is only because others come in: there may be a place at any moment.
+        /// Whether the only reason is the limit on concurrent incoming transfers, so that a retry
+        /// may succeed at any moment.
         #[serde(default)]
         full: bool,
     },
-    /// A: entries of its snapshot, in the body. Merged, never overwriting.
+    /// From the source: entries of its snapshot. The target merges them and never overwrites.
     HandoffItems {
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The session.
+        /// The transfer session.
         session: SessionId,
-        /// 1, 2, 3, ... of this kind in this session.
+        /// Sequence number among the session's messages of this kind, starting at 1.
         seq: u64,
-        /// Items.
+        /// The entries, encoded as [`items`](crate::items).
         #[serde(skip)]
         body: Bytes,
     },
-    /// A: a write that it applied since the session began, in its order.
+    /// From the source: a write applied since the session began. Sent in the order of application.
     HandoffForward {
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The session.
+        /// The transfer session.
         session: SessionId,
-        /// 1, 2, 3, ... of this kind in this session.
+        /// Sequence number among the session's messages of this kind, starting at 1.
         seq: u64,
-        /// One item.
+        /// The write, encoded as one item.
         #[serde(skip)]
         body: Bytes,
     },
-    /// B: all items and forwards up to these numbers are stored.
+    /// From the target: acknowledges that all messages up to these sequence numbers are stored.
     HandoffTook {
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The session.
+        /// The transfer session.
         session: SessionId,
-        /// Items taken.
+        /// Acknowledged sequence number of [`Message::HandoffItems`].
         items: u64,
-        /// Forwards taken.
+        /// Acknowledged sequence number of [`Message::HandoffForward`].
         forwards: u64,
     },
-    /// A: at this point of my order my copy amounts to `totals`.
+    /// From the source: a checkpoint with a summary of its replica at this point in the stream.
     HandoffMark {
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The session.
+        /// The transfer session.
         session: SessionId,
-        /// All items sent.
+        /// Total number of [`Message::HandoffItems`] sent.
         items: u64,
-        /// Forwards sent before the mark.
+        /// Number of [`Message::HandoffForward`] sent before the checkpoint.
         forwards: u64,
-        /// What A holds at the mark.
+        /// A summary of the source's replica at the checkpoint.
         totals: Totals,
     },
-    /// B: at that mark mine amounts to the same (and it is synced), or not.
+    /// From the target: whether its replica matches the source's at the checkpoint. If it does, the
+    /// data has been synced to disk.
     HandoffMarked {
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The session.
+        /// The transfer session.
         session: SessionId,
-        /// The mark: forwards before it.
+        /// Identifies the checkpoint by the number of forwarded writes before it.
         forwards: u64,
-        /// Whether the totals were equal.
+        /// Whether the summaries were equal.
         equal: bool,
     },
-    /// Either: this session is over.
+    /// From either side: aborts the session.
     HandoffBroken {
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The session.
+        /// The transfer session.
         session: SessionId,
-        /// Why, in words for people.
+        /// The human-readable reason.
         reason: String,
     },
 
-    // ---- copies that are compared, drained or filled ---------------------------------------------------------------
-    /// This is what I hold of these slots: of which do you hold something else?
+    // ---- Anti-entropy, hinted handoff and rebuilds ----
+    /// Sends the hashes of slot ranges and asks which of them differ at the receiver.
     AskSums {
-        /// Names it.
+        /// The request ID.
         id: RequestId,
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The sender's ring.
+        /// The ID of the sender's ring.
         ring: RingId,
-        /// How many partitions the sender numbers copies by, once their number has changed; 0: by as many as ever.
+        /// The partition count that the sender's replica IDs refer to, or 0 if the ring has never
+        /// been resized.
         #[serde(default, skip_serializing_if = "is_zero")]
         numbered: u16,
-        /// Whether the sender wants what it lacks (no: it only wants to get rid of its own, and the answer is said only
-        /// of a synced state).
+        /// Whether the sender also wants the entries that it lacks. If not, it only wants to drop
+        /// its own data, and the reply must reflect synced state.
         both_ways: bool,
-        /// What the sender holds of each span.
+        /// The sender's hash of each range.
         sums: Vec<SpanSum>,
     },
-    /// Answers [`Message::AskSums`].
+    /// The reply to [`Message::AskSums`].
     SumsAre {
-        /// Of which.
+        /// The ID of the request.
         id: RequestId,
-        /// `None`: compared. Otherwise why not.
+        /// The reason, if the request was rejected.
         refused: Option<Answer>,
-        /// What the answerer holds of those spans that differ, as they were asked about.
+        /// The replier's hashes of the requested ranges that differ.
         differ: Vec<SpanSum>,
-        /// The highest hybrid time of a trace of something deleted that the answerer has let go of.
+        /// The highest HLC time of any tombstone that the replier has reaped.
         #[serde(default)]
         reaped: u64,
     },
-    /// Here are the digests of all my entries in `from..to`: which do you lack, and what do you hold that I lack?
+    /// Sends the digests of all entries in `from..to`, and asks which entries either side lacks.
     Compare {
-        /// Names it.
+        /// The request ID.
         id: RequestId,
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The sender's ring.
+        /// The ID of the sender's ring.
         ring: RingId,
-        /// How many partitions the sender numbers copies by, once their number has changed; 0: by as many as ever.
+        /// The partition count that the sender's replica IDs refer to, or 0 if the ring has never
+        /// been resized.
         #[serde(default, skip_serializing_if = "is_zero")]
         numbered: u16,
-        /// First store key of the range.
+        /// Start of the store key range, inclusive.
         from: Bytes,
-        /// The first store key behind it.
+        /// End of the store key range, exclusive.
         to: Bytes,
-        /// Whether the sender wants what it lacks (no: it only wants to get rid of its own).
+        /// Whether the sender also wants the entries that it lacks. If not, it only wants to drop
+        /// its own data.
         both_ways: bool,
-        /// Whether traces of what was deleted, old enough to go, are left alone where one of the two holds nothing of the key.
+        /// Whether to skip tombstones that are old enough to be reaped, if the other replica has no
+        /// entry for the key.
         #[serde(default)]
         spares: bool,
-        /// Items of store key and 8-byte digest, in key order.
+        /// Items of a store key and an 8-byte digest, in key order.
         #[serde(skip)]
         body: Bytes,
     },
-    /// Answers [`Message::Compare`]; said only of a synced state.
+    /// The reply to [`Message::Compare`]. Reflects only synced state.
     Compared {
-        /// Of which.
+        /// The ID of the request.
         id: RequestId,
-        /// Positions in the list whose entries the answerer lacks or holds differently.
+        /// Indexes into the request's list of the entries that are missing or different at the
+        /// replier.
         lacking: Vec<u32>,
-        /// Those of them of whose keys the answerer holds nothing, if the asker spares traces.
+        /// The subset of `lacking` for which the replier has no entry at all. Set only if the
+        /// request has `spares`.
         #[serde(default)]
         absent: Vec<u32>,
-        /// Whether the answerer holds traces that were spared.
+        /// Whether the replier skipped any of its tombstones.
         #[serde(default)]
         spared: bool,
-        /// `None`: compared. Otherwise why not.
+        /// The reason, if the request was rejected.
         refused: Option<Answer>,
-        /// Up to where the answerer's own entries were compared; the rest is asked again.
+        /// The key up to which the replier's entries were compared. The rest needs another request.
         upto: Bytes,
-        /// Items that the asker lacks or holds differently.
+        /// The items that are missing or different at the requester.
         #[serde(skip)]
         body: Bytes,
     },
-    /// Merge these items (drained hints, leftovers, what [`Message::Compared`] lacked) and sync before answering.
+    /// Asks the receiver to merge items and sync them before replying. The items are hints, data of
+    /// a former owner, or entries that [`Message::Compared`] reported as lacking.
     Fill {
-        /// Names it.
+        /// The request ID.
         id: RequestId,
-        /// Which copy.
+        /// The replica.
         copy: CopyId,
-        /// The sender's ring.
+        /// The ID of the sender's ring.
         ring: RingId,
-        /// How many partitions the sender numbers copies by, once their number has changed; 0: by as many as ever.
+        /// The partition count that the sender's replica IDs refer to, or 0 if the ring has never
+        /// been resized.
         #[serde(default, skip_serializing_if = "is_zero")]
         numbered: u16,
-        /// Whether an exchange found that the receiver lacks them: what they change is a repair.
+        /// Whether anti-entropy found the items missing, so that any change counts as a repair.
         #[serde(default)]
         mends: bool,
-        /// Items.
+        /// The entries, encoded as [`items`](crate::items).
         #[serde(skip)]
         body: Bytes,
     },
-    /// Answers [`Message::Fill`]: `Stored` after fsync, or a refusal.
+    /// The reply to [`Message::Fill`].
     Filled {
-        /// Of which.
+        /// The ID of the request.
         id: RequestId,
-        /// How many of the items changed anything.
+        /// Number of items that changed the replica.
         #[serde(default)]
         changed: u32,
-        /// How it went.
+        /// [`Answer::Stored`] after fsync, or a rejection.
         answer: Answer,
     },
-    /// For which partitions do you hold hints whose votes counted?
+    /// Asks for which replicas the receiver holds hints that counted towards a write quorum.
     AskHints {
-        /// Names it.
+        /// The request ID.
         id: RequestId,
     },
-    /// Which copies do you hold hints of, or a copy that is no plain owner's?
+    /// Asks for which replicas the receiver holds hints, or data other than as a regular owner.
     AskUnsettled {
-        /// Names it.
+        /// The request ID.
         id: RequestId,
     },
-    /// Answers [`Message::AskUnsettled`].
+    /// The reply to [`Message::AskUnsettled`].
     UnsettledAre {
-        /// Of which.
+        /// The ID of the request.
         id: RequestId,
         /// By which ring the sender routes.
         ring: RingId,
-        /// The copies concerned.
+        /// The matching replicas.
         copies: Vec<CopyId>,
     },
-    /// Answers [`Message::AskHints`].
+    /// The reply to [`Message::AskHints`].
     HintsAre {
-        /// Of which.
+        /// The ID of the request.
         id: RequestId,
-        /// How many partitions the sender numbers copies by, once their number has changed; 0: by as many as ever.
+        /// The partition count that the sender's replica IDs refer to, or 0 if the ring has never
+        /// been resized.
         #[serde(default, skip_serializing_if = "is_zero")]
         numbered: u16,
-        /// The copies concerned.
+        /// The matching replicas.
         counted: Vec<CopyId>,
     },
 
-    // ---- the cluster ---------------------------------------------------------------------------------------------------
-    /// Ring, membership, epochs: see [`ClusterMessage`].
+    // ---- Cluster ----
+    /// A message about the ring, membership or epochs. See [`ClusterMessage`].
     Cluster(Box<ClusterMessage>),
-    /// Tell about yourself, for people.
+    /// Requests the node's status report.
     AskReport {
-        /// Names it.
+        /// The request ID.
         id: RequestId,
     },
-    /// Answers [`Message::AskReport`].
+    /// The reply to [`Message::AskReport`].
     ReportIs {
-        /// Of which.
+        /// The ID of the request.
         id: RequestId,
         /// The report.
         report: Box<Report>,
     },
-    /// How do your copies compare with their peers', and have them compared now if so asked.
+    /// Requests the anti-entropy status of the node's replicas, and optionally starts exchanges.
     AskRepair {
-        /// Names it.
+        /// The request ID.
         id: RequestId,
-        /// The sender's ring.
+        /// The ID of the sender's ring.
         ring: RingId,
-        /// Only of this partition.
+        /// Restricts the request to one partition.
         partition: Option<Partition>,
-        /// Whether exchanges are to begin.
+        /// Whether to start exchanges now.
         begin: bool,
     },
-    /// Answers [`Message::AskRepair`].
+    /// The reply to [`Message::AskRepair`].
     RepairIs {
-        /// Of which.
+        /// The ID of the request.
         id: RequestId,
-        /// Copies of which an exchange with each peer that is up begins now.
+        /// Number of replicas that are starting an exchange with each live peer.
         begun: u32,
-        /// All copies that were asked about.
+        /// The status of all requested replicas.
         copies: Vec<RepairReport>,
     },
 
-    // ---- strong keyspaces ----------------------------------------------------------------------------------------------
-    /// About groups: see [`GroupMessage`]. Said only once the ring lists a strong keyspace: then all members know it.
+    // ---- Strong keyspaces ----
+    /// A [`GroupMessage`]. Sent only once the ring lists a strong keyspace, which implies that all
+    /// members support it.
     Raft {
-        /// What.
+        /// The message.
         message: Box<GroupMessage>,
-        /// Entries, commands, replies or a page, by the kind of message.
+        /// Log entries, commands, replies or a snapshot chunk, depending on the message.
         #[serde(skip)]
         body: Bytes,
     },
 
-    // ---- Redis clients of other nodes ---------------------------------------------------------------------------------
-    /// See [`RedisMessage`]. Said only to members that know it.
+    // ---- Pub/Sub and scripts ----
+    /// A [`RedisMessage`]. Sent only to members that support it.
     Redis {
-        /// What.
+        /// The message.
         message: RedisMessage,
-        /// What stands behind it.
+        /// Its arguments.
         #[serde(skip)]
         body: Bytes,
     },
 
-    // ---- clients ------------------------------------------------------------------------------------------------------
-    /// A client asks. All that one may say: see [`Message::is_clients`].
+    // ---- Clients ----
+    /// A client request. Clients may send no other message: see [`Message::is_clients`].
     Request {
-        /// Names it, on this connection.
+        /// The request ID, unique on this connection.
         id: RequestId,
-        /// What remains of its time.
+        /// The remaining timeout in milliseconds.
         within_ms: u32,
-        /// A member of which cluster is asked, where the client knows: a node of another one answers nothing.
+        /// The expected cluster, if the client knows it. A node of another cluster does not serve
+        /// the request.
         #[serde(default)]
         cluster: Option<ClusterId>,
-        /// What for.
+        /// The request.
         request: Request,
-        /// The value, where the request has one.
+        /// The value, if the request has one.
         #[serde(skip)]
         body: Bytes,
     },
-    /// Answers a [`Message::Request`], on the connection that it came by.
+    /// The reply to [`Message::Request`], sent on the same connection.
     Reply {
-        /// Of which.
+        /// The ID of the request.
         id: RequestId,
-        /// The ring that the node routes by: a client that knows an older one pulls it.
+        /// The node's ring. A client with an older ring fetches this one.
         ring: RingId,
-        /// What came of it.
+        /// The outcome.
         reply: Box<Reply>,
-        /// The value, where the reply has one.
+        /// The value, if the reply has one.
         #[serde(skip)]
         body: Bytes,
     },
 }
 
-/// What a node tells about itself, for people: totals and transfers.
+/// A node's status report for operators.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Report {
-    /// The ring it routes by.
+    /// The ring that the node uses for routing.
     pub ring: Option<RingId>,
     /// Digest of that ring, in hex.
     pub digest: String,
-    /// Its version.
+    /// The node's software version.
     pub version: String,
-    /// Its hybrid time when it told this: no stamp off its clock is above. Learned from the envelope.
+    /// The node's HLC time when it sent the report, an upper bound on the timestamps that it has
+    /// issued. Taken from the envelope.
     #[serde(skip)]
     pub clock: u64,
-    /// The highest hybrid time of anything that it holds, hints too.
+    /// The highest HLC time of any stored entry, including hints.
     #[serde(default)]
     pub newest: u64,
-    /// Copies held: partition, state, totals (of all services).
+    /// The node's replicas, of all services.
     pub copies: Vec<CopyReport>,
-    /// Hints held: for whom and how many.
+    /// The hints that it stores.
     pub hints: Vec<HintReport>,
-    /// Transfers that it runs or waits to run.
+    /// Its running and queued transfers.
     pub transfers: Vec<TransferReport>,
-    /// What people should know of its storage.
+    /// Warnings about its storage.
     #[serde(default)]
     pub warnings: Vec<String>,
-    /// What is wrong with it now.
+    /// Its active alarms.
     #[serde(default)]
     pub troubles: Vec<Trouble>,
-    /// How it is otherwise; none: its version does not say.
+    /// Its health indicators. `None` if its version does not report them.
     #[serde(default)]
     pub vitals: Option<Vitals>,
-    /// How many entries are but traces of what was deleted or has ended.
+    /// Number of entries that are tombstones or expired-value markers.
     #[serde(default)]
     pub traces: u64,
-    /// What traces that are old enough to go wait for, if it is more than their turn.
+    /// What blocks the reaping of tombstones that are old enough, if anything.
     #[serde(default)]
     pub reaping_waits_for: Option<String>,
     /// Its replicas of strong keyspaces.
@@ -674,142 +706,144 @@ pub struct Report {
     pub groups: Vec<GroupReport>,
 }
 
-/// What people look at first in a [`Report`].
+/// A node's basic health indicators, in a [`Report`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Vitals {
-    /// Its Unix time in milliseconds as it tells this: what times of its own are measured from.
+    /// The node's wall clock at the time of the report, in Unix milliseconds. The reference for
+    /// other times that it reports.
     #[serde(default)]
     pub wall_ms: u64,
-    /// For how long it runs.
+    /// Uptime in milliseconds.
     pub up_ms: u64,
-    /// Free bytes of its disk, and all; none: not known.
+    /// Free and total disk space in bytes, if known.
     #[serde(default)]
     pub disk: Option<(u64, u64)>,
-    /// How far its clock is ahead of its peers'; below 0: behind.
+    /// Offset of its clock from its peers' clocks in milliseconds. Negative if it is behind.
     #[serde(default)]
     pub clock_ahead_ms: i64,
-    /// Members that it does not reach, and for how long.
+    /// The members that it cannot reach, and for how many milliseconds.
     #[serde(default)]
     pub missing_ms: BTreeMap<NodeName, u64>,
 }
 
-/// One copy in a [`Report`].
+/// The status of one replica, in a [`Report`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CopyReport {
-    /// Which.
+    /// The replica.
     pub copy: CopyId,
-    /// In what state.
+    /// The state of the replica.
     pub state: CopyState,
-    /// How much.
+    /// A summary of its contents.
     pub totals: Totals,
-    /// How many of its entries are values: keys that people would count, expired ones that are not swept among them.
+    /// Number of live keys, including expired ones that have not been swept yet.
     #[serde(default)]
     pub live: u64,
-    /// How many of these end at some time.
+    /// Number of live keys that have an expiry time.
     #[serde(default)]
     pub ending: u64,
-    /// How many of both lie in keyspaces other than `default`.
+    /// The share of `live` and `ending` in each keyspace other than `default`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub elsewhere: Vec<KeyCount>,
-    /// Whether it has everything that it ever acknowledged, and acknowledges by itself.
+    /// Whether it has every write that it ever acknowledged, and acknowledges writes on its own.
     #[serde(default)]
     pub whole: bool,
-    /// How many commands it has carried out since its node started.
+    /// Number of commands executed since the node started.
     #[serde(default)]
     pub asked: u64,
 }
 
-/// The keys of one keyspace, in a [`CopyReport`].
+/// The key counts of one keyspace, in a [`CopyReport`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct KeyCount {
-    /// Its number.
+    /// The keyspace number.
     pub keyspace: u32,
-    /// How many keys it has.
+    /// Number of live keys.
     pub live: u64,
-    /// How many of these end at some time.
+    /// Number of live keys that have an expiry time.
     pub ending: u64,
 }
 
-/// How one copy compares with its peers', in a [`Message::RepairIs`].
+/// The anti-entropy status of one replica, in a [`Message::RepairIs`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RepairReport {
-    /// Which.
+    /// The replica.
     pub copy: CopyId,
-    /// In what state.
+    /// The state of the replica.
     pub state: CopyState,
-    /// Unix milliseconds since when it has been exchanged in full with each other owner; `None`: not with all since the
-    /// node started.
+    /// Unix time in milliseconds since which it has completed an exchange with every other owner.
+    /// `None` if it has not done so since the node started.
     pub exchanged_ms: Option<u64>,
-    /// Entries of it that exchanges have mended since the node started.
+    /// Number of entries that exchanges have repaired since the node started.
     pub repaired: u64,
-    /// Slots that are known to differ from a peer's now.
+    /// Number of slots currently known to differ from a peer's.
     pub divergence: u64,
-    /// Whom it is compared with now.
+    /// The peer of the exchange in progress.
     pub with: Option<NodeName>,
-    /// Whom it is to be compared with, because somebody asked for it.
+    /// The peers with which a manually requested exchange is pending.
     pub asked_for: Vec<NodeName>,
-    /// Why an exchange was given up last, if none has ended since.
+    /// The error of the last failed exchange, unless one has completed since.
     pub last_error: Option<String>,
 }
 
-/// Hints held, in a [`Report`].
+/// The hints stored for one partition, in a [`Report`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HintReport {
-    /// For the owners of which copy.
+    /// The replica whose owners the hints are for.
     pub copy: CopyId,
-    /// How many keys.
+    /// Number of keys.
     pub keys: u64,
-    /// Owners that it waits for.
+    /// The owners that have yet to receive them.
     pub waiting_for: Vec<NodeName>,
 }
 
-/// What a transfer is for.
+/// The purpose of a transfer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TransferKind {
-    /// A place of a row changes hands.
+    /// Ownership handoff: a replica moves to another node.
     Ownership,
-    /// An owner gets what it missed.
+    /// Hinted handoff: an owner receives the writes that it missed.
     Hinted,
-    /// A copy is compared with its peers and filled.
+    /// A replica is compared with its peers and repaired or rebuilt.
     Repair,
     /// The number of partitions changes.
     Resize,
 }
 
-/// One transfer in a [`Report`].
+/// The status of one transfer, in a [`Report`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TransferReport {
-    /// What for.
+    /// Its purpose.
     pub kind: TransferKind,
-    /// Which copy.
+    /// The replica.
     pub copy: CopyId,
-    /// Source.
+    /// The source node.
     pub from: NodeName,
-    /// Target.
+    /// The target node.
     pub to: NodeName,
-    /// Whether data flows now.
+    /// Whether data is being sent.
     pub active: bool,
-    /// Whether the cluster counts as settled with it still there (an old copy kept for its grace).
+    /// Whether the cluster counts as settled despite this transfer, as with an old replica in its
+    /// grace period.
     pub settled: bool,
-    /// Entries sent.
+    /// Number of entries sent.
     pub keys_done: u64,
-    /// Entries to send.
+    /// Total number of entries to send.
     pub keys_total: u64,
-    /// Bytes sent.
+    /// Number of bytes sent.
     pub bytes_done: u64,
-    /// Bytes to send.
+    /// Total number of bytes to send.
     pub bytes_total: u64,
-    /// Rate over the last seconds.
+    /// Entries per second over the last few seconds.
     pub keys_per_s: u64,
-    /// Why it does not move on.
+    /// What blocks the transfer, if anything.
     pub waiting_for: Option<String>,
-    /// What went wrong last.
+    /// The most recent error.
     pub last_error: Option<String>,
 }
 
 impl Message {
-    /// The raw part, if this kind of message has one.
+    /// Returns the body, or `None` if this message type has none.
     pub fn body(&self) -> Option<&Bytes> {
         match self {
             Message::Command { body, .. }
@@ -827,7 +861,7 @@ impl Message {
         }
     }
 
-    /// Sets the raw part; ignored by messages that have none.
+    /// Sets the body. Does nothing if this message type has none.
     pub fn set_body(&mut self, bytes: Bytes) {
         match self {
             Message::Command { body, .. }
@@ -845,12 +879,13 @@ impl Message {
         }
     }
 
-    /// Whether a client may say it. Who has proved only the clients' secret and says anything else is cut off.
+    /// Returns whether a client may send this message. A client that sends any other is
+    /// disconnected.
     pub fn is_clients(&self) -> bool {
         matches!(self, Message::Request { .. })
     }
 
-    /// Which connection it takes. Only what is large and nobody waits for goes by the bulk lane.
+    /// Returns the traffic class. Only large messages that no request waits for use the bulk lane.
     pub fn lane(&self) -> Lane {
         match self {
             Message::HandoffItems { .. }

@@ -1,72 +1,74 @@
-//! What nodes say to each other for clients of Redis: what one publishes the subscribers of all nodes hear, and a script that one
-//! node was given every node can run.
+//! The messages that nodes exchange on behalf of Redis clients.
+//!
+//! They make Pub/Sub and the script cache cluster-wide: a published message reaches subscribers on
+//! all nodes, and a script loaded on one node can run on every node.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-/// One message; its texts are the body: see [`join`].
+/// A Pub/Sub or scripting message. Its string arguments form the body: see [`join`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RedisMessage {
-    /// A channel and a message for its subscribers.
+    /// Publishes a message. The body holds the channel and the payload.
     Publish {
-        /// Rises with each message of the sender's boot; comes back with [`RedisMessage::Answer`].
+        /// Increases with each message of the sender's boot. Echoed in [`RedisMessage::Answer`].
         number: u64,
-        /// SPUBLISH: those hear it who listen by SSUBSCRIBE.
+        /// Whether this is `SPUBLISH`, which reaches the subscribers of `SSUBSCRIBE`.
         is_sharded: bool,
     },
-    /// A script that a client has loaded: each node keeps it, so that it outlives the one that was told.
+    /// Caches a script that a client has loaded, so that it outlives the node that received it.
     KeepScript {
-        /// Comes back with the answer.
+        /// The request number, echoed in the reply.
         number: u64,
     },
-    /// Digests of scripts: the receiver sends back the texts that it has.
+    /// Requests scripts by digest. The receiver returns the source of those that it has.
     FindScripts {
-        /// Comes back with the answer.
+        /// The request number, echoed in the reply.
         number: u64,
     },
-    /// All scripts are to be forgotten.
+    /// Flushes the script cache.
     FlushScripts,
-    /// The script that runs is to end.
+    /// Kills the running script.
     KillScript {
-        /// Comes back with the answer.
+        /// The request number, echoed in the reply.
         number: u64,
     },
-    /// To which channels does somebody listen, of those that match the body's one pattern, or of all?
+    /// Lists the channels with subscribers, filtered by the pattern in the body if there is one.
     Channels {
-        /// Comes back with the answer, whose body names them.
+        /// Echoed in the reply, whose body lists the channels.
         number: u64,
-        /// Those of SPUBLISH.
+        /// Whether to query shard channels (`SPUBLISH`) instead of global ones.
         is_sharded: bool,
     },
-    /// How many listen to each of these channels?
+    /// Counts the subscribers of each channel in the body.
     Listeners {
-        /// Comes back with the answer, whose body has the numbers as texts.
+        /// Echoed in the reply, whose body holds the counts as strings.
         number: u64,
-        /// Those of SPUBLISH.
+        /// Whether to query shard channels (`SPUBLISH`) instead of global ones.
         is_sharded: bool,
     },
-    /// How many patterns are listened to?
+    /// Counts the subscribed patterns.
     Patterns {
-        /// Comes back with the answer.
+        /// The request number, echoed in the reply.
         number: u64,
     },
-    /// Keyspace events: the keyspace, then name and key of each.
+    /// Keyspace notifications. The body holds the keyspace, then the name and key of each event.
     Events,
-    /// The letters of `notify-keyspace-events`.
+    /// Sets `notify-keyspace-events` to the flags in the body.
     EventClasses {
-        /// When they were set, in unix milliseconds: the latest hold.
+        /// When the flags were set, in Unix milliseconds. The latest setting wins.
         set_ms: u64,
     },
-    /// Answers one of the others.
+    /// The reply to one of the other messages.
     Answer {
-        /// Which.
+        /// The number of the request.
         number: u64,
-        /// How many subscribers were reached, or scripts found, kept or ended.
+        /// Number of subscribers reached, or of scripts found, cached or killed.
         count: u64,
     },
 }
 
-/// Several texts as one body.
+/// Encodes byte strings as one body, each preceded by its length as a big-endian `u32`.
 pub fn join(texts: &[Bytes]) -> Bytes {
     let bytes: usize = texts.iter().map(|text| text.len() + 4).sum();
     let mut out = BytesMut::with_capacity(bytes);
@@ -77,7 +79,7 @@ pub fn join(texts: &[Bytes]) -> Bytes {
     out.freeze()
 }
 
-/// The texts of a body; none: it is damaged.
+/// Decodes a body that [`join`] produced. Returns `None` if it is truncated.
 pub fn split(mut body: Bytes) -> Option<Vec<Bytes>> {
     let mut texts = Vec::new();
     while !body.is_empty() {
@@ -94,9 +96,8 @@ pub fn split(mut body: Bytes) -> Option<Vec<Bytes>> {
 mod tests {
     use super::*;
 
-    /// Lost without it: subscribers of another node hear something else.
     #[test]
-    fn texts_are_read_as_they_were_written() {
+    fn strings_round_trip_and_truncation_is_detected() {
         let texts = vec![Bytes::from_static(b"news"), Bytes::new()];
         let body = join(&texts);
         assert_eq!(split(body.clone()), Some(texts));

@@ -1,9 +1,10 @@
 //! The requests of Rust clients, and their replies.
 //!
-//! A client sends [`Message::Request`](crate::Message::Request) and gets [`Message::Reply`](crate::Message::Reply) on the
-//! same connection, in any order. A client that sends anything else is disconnected. The node that is asked coordinates, as
-//! it does for any other caller; the client's routing table only saves a step. Values are bodies: they travel raw behind
-//! the header.
+//! A client sends [`Message::Request`](crate::Message::Request) and receives
+//! [`Message::Reply`](crate::Message::Reply) on the same connection, in any order. A client that
+//! sends anything else is disconnected. The receiving node coordinates the request, as it does for
+//! any other caller; the client's routing table only saves a hop. Values are sent as the raw
+//! message body.
 
 use bytes::Bytes;
 use rkv_quorum::clock::Stamp;
@@ -11,137 +12,141 @@ use rkv_quorum::outcome::Replicas;
 use rkv_ring::{NodeName, Partition, PartitionCount, RingId};
 use serde::{Deserialize, Serialize};
 
-/// The service that a [`Request::Custom`] to a strong keyspace names. Its `command` is the keyspace's name; its body is a Redis
-/// command, the name first, as a MessagePack array of byte strings. The body of the reply is Redis's reply in RESP2. A node that
-/// has no strong keyspaces answers that there is no such service.
+/// The service name in a [`Request::Custom`] for a strong keyspace.
+///
+/// The request's `command` is the keyspace name. Its body is a Redis command, encoded as a
+/// MessagePack array of byte strings with the command name first. The body of the reply is RESP2. A
+/// node without strong keyspaces replies that the service does not exist.
 pub const STRONG_SERVICE: &str = "strong";
 
-/// The command that reads a value of a strong keyspace from any replica, by what that has; its argument is the key.
+/// The command that reads a possibly stale value of a strong keyspace from any replica. Its
+/// argument is the key.
 pub const STALE_GET: &str = "rkv.get-stale";
 
-/// What a client asks for. What it leaves out is the keyspace's.
+/// A client request. Options that are `None` take the keyspace's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Request {
-    /// Write the value in the body.
+    /// Writes the value in the body.
     Put {
-        /// Of which keyspace; none is `default`.
+        /// The keyspace. `None` means `default`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         keyspace: Option<String>,
-        /// Where.
+        /// The key.
         key: Bytes,
-        /// How long it is to be there, from the node's now.
+        /// The TTL in milliseconds, measured by the node's clock.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ttl_ms: Option<u64>,
-        /// Replicas.
+        /// Number of replicas.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         n: Option<u32>,
-        /// Answers to wait for.
+        /// Number of replies to wait for.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         w: Option<u32>,
-        /// How many of them must be owners.
+        /// Number of those replies that must come from owners rather than fallbacks.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pw: Option<u32>,
     },
-    /// Read.
+    /// Reads a key.
     Get {
-        /// Of which keyspace; none is `default`.
+        /// The keyspace. `None` means `default`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         keyspace: Option<String>,
-        /// What.
+        /// The key.
         key: Bytes,
-        /// Replicas.
+        /// Number of replicas.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         n: Option<u32>,
-        /// Answers to wait for.
+        /// Number of replies to wait for.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         r: Option<u32>,
-        /// How many of them must be owners.
+        /// Number of those replies that must come from owners rather than fallbacks.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pr: Option<u32>,
     },
-    /// Delete.
+    /// Deletes a key.
     Delete {
-        /// Of which keyspace; none is `default`.
+        /// The keyspace. `None` means `default`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         keyspace: Option<String>,
-        /// What.
+        /// The key.
         key: Bytes,
-        /// Replicas.
+        /// Number of replicas.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         n: Option<u32>,
-        /// Answers to wait for.
+        /// Number of replies to wait for.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         w: Option<u32>,
-        /// How many of them must be owners.
+        /// Number of those replies that must come from owners rather than fallbacks.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pw: Option<u32>,
     },
-    /// One command to the first live owner's vnode of another service.
+    /// Sends a command to the vnode of a custom service on the first live owner.
     Custom {
-        /// Which, by name.
+        /// The service name.
         service: String,
-        /// What it is routed by.
+        /// The routing key.
         key: Bytes,
-        /// What it means is between the service and its callers.
+        /// The command, opaque to the framework.
         command: Bytes,
     },
-    /// The ring, as this node routes by it now.
+    /// Fetches the node's current routing table.
     Ring,
 }
 
 impl Request {
-    /// Whether it may change something, so that it must not be sent twice by whoever does not know what came of it.
+    /// Returns whether the request may modify data. Such a request must not be retried if its
+    /// outcome is unknown.
     pub fn is_write(&self) -> bool {
         !matches!(self, Request::Get { .. } | Request::Ring)
     }
 }
 
-/// What a client is told.
+/// The reply to a client request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// To a put or a delete: acknowledged.
+    /// Acknowledges a put or a delete.
     Written {
-        /// The version that w places hold.
+        /// The version that `w` replicas have stored.
         context: Stamp,
-        /// Who had answered.
+        /// The results of the replicas that had replied.
         replicas: Replicas,
     },
-    /// To a get: the value, if there is one, is the body.
+    /// The reply to a get. The body holds the value, if there is one.
     Got {
-        /// Whether there is one: an empty body may be a value.
+        /// Whether a value exists. An empty body can be a value.
         found: bool,
-        /// The version read, also that of a deletion.
+        /// The version that was read, which may be that of a tombstone.
         context: Option<Stamp>,
-        /// Who had answered.
+        /// The results of the replicas that had replied.
         replicas: Replicas,
     },
-    /// To [`Request::Custom`].
+    /// The reply to [`Request::Custom`].
     Custom {
-        /// Who answered.
+        /// The node that replied.
         node: NodeName,
-        /// As which partition's vnode.
+        /// The partition whose vnode replied.
         partition: Partition,
-        /// What.
+        /// The service's reply.
         answer: Bytes,
     },
-    /// To [`Request::Ring`].
+    /// The reply to [`Request::Ring`].
     Ring(Box<RoutingTable>),
-    /// It came to nothing.
+    /// The request failed.
     Refused(Box<Refused>),
 }
 
-/// Why a request came to nothing. Kind and reason are those of the documents.
+/// The error of a failed request. `kind` and `reason` have the same values as in the JSON API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refused {
-    /// What to do about it.
+    /// What the caller should do next.
     pub remedy: Remedy,
     /// The kind of error.
     pub kind: String,
-    /// A word for why.
+    /// A machine-readable reason.
     pub reason: String,
-    /// The same in words.
+    /// A human-readable message.
     pub text: String,
-    /// How each replica that was asked stood.
+    /// The result of each replica that was contacted.
     #[serde(default)]
     pub replicas: Replicas,
 }
@@ -150,38 +155,38 @@ pub struct Refused {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Remedy {
-    /// Mend the request.
+    /// The request is invalid. Correct it.
     Yours,
-    /// Nothing was applied: try again.
+    /// Nothing was applied. Retry.
     Again,
-    /// Nothing was applied, and this node will not: try another.
+    /// Nothing was applied, and this node cannot serve the request. Try another node.
     Elsewhere,
-    /// It may have been applied: look before writing again.
+    /// The write may have been applied. Check before retrying.
     Unknown,
 }
 
-/// Who owns what and where it is reached, as one node sees it.
+/// The owners of each partition and their addresses, as one node sees them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoutingTable {
-    /// By which ring.
+    /// The ring that the table was derived from.
     pub ring: RingId,
-    /// Q.
+    /// The number of partitions (Q).
     pub partitions: PartitionCount,
-    /// N.
+    /// The replication factor (N).
     pub replicas: u8,
     /// The members.
     pub nodes: Vec<TableNode>,
-    /// For each partition its row, first replica first, as places in `nodes`.
+    /// The preference list of each partition, as indexes into `nodes`.
     pub rows: Vec<Vec<u16>>,
 }
 
 /// A member in a [`RoutingTable`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TableNode {
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
     /// `host:port` of its peer listener.
     pub address: String,
-    /// Whether it takes requests and seems to be up.
+    /// Whether it accepts requests and appears to be up.
     pub up: bool,
 }

@@ -1,59 +1,62 @@
-//! What a Rust client asks of keyspaces of rule `siblings`, and what it is told.
+//! The requests and replies of Rust clients for keyspaces with the conflict rule `siblings`.
 //!
-//! Both travel as MessagePack with named fields in a [`Request::Custom`](crate::request::Request::Custom) and its reply: a node that does
-//! not know them answers that there is no such service.
+//! Both are encoded as MessagePack with named fields, inside a
+//! [`Request::Custom`](crate::request::Request::Custom) and its reply. A node that does not support
+//! them replies that the service does not exist.
 
 use bytes::Bytes;
 use rkv_quorum::outcome::Replicas;
 use serde::{Deserialize, Serialize};
 
-/// The service that the request names. Its command is an [`Asked`], its body the value of a put; that of the reply is a [`Told`].
+/// The service name. The request's command is an [`Asked`], and its body is the value of a put. The
+/// reply holds a [`Told`].
 pub const SIBLINGS_SERVICE: &str = "rkv.siblings";
 
-/// What is done.
+/// The operation of a siblings request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Deed {
-    /// All values are read.
+    /// Reads all siblings.
     Get,
-    /// One is written over those of the context, beside all others.
+    /// Writes a value that supersedes the siblings in the context and coexists with all others.
     Put,
-    /// Those of the context go.
+    /// Deletes the siblings in the context.
     Delete,
 }
 
-/// What a client asks for. What it leaves out is the keyspace's.
+/// A siblings request. Options that are `None` take the keyspace's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asked {
-    /// What is done.
+    /// The operation.
     pub deed: Deed,
-    /// In which keyspace; none is `default`.
+    /// The keyspace. `None` means `default`.
     pub keyspace: Option<String>,
-    /// What an earlier reply gave as its context; empty: none.
+    /// The causal context from an earlier reply, or empty.
     #[serde(default)]
     pub context: String,
-    /// How long the key is to be there, from the node's now.
+    /// The TTL in milliseconds, measured by the node's clock.
     #[serde(default)]
     pub ttl_ms: Option<u64>,
-    /// Replicas.
+    /// Number of replicas.
     #[serde(default)]
     pub n: Option<u32>,
-    /// Answers to wait for: r or w.
+    /// Number of replies to wait for: `r` or `w`.
     #[serde(default)]
     pub answers: Option<u32>,
-    /// How many of them must be owners.
+    /// Number of those replies that must come from owners rather than fallbacks.
     #[serde(default)]
     pub owners: Option<u32>,
 }
 
-/// What it is told.
+/// The reply to a siblings request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Told {
-    /// To be given with the write that is to take their place: of a put that of its own value.
+    /// The causal context to pass to a write that should supersede these values. After a put, it
+    /// covers the written value.
     pub context: String,
-    /// All values, the latest first.
+    /// All siblings, newest first.
     #[serde(default)]
     pub values: Vec<Bytes>,
-    /// Who had answered.
+    /// The results of the replicas that had replied.
     pub replicas: Replicas,
 }

@@ -1,30 +1,30 @@
-//! What is wrong with a node at the moment, in a form that other nodes can show.
+//! The alarms that a node raises, in a form that other nodes can display.
 
 use serde::{Deserialize, Serialize};
 
-/// The kinds of trouble that a node can name. A node has each of them once at most.
+/// The kind of an alarm. A node has at most one active alarm of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// The disk has no room for further values.
+    /// The disk has no space for more values.
     DiskFull,
-    /// The disk refuses or loses writes.
+    /// The disk fails or loses writes.
     DiskFailing,
-    /// The disk takes so long that writes wait for it.
+    /// Disk latency is high enough to stall writes.
     DiskSlow,
-    /// The backend `memory` holds as much as it may.
+    /// The `memory` backend has reached its capacity.
     MemoryFull,
     /// The node's clock differs from its peers' by more than `clock.max_drift_ms`.
     ClockOff,
-    /// The ring could not be saved, so the node takes no part in choosing the next one.
+    /// The ring could not be persisted, so the node does not vote on the next one.
     RingNotSaved,
-    /// Another process runs with a copy of this node's data folder.
+    /// Another process runs on a clone of this node's data directory.
     Cloned,
-    /// A member of the cluster that the node would join has its name, and is up.
+    /// The cluster that the node is joining has a live member with the same name.
     NameTaken,
     /// The node has not heard from a majority of the cluster's members.
     NoMajority,
-    /// A strong keyspace has no leader: nothing of it is served.
+    /// A strong keyspace has no leader and is unavailable.
     NoLeader,
     /// A replica of a strong keyspace or state machine has stopped, because it cannot decode or
     /// apply its data.
@@ -33,19 +33,19 @@ pub enum Cause {
     MachineMissing,
     /// Another member runs one of the node's services under a different service number.
     ServiceConflict,
-    /// Members to which the node gets no connection, though others hear them.
+    /// The node cannot connect to some members that other nodes can reach.
     CutLinks,
-    /// An address or a name does not lead to the node that it belongs to.
+    /// An address or host name does not lead to the expected node.
     Address,
-    /// The certificate of the node's listeners has ended or will soon, or a new one cannot be used.
+    /// The node's TLS certificate has expired or expires soon, or its replacement is unusable.
     Certificate,
-    /// A cause that a later version has added.
+    /// A cause that was added in a newer version.
     #[serde(other)]
     Other,
 }
 
 impl Cause {
-    /// All that this version names, the most urgent first.
+    /// All causes known to this version, most urgent first.
     pub const ALL: [Cause; 17] = [
         Cause::NoLeader,
         Cause::NoMajority,
@@ -66,7 +66,7 @@ impl Cause {
         Cause::Other,
     ];
 
-    /// Its word, as in documents and labels.
+    /// Returns the name used in JSON output and metric labels.
     pub fn as_str(self) -> &'static str {
         match self {
             Cause::DiskFull => "disk_full",
@@ -89,7 +89,7 @@ impl Cause {
         }
     }
 
-    /// Whether a node with it refuses or fails what is written to its copies.
+    /// Returns whether this alarm makes writes to the node's replicas fail.
     pub fn refuses_writes(self) -> bool {
         matches!(
             self,
@@ -98,33 +98,33 @@ impl Cause {
     }
 }
 
-/// How far a clock is off, as people say it: "3600 s ahead of".
+/// Formats a clock offset for display, for example "3600 s ahead of".
 pub fn apart(ahead_ms: i64) -> String {
     let ms = ahead_ms.unsigned_abs();
-    let many = |unit_ms: u64| (ms + unit_ms / 2) / unit_ms;
-    let far = match ms {
+    let rounded = |unit_ms: u64| (ms + unit_ms / 2) / unit_ms;
+    let offset = match ms {
         0..1_000 => format!("{ms} ms"),
         1_000..10_000 => format!("{:.1} s", ms as f64 / 1_000.0),
-        10_000..7_200_000 => format!("{} s", many(1_000)),
-        7_200_000..172_800_000 => format!("{} hours", many(3_600_000)),
-        _ => format!("{} days", many(86_400_000)),
+        10_000..7_200_000 => format!("{} s", rounded(1_000)),
+        7_200_000..172_800_000 => format!("{} hours", rounded(3_600_000)),
+        _ => format!("{} days", rounded(86_400_000)),
     };
     match ahead_ms < 0 {
-        true => format!("{far} behind"),
-        false => format!("{far} ahead of"),
+        true => format!("{offset} behind"),
+        false => format!("{offset} ahead of"),
     }
 }
 
-/// One thing that is wrong with a node now.
+/// An active alarm of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trouble {
-    /// Which kind.
+    /// The kind of alarm.
     pub cause: Cause,
-    /// A short sentence without the node's name: "the disk is full: 12 MiB of 20 GiB are free".
+    /// A short description of the problem, without the node's name.
     pub what: String,
-    /// What an operator does about it: "free some space on it; writes go on by themselves".
+    /// The action that an operator should take.
     pub remedy: String,
-    /// Unix time in milliseconds at which it began, by the node's own clock.
+    /// Unix time in milliseconds at which the alarm was raised, by the node's clock.
     pub since_ms: u64,
 }
 
@@ -132,34 +132,31 @@ pub struct Trouble {
 mod tests {
     use super::*;
 
-    /// Lost without it: a report of a later version cannot be read by this one.
     #[test]
-    fn a_cause_of_a_later_version_is_read() {
-        let later = rmp_serde::to_vec_named("moon_phase").expect("a word is plain");
+    fn unknown_cause_decodes_as_other() {
+        let later = rmp_serde::to_vec_named("moon_phase").expect("a string can be encoded");
         assert_eq!(
             rmp_serde::from_slice::<Cause>(&later).ok(),
             Some(Cause::Other)
         );
-        let known = rmp_serde::to_vec_named(&Cause::DiskFull).expect("a word is plain");
+        let known = rmp_serde::to_vec_named(&Cause::DiskFull).expect("a string can be encoded");
         assert_eq!(
             rmp_serde::from_slice::<Cause>(&known).ok(),
             Some(Cause::DiskFull)
         );
     }
 
-    /// Lost without it: a cause has one word in documents and another in metrics, or is missing from them.
     #[test]
-    fn each_cause_has_one_word() {
+    fn as_str_matches_the_serialized_name() {
         for cause in Cause::ALL {
-            let named = rmp_serde::to_vec_named(cause.as_str()).expect("a word is plain");
+            let named = rmp_serde::to_vec_named(cause.as_str()).expect("a string can be encoded");
             assert_eq!(rmp_serde::from_slice::<Cause>(&named).ok(), Some(cause));
         }
     }
 
-    /// Lost without it: an operator reads "-3599500 ms" and has to find out which way and how much that is.
     #[test]
-    fn clocks_are_apart_in_units_that_people_read() {
-        for (ahead_ms, said) in [
+    fn clock_offset_is_formatted_in_readable_units() {
+        for (ahead_ms, expected) in [
             (3_599_500, "3600 s ahead of"),
             (-3_600_400, "3600 s behind"),
             (-700, "700 ms behind"),
@@ -167,7 +164,7 @@ mod tests {
             (18_000_000, "5 hours ahead of"),
             (-31_536_000_000, "365 days behind"),
         ] {
-            assert_eq!(apart(ahead_ms), said);
+            assert_eq!(apart(ahead_ms), expected);
         }
     }
 }
