@@ -1,8 +1,9 @@
-//! The functions that fuzzing calls, one for each target.
+//! The entry points of the fuzz targets.
 //!
-//! The targets (`fuzz_targets`) and the test that replays their corpora (`tests/integration/corpus.rs`) share them. Each asserts what
-//! must hold whatever the bytes are; a panic is a finding. Checksums are corrected first wherever a fuzzer could not guess
-//! them, since an attacker can compute them.
+//! They are shared by the targets in `fuzz_targets` and by the test that replays their corpora
+//! (`tests/integration/corpus.rs`). Each asserts invariants that must hold for any input, so a
+//! panic is a finding. Checksums are corrected first, because a fuzzer cannot guess them but an
+//! attacker can compute them.
 
 use bytes::{Buf, Bytes, BytesMut};
 use rkv_messages::codec::{Batch, Decoder, Limits, PREFIX};
@@ -14,11 +15,11 @@ use rkv_wire::handshake::{Handshake, Identity, Purpose, Remote, Role, Secrets, S
 use rkv_wire::seal::Exchange;
 use rkv_wire::{Envelope, Message};
 
-/// In the length of a message's header: it is a plain one.
-pub(crate) const IS_PLAIN: u16 = 1 << 15;
+/// Flag in the header length of a fuzz input: the header uses the compact layout.
+pub(crate) const IS_COMPACT: u16 = 1 << 15;
 
-/// A connection's bytes: the first picks its limits and whether the checksums are mended, the second how the bytes
-/// are cut into reads.
+/// Decodes a byte stream. The first input byte selects the limits and whether checksums are
+/// corrected; the second is the read size.
 pub(crate) fn frames(data: &[u8]) {
     let [options, piece, stream @ ..] = data else {
         return;
@@ -30,18 +31,18 @@ pub(crate) fn frames(data: &[u8]) {
     };
     let mut stream = stream.to_vec();
     if options & 0x80 != 0 {
-        mend(&mut stream);
+        fix_checksums(&mut stream);
     }
     let whole = decoded(&stream, stream.len(), limits);
     assert_eq!(
         whole,
         decoded(&stream, usize::from(*piece), limits),
-        "the cuts matter"
+        "the result depends on read boundaries"
     );
 }
 
-/// Sets the magic, the lengths' upper bytes and both checksums of one frame behind another.
-fn mend(stream: &mut [u8]) {
+/// Corrects the magic, layout, flags and both checksums of each consecutive frame.
+fn fix_checksums(stream: &mut [u8]) {
     let mut rest = stream;
     while rest.len() >= PREFIX {
         rest[..5].copy_from_slice(b"rkv\x01\x01");
@@ -59,7 +60,8 @@ fn mend(stream: &mut [u8]) {
     }
 }
 
-/// What became of the stream: each frame, then why it ended.
+/// Decodes `stream` in reads of `piece` bytes. Returns a description of each frame, then the error,
+/// if any.
 fn decoded(stream: &[u8], piece: usize, limits: Limits) -> Vec<String> {
     let mut decoder = Decoder::new(limits);
     let mut buffer = BytesMut::new();
@@ -67,10 +69,11 @@ fn decoded(stream: &[u8], piece: usize, limits: Limits) -> Vec<String> {
     for piece in stream.chunks(piece.max(1)) {
         decoder.room(&mut buffer);
         let room = buffer.capacity();
-        // a claim buys no more than as much again as has come, and a read's worth
+        // The buffer may grow to twice the received bytes plus one read, whatever length is
+        // declared.
         assert!(
             room <= 2 * stream.len() + (256 << 10),
-            "{room} bytes of room for a claim"
+            "{room} bytes reserved for a declared length"
         );
         buffer.extend_from_slice(piece);
         loop {
@@ -78,12 +81,12 @@ fn decoded(stream: &[u8], piece: usize, limits: Limits) -> Vec<String> {
                 Ok(Some(frame)) => {
                     assert!(
                         frame.header().len() <= limits.header,
-                        "a header beyond its limit"
+                        "header exceeds the limit"
                     );
                     let kind = frame.kind();
                     let content = frame.into_message();
                     all.push(match content {
-                        Ok(envelope) => format!("{kind:?} {}", carried_out(envelope)),
+                        Ok(envelope) => format!("{kind:?} {}", check_message(envelope)),
                         Err(error) => format!("{kind:?} {error}"),
                     });
                 }
@@ -98,29 +101,34 @@ fn decoded(stream: &[u8], piece: usize, limits: Limits) -> Vec<String> {
     all
 }
 
-/// One message: how long its header is (two bytes, the highest bit for a plain one), the header, the body.
+/// Decodes one message. The input is the header length (two bytes, with [`IS_COMPACT`]), the header
+/// and the body.
 pub(crate) fn messages(mut data: &[u8]) {
     if data.len() < 2 {
         return;
     }
-    let says = data.get_u16_le();
-    let header = usize::from(says & !IS_PLAIN).min(data.len());
+    let length_field = data.get_u16_le();
+    let header = usize::from(length_field & !IS_COMPACT).min(data.len());
     let (header, body) = data.split_at(header);
     let mut stream = vec![0; PREFIX];
     stream[8..12].copy_from_slice(&(header.len() as u32).to_le_bytes());
     stream[12..16].copy_from_slice(&(body.len() as u32).to_le_bytes());
-    stream[5] = if says & IS_PLAIN == 0 { 1 } else { 3 };
+    stream[5] = if length_field & IS_COMPACT == 0 { 1 } else { 3 };
     stream.extend_from_slice(header);
     stream.extend_from_slice(body);
-    mend(&mut stream);
+    fix_checksums(&mut stream);
     let once = decoded(&stream, stream.len(), Limits::NODE);
-    assert_eq!(once.len(), 1, "a whole frame is a message or an error");
+    assert_eq!(
+        once.len(),
+        1,
+        "a complete frame yields one message or one error"
+    );
 }
 
-/// What every receiver does with a message before it looks at what was said; and it can be passed on unchanged.
-fn carried_out(envelope: Envelope) -> String {
+/// Performs the parsing that every receiver does, and checks that the message survives re-encoding.
+fn check_message(envelope: Envelope) -> String {
     if let Message::Command { slot, .. } = &envelope.message {
-        assert!(slot.0 < SLOTS, "a slot that no partition has");
+        assert!(slot.0 < SLOTS, "slot out of range");
     }
     if let Message::Cluster(message) = &envelope.message {
         let ring = match &message.body {
@@ -129,8 +137,7 @@ fn carried_out(envelope: Envelope) -> String {
             _ => None,
         };
         if let Some(Ok(ring)) = ring.map(|ring| ring.open()) {
-            let again =
-                rkv_ring::Ring::decode(&ring.encode()).expect("what was read can be written");
+            let again = rkv_ring::Ring::decode(&ring.encode()).expect("a decoded ring round-trips");
             assert_eq!(again.digest(), ring.digest(), "a ring changed");
             for partition in ring.partitions.partitions() {
                 assert!(
@@ -153,26 +160,25 @@ fn carried_out(envelope: Envelope) -> String {
     let frame = decoder
         .next(&mut written.clone())
         .expect("a frame")
-        .expect("a whole one");
-    let again: Envelope = frame
-        .into_message()
-        .expect("what was read can be written and read");
+        .expect("a complete frame");
+    let again: Envelope = frame.into_message().expect("a decoded message round-trips");
     assert_eq!(encoded(&again), written, "a message changed");
     format!("{envelope:?}")
 }
 
 fn encoded(envelope: &Envelope) -> BytesMut {
     let mut batch = Batch::of_version(rkv_wire::handshake::PROTOCOL_MAX);
-    batch.push(envelope).expect("within its limits");
+    batch.push(envelope).expect("within the size limits");
     let mut bytes = BytesMut::new();
     batch.copy_to(&mut bytes);
     bytes
 }
 
-/// Two ends, and somebody between them who does not have the secret.
+/// Runs a handshake through a man in the middle who does not know the secret.
 ///
-/// The first byte picks roles and secrets. Then, for each step: whether it passes as it is (0), is changed (1: place,
-/// mask), is repeated from before (2: which), or is made up (others: length, bytes).
+/// The first byte selects roles and secrets. The rest is a script with one action per message: pass
+/// it on (0), modify it (1, offset, mask), replay an earlier one (2, index), or forge one (any
+/// other byte, length, bytes).
 pub(crate) fn handshake(data: &[u8]) {
     let [options, script @ ..] = data else {
         return;
@@ -208,27 +214,27 @@ pub(crate) fn handshake(data: &[u8]) {
     let Ok((mut dialler, hello)) = dialled else {
         return;
     };
-    let mut said = vec![hello];
-    let mut all_true = true;
+    let mut sent = vec![hello];
+    let mut all_unmodified = true;
     for turn in 0..6 {
-        let (message, is_true) = between(&mut script, &said);
-        all_true &= is_true;
+        let (message, is_unmodified) = tamper(&mut script, &sent);
+        all_unmodified &= is_unmodified;
         let end = if turn % 2 == 0 {
             &mut acceptor
         } else {
             &mut dialler
         };
         match end.step(&message) {
-            Step::Send(message) => said.push(message),
+            Step::Send(message) => sent.push(message),
             Step::Done {
                 send,
                 peer,
-                purpose: understood,
+                purpose: negotiated,
                 keys,
             } => {
-                assert!(keys.is_some(), "two ends that could encrypt do not");
-                assert!(options & 2 == 0, "a peer that does not have the secret");
-                // the proof is over both openings, so nobody has changed what was understood
+                assert!(keys.is_some(), "the connection is not encrypted");
+                assert!(options & 2 == 0, "accepted a peer without the secret");
+                // The proof covers both opening messages, so neither can have been modified.
                 let expected = if turn % 2 == 0 {
                     ("dialler", role)
                 } else {
@@ -237,18 +243,18 @@ pub(crate) fn handshake(data: &[u8]) {
                 assert_eq!(
                     (peer.name.as_str(), peer.role),
                     expected,
-                    "a peer under another name"
+                    "wrong peer identity"
                 );
-                assert_eq!(understood, purpose, "another purpose than was dialled for");
+                assert_eq!(negotiated, purpose, "wrong connection purpose");
                 match send {
-                    Some(message) => said.push(message),
+                    Some(message) => sent.push(message),
                     None => return,
                 }
             }
             Step::Failed { .. } => {
                 assert!(
-                    !all_true || options & 2 != 0,
-                    "two ends that hold the same secret were kept apart"
+                    !all_unmodified || options & 2 != 0,
+                    "handshake failed despite matching secrets"
                 );
                 return;
             }
@@ -256,9 +262,10 @@ pub(crate) fn handshake(data: &[u8]) {
     }
 }
 
-/// The next step as it arrives, and whether that is as it was sent.
-fn between(script: &mut Bytes, said: &[Vec<u8>]) -> (Vec<u8>, bool) {
-    let mut message = said.last().cloned().unwrap_or_default();
+/// Applies the next action of the script. Returns the delivered message and whether it is
+/// unmodified.
+fn tamper(script: &mut Bytes, sent: &[Vec<u8>]) -> (Vec<u8>, bool) {
+    let mut message = sent.last().cloned().unwrap_or_default();
     let mut byte = || {
         if script.is_empty() {
             0
@@ -269,16 +276,16 @@ fn between(script: &mut Bytes, said: &[Vec<u8>]) -> (Vec<u8>, bool) {
     match byte() {
         0 => (message, true),
         1 => {
-            let (place, mask) = (usize::from(byte()), byte());
-            let place = place % message.len().max(1);
-            if let Some(changed) = message.get_mut(place) {
+            let (offset, mask) = (usize::from(byte()), byte());
+            let offset = offset % message.len().max(1);
+            if let Some(changed) = message.get_mut(offset) {
                 *changed ^= mask;
             }
             (message, mask == 0)
         }
         2 => {
-            let which = usize::from(byte()) % said.len();
-            (said[which].clone(), which + 1 == said.len())
+            let which = usize::from(byte()) % sent.len();
+            (sent[which].clone(), which + 1 == sent.len())
         }
         _ => {
             let length = usize::from(byte()).min(script.len());

@@ -1,8 +1,9 @@
-//! Cuts or slows links on purpose.
+//! Fault injection that cuts or delays links.
 //!
-//! For tests and game days (`rkv start --faults`). A cut link carries nothing, no signs of life either, so connections are
-//! found dead and new ones fail. The set of faults is replaced as a whole and can be shared with whatever else talks to
-//! peers. Unset it costs one relaxed load.
+//! Used in tests and failure drills (`rkv start --faults`). A cut link drops everything, including
+//! heartbeats, so existing connections time out and new ones fail. The set of faults is replaced
+//! atomically and can be shared with other components that talk to peers. Without faults, a check
+//! costs one relaxed atomic load.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,18 +12,19 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use rkv_ring::NodeName;
 
-/// What is wrong with this node's links.
+/// The faults injected into this node's links.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// Nothing comes from these nodes and nothing reaches them.
+    /// Nodes whose link is cut in both directions.
     pub dropped: BTreeSet<NodeName>,
-    /// Nothing comes from these nodes, though they hear this one: each such link is cut in one direction.
+    /// Nodes whose link is cut in one direction: they receive from this node, but it receives
+    /// nothing from them.
     pub deaf_to: BTreeSet<NodeName>,
-    /// Messages from and to these nodes arrive that much later, in each direction.
+    /// The delay added in each direction to messages from and to these nodes.
     pub delay: BTreeMap<NodeName, Duration>,
 }
 
-/// The set in force.
+/// The currently active [`Faults`].
 #[derive(Debug, Default)]
 pub struct FaultSwitch {
     any: AtomicBool,
@@ -30,24 +32,24 @@ pub struct FaultSwitch {
 }
 
 impl FaultSwitch {
-    /// No faults.
+    /// Creates a switch with no faults.
     pub fn new() -> FaultSwitch {
         FaultSwitch::default()
     }
 
-    /// Replaces the set; an empty one heals.
+    /// Replaces the active faults. An empty set restores all links.
     pub fn set(&self, faults: Faults) {
         let any = faults != Faults::default();
         self.faults.store(faults.into());
         self.any.store(any, Ordering::Relaxed);
     }
 
-    /// Whether the link with `name` is cut: nothing reaches it.
+    /// Returns whether traffic to `name` is dropped.
     pub fn drops(&self, name: &NodeName) -> bool {
         self.any.load(Ordering::Relaxed) && self.faults.load().dropped.contains(name)
     }
 
-    /// Whether nothing comes from `name`: the link is cut, in that direction at least.
+    /// Returns whether traffic from `name` is dropped.
     pub fn is_deaf_to(&self, name: &NodeName) -> bool {
         self.any.load(Ordering::Relaxed) && {
             let faults = self.faults.load();
@@ -55,7 +57,7 @@ impl FaultSwitch {
         }
     }
 
-    /// How much later messages of the link with `name` arrive.
+    /// Returns the delay injected into the link with `name`, if any.
     pub fn delay(&self, name: &NodeName) -> Option<Duration> {
         match self.any.load(Ordering::Relaxed) {
             true => self.faults.load().delay.get(name).copied(),

@@ -1,30 +1,34 @@
-//! The handshake: who is at the other end, and does it know the secret?
+//! The handshake, in which both ends identify themselves and prove that they know the secret.
 //!
 //! ```text
-//! dialler                                   acceptor
-//! Hello (who I am, nonce)            ->
-//!                                    <-     Challenge (who I am, nonce)
-//! Proof (MAC "dialler")              ->
-//!                                    <-     Accept (MAC "acceptor")
+//! dialler                             acceptor
+//! Hello (identity, nonce)      ->
+//!                              <-     Challenge (identity, nonce)
+//! Proof (MAC "dialler")        ->
+//!                              <-     Accept (MAC "acceptor")
 //! ```
 //!
-//! Either may say Refuse instead, with the reason, and that is the end. The dialler proves first: whoever merely
-//! connects learns nothing that a guess at the secret could be tried on.
+//! Either end may instead send `Refuse` with a reason, which ends the handshake. The dialler proves
+//! itself first, so merely connecting yields nothing against which to test guesses of the secret.
 //!
-//! A MAC is keyed BLAKE3 of its direction and of a digest over both opening messages *as they travelled*: names,
-//! roles, versions, both nonces, and fields that only a later version knows. A proof sent back to its maker names the
-//! wrong direction; one recorded before names other nonces. Peers prove `cluster.secret`, clients
-//! `cluster.client_secret`; the two keys differ even where the secrets do not. Without a secret both ends prove the
-//! same well-known key and insist on a loopback address.
+//! Each MAC is a keyed BLAKE3 hash of its direction and of the transcript, a digest of both opening
+//! messages *as transmitted*. It thus covers names, roles, versions, both nonces, and fields that
+//! only newer versions know. A reflected proof has the wrong direction, and a replayed one has the
+//! wrong nonces.
 //!
-//! With a secret both openings also carry a key, and what follows the handshake is encrypted ([`crate::seal`]). A version
-//! that knows no keys leaves its own out, and the connection stays plain as it was. Nobody in between can make it so:
-//! without the secret no opening can be changed, so two ends that know keys always use them. The handshake itself can be
-//! read by others: names, addresses, versions.
+//! Nodes prove `cluster.secret` and clients prove `cluster.client_secret`; the derived keys differ
+//! even if the secrets are equal. Without a secret, both ends use a well-known key and require a
+//! loopback address.
+//!
+//! With a secret, both opening messages also carry a public key, and the rest of the connection is
+//! encrypted ([`crate::seal`]). A version without encryption omits its key, and the connection
+//! stays in plaintext. A man in the middle cannot force this downgrade, because the MACs cover the
+//! keys. The handshake itself is not encrypted and reveals names, addresses and versions.
 //!
 //! A client may log in as an ACL user instead of proving the secret: see [`crate::login`].
 //!
-//! Pure: nonces, keys and the remote address's nature come in, bytes go out.
+//! This module performs no I/O. The caller supplies nonces, keys and whether the peer is on
+//! loopback, and sends the returned bytes.
 
 mod user;
 
@@ -41,25 +45,25 @@ use crate::seal::{End, Exchange, Keys};
 use rkv_messages::codec::read_header;
 use rkv_messages::message::Lane;
 
-/// The oldest conversation that this build holds.
+/// The oldest protocol version that this build supports.
 pub const PROTOCOL_MIN: u16 = 1;
-/// The newest. Version 2 has the same messages as 1, two more of them in the compact layout.
-/// Version 3 accepts connections for [`Purpose::Control`].
+/// The newest protocol version that this build supports. Version 2 adds compact layouts for two
+/// existing messages. Version 3 accepts connections for [`Purpose::Control`].
 pub const PROTOCOL_MAX: u16 = 3;
-/// Longest name, cluster name or address in a Hello.
+/// Maximum length in bytes of a node name, cluster name or address in the handshake.
 pub const MAX_TEXT: usize = 255;
 
-/// In what capacity one speaks to a node.
+/// The role of one end of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Role {
     /// A node.
     Peer,
-    /// A client: may send requests and pull the ring, nothing else. Its connection sees to that.
+    /// A client, which may only send requests and fetch the ring. The connection enforces this.
     Client,
 }
 
 impl Role {
-    /// The configuration key of the secret that it proves.
+    /// Returns the configuration key of the secret that this role proves.
     pub fn secret_key(self) -> &'static str {
         match self {
             Role::Peer => "cluster.secret",
@@ -68,14 +72,14 @@ impl Role {
     }
 }
 
-/// What a connection is for; the dialler decides.
+/// The purpose of a connection, chosen by the dialler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Purpose {
     /// Messages of [`Lane::Requests`].
     Requests,
     /// Messages of [`Lane::Bulk`].
     Bulk,
-    /// To learn who is there; closed when that is known.
+    /// Only identifies the acceptor. The connection is closed after the handshake.
     Probe,
     /// Raft control messages that bypass a backlog on [`Lane::Requests`].
     Control,
@@ -90,47 +94,48 @@ impl From<Lane> for Purpose {
     }
 }
 
-/// Who one is, as told to the other end.
+/// The identity that this end presents in the handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The node's name. A client's is free; the acceptor makes it unique.
+    /// The node's name. A client may choose any name; the acceptor makes it unique.
     pub name: NodeName,
-    /// The life of the data folder.
+    /// The incarnation of the data directory.
     pub incarnation: Incarnation,
-    /// How often that folder was started.
+    /// The boot ID, which changes each time a process starts on that directory.
     pub boot: u64,
-    /// Node or client.
+    /// Whether it is a node or a client.
     pub role: Role,
-    /// Where it accepts peers, as advertised; empty for a client.
+    /// The advertised address of its peer listener. Empty for a client.
     pub address: String,
-    /// The cluster's name, for information: a wrong one is refused by those who talk about joining.
+    /// The cluster name. Informational here: a mismatch is rejected by the join protocol.
     pub cluster: String,
-    /// Oldest and newest protocol version that it speaks.
+    /// The oldest and newest supported protocol version.
     pub protocol: (u16, u16),
 }
 
-/// Who is at the other end: proved for its role, otherwise as it says.
+/// The identity of the other end. Only its role is authenticated; the rest is self-reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerInfo {
     /// Its name.
     pub name: NodeName,
-    /// The life of its data folder.
+    /// The incarnation of its data directory.
     pub incarnation: Incarnation,
-    /// Which start of it.
+    /// Its boot ID.
     pub boot: u64,
-    /// Node or client.
+    /// Whether it is a node or a client.
     pub role: Role,
-    /// Where it accepts peers; empty for a client, which is answered on the connection it came by.
+    /// The address of its peer listener. Empty for a client, which receives replies on its own
+    /// connection.
     pub address: String,
     /// Its cluster's name.
     pub cluster: String,
-    /// The protocol version that both speak.
+    /// The negotiated protocol version.
     pub version: u16,
     /// The ACL user that a client has logged in as. `None` if it proved the secret of its role.
     pub user: Option<Arc<str>>,
 }
 
-/// The keys of both roles.
+/// The authentication keys of both roles.
 #[derive(Clone)]
 pub struct Secrets {
     peer: Key,
@@ -148,7 +153,8 @@ struct Key {
 }
 
 impl Secrets {
-    /// From `cluster.secret` and `cluster.client_secret`; an empty one counts as none.
+    /// Derives the keys from `cluster.secret` and `cluster.client_secret`. An empty secret counts
+    /// as unset.
     pub fn new(peer: Option<&str>, client: Option<&str>) -> Secrets {
         Secrets {
             peer: Key::new("rkv 2026 handshake key of a peer", peer),
@@ -174,7 +180,7 @@ impl Secrets {
         }
     }
 
-    /// Loopback only.
+    /// Returns the keys for running without secrets, which allows loopback connections only.
     pub fn none() -> Secrets {
         Secrets::new(None, None)
     }
@@ -186,7 +192,8 @@ impl Secrets {
         }
     }
 
-    /// Whether this end talks in this role with an address of that nature.
+    /// Checks that a connection in `role` with `remote` is allowed. Fails if the role has no secret
+    /// and the address is not loopback.
     pub fn allow(&self, role: Role, remote: Remote) -> Result<(), HandshakeError> {
         match (self.key(role).configured, remote) {
             (true, _) | (false, Remote::Loopback) => Ok(()),
@@ -211,12 +218,12 @@ impl Key {
     }
 }
 
-/// Where the other end is.
+/// The location of the other end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Remote {
-    /// On this machine.
+    /// A loopback address.
     Loopback,
-    /// Anywhere else.
+    /// Any other address.
     Elsewhere,
 }
 
@@ -229,27 +236,27 @@ impl From<std::net::IpAddr> for Remote {
     }
 }
 
-/// Why two ends did not come together.
+/// The reason why a handshake failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HandshakeError {
     /// The two ends hold different secrets, or only one of them has one.
     #[error("wrong secret: {} differs between the two ends", role.secret_key())]
     WrongSecret {
-        /// Whose secret.
+        /// The role whose secret differs.
         role: Role,
     },
-    /// No version that both speak.
-    #[error("no common protocol version: this end speaks {} to {}, the other {} to {}", ours.0, ours.1, theirs.0, theirs.1)]
+    /// The two ends have no protocol version in common.
+    #[error("no common protocol version: this end supports {} to {}, the other {} to {}", ours.0, ours.1, theirs.0, theirs.1)]
     Version {
-        /// Oldest and newest of this end.
+        /// The oldest and newest version of this end.
         ours: (u16, u16),
-        /// Oldest and newest of the other.
+        /// The oldest and newest version of the other end.
         theirs: (u16, u16),
     },
-    /// No secret is configured and the other end is on another machine.
-    #[error("without {} only loopback addresses are talked to", role.secret_key())]
+    /// No secret is configured, and the other end's address is not loopback.
+    #[error("only loopback connections are allowed unless {} is set", role.secret_key())]
     NotLoopback {
-        /// Whose secret is missing.
+        /// The role whose secret is missing.
         role: Role,
     },
     /// The user is unknown or disabled, or the password is wrong.
@@ -264,33 +271,34 @@ pub enum HandshakeError {
     /// The node's version has no logins.
     #[error("the node's version does not support users: upgrade it, or use cluster.client_secret")]
     LoginUnsupported,
-    /// What the other end said was no step of a handshake.
-    #[error("handshake not understood: {0}")]
+    /// A handshake message is invalid or unexpected.
+    #[error("invalid handshake: {0}")]
     Malformed(&'static str),
 }
 
-/// What [`Handshake::step`] wishes for.
+/// The action that [`Handshake::step`] asks the caller to take.
 #[derive(Debug)]
-#[allow(clippy::large_enum_variant)] // there are a few in the life of a connection, each gone at once
+#[allow(clippy::large_enum_variant)] // Only a few short-lived values per connection.
 pub enum Step {
     /// Send this and wait for the next message.
     Send(Vec<u8>),
-    /// The other end has proved itself: send this if there is anything, then talk.
+    /// The other end is authenticated. Send the final message, if any, then use the connection.
     Done {
-        /// The last word.
+        /// The final message to send, if any.
         send: Option<Vec<u8>>,
-        /// Who it is.
+        /// The identity of the other end.
         peer: PeerInfo,
-        /// What for.
+        /// The purpose of the connection.
         purpose: Purpose,
-        /// What follows is encrypted by these; `None`: it is plain.
+        /// The keys that encrypt the rest of the connection. `None` if this layer does not encrypt
+        /// it.
         keys: Option<Keys>,
     },
-    /// Send this if there is anything, then close.
+    /// The handshake failed. Send the final message, if any, then close the connection.
     Failed {
-        /// The last word.
+        /// The final message to send, if any.
         send: Option<Vec<u8>>,
-        /// Why.
+        /// The reason.
         error: HandshakeError,
     },
 }
@@ -307,7 +315,7 @@ struct Hello {
     address: String,
     purpose: Purpose,
     nonce: [u8; 32],
-    /// For the encryption of what follows; versions that do not know it leave it out.
+    /// The public X25519 key. Omitted by versions without encryption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key: Option<[u8; 32]>,
     /// The user that a client logs in as. A node that supports logins repeats it in its challenge;
@@ -317,71 +325,74 @@ struct Hello {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Say {
+enum HandshakeMessage {
     Hello(Hello),
     Challenge(Hello),
     Proof([u8; 32]),
     Accept([u8; 32]),
-    Refuse(Refusal),
+    Refuse(Rejection),
     /// Replaces `Proof` after a challenge that repeats the user.
     Login(Bytes),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum Refusal {
+enum Rejection {
     WrongSecret,
-    /// Oldest and newest version of who refuses.
+    /// The oldest and newest protocol version of the rejecting end.
     Version((u16, u16)),
     NotLoopback,
     Malformed,
-    /// Sent only in reply to a login, as is the next.
+    /// Like `LoginNotAllowed`, sent only in reply to a login.
     WrongPassword,
     LoginNotAllowed,
 }
 
-/// One end of one handshake.
+/// The state machine of one end of a handshake.
 #[derive(Debug)]
 pub struct Handshake {
     identity: Identity,
     secrets: Secrets,
     nonce: [u8; 32],
-    /// Until keys are agreed on, where they are to be.
+    /// This end's ephemeral key pair, if the connection is to be encrypted. Consumed by the key
+    /// agreement.
     exchange: Option<Exchange>,
     remote: Remote,
     state: State,
 }
 
-/// Legal moves: Challenge → Verdict → Over for the dialler, Hello → Proof → Over for the acceptor, any → Over.
+/// The dialler goes `AwaitChallenge` → `AwaitVerdict` → `Finished`, and the acceptor `AwaitHello` →
+/// `AwaitProof` → `Finished`. A login uses the `AwaitLogin*` states instead. A failure leads from
+/// any state to `Finished`.
 #[derive(Debug)]
 enum State {
-    /// Acceptor: the other has not spoken.
+    /// Acceptor: has received nothing yet.
     AwaitHello,
-    /// Dialler: said Hello, in these bytes.
+    /// Dialler: sent `hello`, which is kept for the transcript.
     AwaitChallenge { hello: Vec<u8>, purpose: Purpose },
-    /// Acceptor: said Challenge.
-    AwaitProof { met: Met },
-    /// Dialler: said Proof.
-    AwaitVerdict { met: Met },
+    /// Acceptor: sent the challenge.
+    AwaitProof { openings: Openings },
+    /// Dialler: sent its proof.
+    AwaitVerdict { openings: Openings },
     /// Acceptor: sent a challenge to a client that logs in as `user`.
-    AwaitLogin { met: Met, user: String },
+    AwaitLogin { openings: Openings, user: String },
     /// Dialler: sent its password.
     AwaitLoginVerdict {
-        met: Met,
+        openings: Openings,
         session: Box<user::Session>,
     },
     /// Done or failed.
-    Over,
+    Finished,
 }
 
-/// What both know once both have opened.
+/// The result of exchanging the opening messages.
 #[derive(Debug)]
-struct Met {
+struct Openings {
     peer: PeerInfo,
     purpose: Purpose,
-    /// The role that the dialler plays: which secret is proved.
+    /// The dialler's role, which determines the secret to prove.
     role: Role,
     transcript: [u8; 32],
-    /// What the other end gave for the encryption.
+    /// The other end's public key.
     key: Option<[u8; 32]>,
 }
 
@@ -392,8 +403,10 @@ enum Direction {
 }
 
 impl Handshake {
-    /// The dialler's end, and its first message. Fails where this end itself may not talk to such an address. Without an
-    /// `exchange`, or without a secret, what follows is plain.
+    /// Starts a handshake as the dialler, and returns it with the first message to send.
+    ///
+    /// Fails if `remote` is not loopback and there is neither a secret nor a login. No encryption
+    /// keys are derived without an `exchange`, or without a secret or login.
     pub fn dial(
         identity: Identity,
         secrets: Secrets,
@@ -408,7 +421,7 @@ impl Handshake {
         }
         let exchange = exchange.filter(|_| user.is_some() || secrets.key(identity.role).configured);
         let hello = hello(&identity, purpose, nonce, exchange.as_ref());
-        let hello = Say::Hello(Hello { user, ..hello }).bytes();
+        let hello = HandshakeMessage::Hello(Hello { user, ..hello }).bytes();
         let state = State::AwaitChallenge {
             hello: hello.clone(),
             purpose,
@@ -424,7 +437,7 @@ impl Handshake {
         Ok((handshake, hello))
     }
 
-    /// The acceptor's end, which waits.
+    /// Starts a handshake as the acceptor, which waits for the first message.
     pub fn accept(
         identity: Identity,
         secrets: Secrets,
@@ -442,32 +455,36 @@ impl Handshake {
         }
     }
 
-    /// The other end said `message`.
+    /// Processes a message from the other end and returns the next action.
     pub fn step(&mut self, message: &[u8]) -> Step {
-        let state = std::mem::replace(&mut self.state, State::Over);
-        let Ok(say) = read_header::<Say>(message) else {
-            return refuse(HandshakeError::Malformed("not a step of this handshake"));
+        let state = std::mem::replace(&mut self.state, State::Finished);
+        let Ok(decoded) = read_header::<HandshakeMessage>(message) else {
+            return reject(HandshakeError::Malformed("undecodable message"));
         };
-        if let Say::Refuse(refusal) = say {
-            let error = self.refused(&state, refusal);
+        if let HandshakeMessage::Refuse(rejection) = decoded {
+            let error = self.rejection_error(&state, rejection);
             return Step::Failed { send: None, error };
         }
-        let step = match (state, say) {
-            (State::AwaitHello, Say::Hello(theirs)) => self.challenge(message, theirs),
-            (State::AwaitChallenge { hello, purpose }, Say::Challenge(theirs)) => {
+        let step = match (state, decoded) {
+            (State::AwaitHello, HandshakeMessage::Hello(theirs)) => self.challenge(message, theirs),
+            (State::AwaitChallenge { hello, purpose }, HandshakeMessage::Challenge(theirs)) => {
                 self.prove(&hello, message, theirs, purpose)
             }
-            (State::AwaitProof { met }, Say::Proof(mac)) => self.judge(met, mac),
-            (State::AwaitVerdict { met }, Say::Accept(mac)) => self.conclude(met, mac),
-            (State::AwaitLogin { met, user }, Say::Login(proof)) => {
-                self.verify_login(met, user, &proof)
+            (State::AwaitProof { openings }, HandshakeMessage::Proof(mac)) => {
+                self.verify_dialler(openings, mac)
             }
-            (State::AwaitLoginVerdict { met, session }, Say::Accept(mac)) => {
-                Handshake::conclude_login(met, *session, mac)
+            (State::AwaitVerdict { openings }, HandshakeMessage::Accept(mac)) => {
+                self.verify_acceptor(openings, mac)
             }
-            _ => Err(HandshakeError::Malformed("a step out of turn")),
+            (State::AwaitLogin { openings, user }, HandshakeMessage::Login(proof)) => {
+                self.verify_login(openings, user, &proof)
+            }
+            (State::AwaitLoginVerdict { openings, session }, HandshakeMessage::Accept(mac)) => {
+                Handshake::conclude_login(openings, *session, mac)
+            }
+            _ => Err(HandshakeError::Malformed("unexpected message")),
         };
-        step.unwrap_or_else(refuse)
+        step.unwrap_or_else(reject)
     }
 
     fn challenge(&mut self, message: &[u8], theirs: Hello) -> Result<Step, HandshakeError> {
@@ -477,14 +494,17 @@ impl Handshake {
             None => self.secrets.allow(role, self.remote)?,
         }
         let purpose = theirs.purpose;
-        let peer = self.meet(&theirs)?;
-        let is_sealed = theirs.key.is_some() && self.secrets.key(role).configured;
+        let peer = self.validate_hello(&theirs)?;
+        let is_encrypted = theirs.key.is_some() && self.secrets.key(role).configured;
         let user = theirs.user.clone();
-        self.exchange = self.exchange.take().filter(|_| is_sealed || user.is_some());
+        self.exchange = self
+            .exchange
+            .take()
+            .filter(|_| is_encrypted || user.is_some());
         let exchange = self.exchange.as_ref();
         let ours = hello(&self.identity, purpose, self.nonce, exchange);
-        let challenge = Say::Challenge(Hello { user, ..ours }).bytes();
-        let met = Met {
+        let challenge = HandshakeMessage::Challenge(Hello { user, ..ours }).bytes();
+        let openings = Openings {
             peer,
             purpose,
             role,
@@ -492,8 +512,8 @@ impl Handshake {
             key: theirs.key,
         };
         self.state = match theirs.user {
-            Some(user) => State::AwaitLogin { met, user },
-            None => State::AwaitProof { met },
+            Some(user) => State::AwaitLogin { openings, user },
+            None => State::AwaitProof { openings },
         };
         Ok(Step::Send(challenge))
     }
@@ -506,10 +526,10 @@ impl Handshake {
         purpose: Purpose,
     ) -> Result<Step, HandshakeError> {
         if theirs.role != Role::Peer {
-            return Err(HandshakeError::Malformed("a client cannot be dialled"));
+            return Err(HandshakeError::Malformed("the acceptor is not a node"));
         }
-        let met = Met {
-            peer: self.meet(&theirs)?,
+        let openings = Openings {
+            peer: self.validate_hello(&theirs)?,
             purpose,
             role: self.identity.role,
             transcript: transcript(hello, message),
@@ -518,57 +538,69 @@ impl Handshake {
         if let Some(credentials) = self.secrets.credentials.clone() {
             // No fallback to the secret: the user's rules would not apply.
             theirs.user.ok_or(HandshakeError::LoginUnsupported)?;
-            return self.log_in(met, &credentials);
+            return self.log_in(openings, &credentials);
         }
-        let proof = self.mac(Direction::FromDialler, &met);
-        self.state = State::AwaitVerdict { met };
-        Ok(Step::Send(Say::Proof(proof.into()).bytes()))
+        let proof = self.mac(Direction::FromDialler, &openings);
+        self.state = State::AwaitVerdict { openings };
+        Ok(Step::Send(HandshakeMessage::Proof(proof.into()).bytes()))
     }
 
-    fn judge(&mut self, met: Met, mac: [u8; 32]) -> Result<Step, HandshakeError> {
-        self.check(Direction::FromDialler, &met, mac)?;
-        let accept = Say::Accept(self.mac(Direction::FromAcceptor, &met).into()).bytes();
+    fn verify_dialler(
+        &mut self,
+        openings: Openings,
+        mac: [u8; 32],
+    ) -> Result<Step, HandshakeError> {
+        self.check(Direction::FromDialler, &openings, mac)?;
+        let accept =
+            HandshakeMessage::Accept(self.mac(Direction::FromAcceptor, &openings).into()).bytes();
         Ok(Step::Done {
             send: Some(accept),
-            keys: self.keys(&met, End::Acceptor)?,
-            peer: met.peer,
-            purpose: met.purpose,
+            keys: self.keys(&openings, End::Acceptor)?,
+            peer: openings.peer,
+            purpose: openings.purpose,
         })
     }
 
-    fn conclude(&mut self, met: Met, mac: [u8; 32]) -> Result<Step, HandshakeError> {
-        self.check(Direction::FromAcceptor, &met, mac)?;
+    fn verify_acceptor(
+        &mut self,
+        openings: Openings,
+        mac: [u8; 32],
+    ) -> Result<Step, HandshakeError> {
+        self.check(Direction::FromAcceptor, &openings, mac)?;
         Ok(Step::Done {
             send: None,
-            keys: self.keys(&met, End::Dialler)?,
-            peer: met.peer,
-            purpose: met.purpose,
+            keys: self.keys(&openings, End::Dialler)?,
+            peer: openings.peer,
+            purpose: openings.purpose,
         })
     }
 
-    /// What the connection is encrypted by, if both ends gave a key. To be asked when the other end has proved itself.
-    fn keys(&mut self, met: &Met, end: End) -> Result<Option<Keys>, HandshakeError> {
-        let (Some(exchange), Some(theirs)) = (self.exchange.take(), &met.key) else {
+    /// Derives the encryption keys if both ends sent a public key. Call this only after the other
+    /// end is authenticated.
+    fn keys(&mut self, openings: &Openings, end: End) -> Result<Option<Keys>, HandshakeError> {
+        let (Some(exchange), Some(theirs)) = (self.exchange.take(), &openings.key) else {
             return Ok(None);
         };
-        let secret = &self.secrets.key(met.role).bytes;
-        let keys = exchange.agree(theirs, secret, &met.transcript, end);
-        let keys = keys.ok_or(HandshakeError::Malformed("a key that is none"))?;
+        let secret = &self.secrets.key(openings.role).bytes;
+        let keys = exchange.agree(theirs, secret, &openings.transcript, end);
+        let keys = keys.ok_or(HandshakeError::Malformed("invalid public key"))?;
         Ok(Some(keys))
     }
 
-    /// What the other end's opening tells, if it is fit to talk to.
-    fn meet(&self, theirs: &Hello) -> Result<PeerInfo, HandshakeError> {
+    /// Validates the other end's opening message and returns its identity.
+    fn validate_hello(&self, theirs: &Hello) -> Result<PeerInfo, HandshakeError> {
         let texts = [
             theirs.name.as_str(),
             theirs.cluster.as_str(),
             theirs.address.as_str(),
         ];
         if texts.iter().any(|text| text.len() > MAX_TEXT) || theirs.name.as_str().is_empty() {
-            return Err(HandshakeError::Malformed("a name of no fit length"));
+            return Err(HandshakeError::Malformed(
+                "empty node name, or overlong name or address",
+            ));
         }
         if theirs.role == Role::Peer && theirs.address.is_empty() {
-            return Err(HandshakeError::Malformed("a node without an address"));
+            return Err(HandshakeError::Malformed("missing node address"));
         }
         let version = self.version(theirs.protocol)?;
         Ok(PeerInfo {
@@ -583,7 +615,7 @@ impl Handshake {
         })
     }
 
-    /// The newest version that both speak.
+    /// Returns the newest protocol version that both ends support.
     fn version(&self, theirs: (u16, u16)) -> Result<u16, HandshakeError> {
         let ours = self.identity.protocol;
         let newest = ours.1.min(theirs.1);
@@ -593,52 +625,61 @@ impl Handshake {
         }
     }
 
-    fn mac(&self, direction: Direction, met: &Met) -> blake3::Hash {
+    fn mac(&self, direction: Direction, openings: &Openings) -> blake3::Hash {
         let label: &[u8] = match direction {
             Direction::FromDialler => b"dialler ",
             Direction::FromAcceptor => b"acceptor",
         };
-        blake3::Hasher::new_keyed(&self.secrets.key(met.role).bytes)
+        blake3::Hasher::new_keyed(&self.secrets.key(openings.role).bytes)
             .update(label)
-            .update(&met.transcript)
+            .update(&openings.transcript)
             .finalize()
     }
 
-    fn check(&self, direction: Direction, met: &Met, mac: [u8; 32]) -> Result<(), HandshakeError> {
-        let expected = self.mac(direction, met);
+    fn check(
+        &self,
+        direction: Direction,
+        openings: &Openings,
+        mac: [u8; 32],
+    ) -> Result<(), HandshakeError> {
+        let expected = self.mac(direction, openings);
         match bool::from(expected.as_bytes().ct_eq(&mac)) {
             true => Ok(()),
-            false => Err(HandshakeError::WrongSecret { role: met.role }),
+            false => Err(HandshakeError::WrongSecret {
+                role: openings.role,
+            }),
         }
     }
 
-    /// The other end's refusal as this end's error.
-    fn refused(&self, state: &State, refusal: Refusal) -> HandshakeError {
+    /// Converts the other end's rejection into a local error.
+    fn rejection_error(&self, state: &State, rejection: Rejection) -> HandshakeError {
         let role = match state {
-            State::AwaitProof { met } | State::AwaitVerdict { met } => met.role,
+            State::AwaitProof { openings } | State::AwaitVerdict { openings } => openings.role,
             _ => self.identity.role,
         };
-        match refusal {
-            Refusal::WrongSecret => HandshakeError::WrongSecret { role },
-            Refusal::WrongPassword => HandshakeError::WrongPassword,
-            Refusal::LoginNotAllowed => HandshakeError::LoginNotAllowed,
+        match rejection {
+            Rejection::WrongSecret => HandshakeError::WrongSecret { role },
+            Rejection::WrongPassword => HandshakeError::WrongPassword,
+            Rejection::LoginNotAllowed => HandshakeError::LoginNotAllowed,
             // Only a node that has ignored the user applies the rule for the secret.
-            Refusal::NotLoopback if self.secrets.credentials.is_some() => {
+            Rejection::NotLoopback if self.secrets.credentials.is_some() => {
                 HandshakeError::LoginUnsupported
             }
-            Refusal::NotLoopback => HandshakeError::NotLoopback { role },
-            Refusal::Version(theirs) => HandshakeError::Version {
+            Rejection::NotLoopback => HandshakeError::NotLoopback { role },
+            Rejection::Version(theirs) => HandshakeError::Version {
                 ours: self.identity.protocol,
                 theirs,
             },
-            Refusal::Malformed => HandshakeError::Malformed("refused as not understood"),
+            Rejection::Malformed => {
+                HandshakeError::Malformed("rejected as malformed by the other end")
+            }
         }
     }
 }
 
-impl Say {
+impl HandshakeMessage {
     fn bytes(&self) -> Vec<u8> {
-        rmp_serde::to_vec_named(self).expect("plain structures of bounded size can be written")
+        rmp_serde::to_vec_named(self).expect("handshake messages are serializable")
     }
 }
 
@@ -663,22 +704,22 @@ fn hello(
     }
 }
 
-fn refuse(error: HandshakeError) -> Step {
-    let refusal = match &error {
-        HandshakeError::WrongSecret { .. } => Refusal::WrongSecret,
-        HandshakeError::Version { ours, .. } => Refusal::Version(*ours),
-        HandshakeError::NotLoopback { .. } => Refusal::NotLoopback,
-        HandshakeError::WrongPassword => Refusal::WrongPassword,
-        HandshakeError::LoginNotAllowed => Refusal::LoginNotAllowed,
-        HandshakeError::Malformed(_) | HandshakeError::LoginUnsupported => Refusal::Malformed,
+fn reject(error: HandshakeError) -> Step {
+    let rejection = match &error {
+        HandshakeError::WrongSecret { .. } => Rejection::WrongSecret,
+        HandshakeError::Version { ours, .. } => Rejection::Version(*ours),
+        HandshakeError::NotLoopback { .. } => Rejection::NotLoopback,
+        HandshakeError::WrongPassword => Rejection::WrongPassword,
+        HandshakeError::LoginNotAllowed => Rejection::LoginNotAllowed,
+        HandshakeError::Malformed(_) | HandshakeError::LoginUnsupported => Rejection::Malformed,
     };
     Step::Failed {
-        send: Some(Say::Refuse(refusal).bytes()),
+        send: Some(HandshakeMessage::Refuse(rejection).bytes()),
         error,
     }
 }
 
-/// Digest of both opening messages as they travelled, each behind its length.
+/// Returns the digest of both opening messages as transmitted, each prefixed with its length.
 fn transcript(hello: &[u8], challenge: &[u8]) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key("rkv 2026 handshake transcript");
     for message in [hello, challenge] {
@@ -715,8 +756,8 @@ mod tests {
         acceptor: Identity,
         acceptor_secrets: Secrets,
         remote: Remote,
-        /// Whether dialler and acceptor are versions that encrypt.
-        seals: (bool, bool),
+        /// Whether the dialler and the acceptor support encryption.
+        encrypts: (bool, bool),
     }
 
     impl Ends {
@@ -727,7 +768,7 @@ mod tests {
                 acceptor: identity("acceptor", Role::Peer),
                 acceptor_secrets,
                 remote: Remote::Elsewhere,
-                seals: (true, true),
+                encrypts: (true, true),
             }
         }
 
@@ -747,7 +788,7 @@ mod tests {
                 self.dialler_secrets.clone(),
                 Purpose::Bulk,
                 [1; 32],
-                self.seals.0.then(|| Exchange::draw().unwrap()),
+                self.encrypts.0.then(|| Exchange::draw().unwrap()),
                 self.remote,
             )
         }
@@ -757,21 +798,21 @@ mod tests {
                 self.acceptor.clone(),
                 self.acceptor_secrets.clone(),
                 [nonce; 32],
-                self.seals.1.then(|| Exchange::draw().unwrap()),
+                self.encrypts.1.then(|| Exchange::draw().unwrap()),
                 self.remote,
             )
         }
 
-        /// Whether what follows is to be encrypted.
-        fn is_sealed(&self) -> bool {
+        /// Returns whether the connection should end up encrypted.
+        fn is_encrypted(&self) -> bool {
             let role = self.dialler.role;
             let secrets = [&self.dialler_secrets, &self.acceptor_secrets];
             let have_secret = secrets.iter().all(|it| it.key(role).configured)
                 || self.dialler_secrets.credentials.is_some();
-            self.seals == (true, true) && have_secret
+            self.encrypts == (true, true) && have_secret
         }
 
-        /// Both ends to their end: what the dialler and what the acceptor made of it.
+        /// Runs the handshake to completion. Returns the dialler's and the acceptor's outcome.
         fn run(&self) -> (Outcome, Outcome) {
             let mut acceptor = self.accept(2);
             let (mut dialler, mut message) = match self.dial() {
@@ -793,7 +834,7 @@ mod tests {
                         purpose,
                         keys,
                     } => {
-                        assert_eq!(keys.is_some(), self.is_sealed());
+                        assert_eq!(keys.is_some(), self.is_encrypted());
                         (send, Some(Ok((peer, purpose))))
                     }
                     Step::Failed { send, error } => (send, Some(Err(error))),
@@ -810,7 +851,7 @@ mod tests {
                     break;
                 }
             }
-            let silent = || Err(HandshakeError::Malformed("never heard"));
+            let silent = || Err(HandshakeError::Malformed("no reply"));
             (
                 dialled.unwrap_or_else(silent),
                 accepted.unwrap_or_else(silent),
@@ -820,9 +861,8 @@ mod tests {
 
     type Outcome = Result<(PeerInfo, Purpose), HandshakeError>;
 
-    /// Lost without it: nodes that do not come together, or take each other for somebody else.
     #[test]
-    fn both_learn_who_the_other_is() {
+    fn both_ends_learn_the_peer_identity() {
         let (dialled, accepted) = Ends::new(secrets("s", "c"), secrets("s", "c")).run();
         let (acceptor, _) = dialled.unwrap();
         assert_eq!(acceptor.name, "acceptor".into());
@@ -835,9 +875,8 @@ mod tests {
         assert_eq!(purpose, Purpose::Bulk);
     }
 
-    /// Lost without it: a stranger let in, or a node kept out without a word why.
     #[test]
-    fn both_ends_of_a_wrong_secret_say_so() {
+    fn wrong_secret_fails_on_both_ends() {
         let wrong = |role| Err(HandshakeError::WrongSecret { role });
         let table = [
             (secrets("s", "c"), secrets("t", "c")),
@@ -854,9 +893,8 @@ mod tests {
         assert!(text.contains("cluster.client_secret"), "{text}");
     }
 
-    /// Lost without it: a client that passes for a node with the client's secret, even where both are spelt alike.
     #[test]
-    fn a_client_proves_its_own_secret_and_no_other() {
+    fn client_and_peer_keys_are_independent() {
         let ends = Ends::new(secrets("s", "c"), secrets("t", "c")).client();
         let (dialled, accepted) = ends.run();
         assert!(dialled.is_ok());
@@ -866,9 +904,8 @@ mod tests {
         assert_ne!(keys.key(Role::Peer).bytes, keys.key(Role::Client).bytes);
     }
 
-    /// Lost without it: a node open to the network because nobody set a secret.
     #[test]
-    fn without_a_secret_only_loopback() {
+    fn only_loopback_is_allowed_without_a_secret() {
         let not_loopback = HandshakeError::NotLoopback { role: Role::Peer };
         let ends = Ends::new(Secrets::none(), Secrets::none()).loopback();
         assert!(matches!(ends.run(), (Ok(_), Ok(_))));
@@ -890,9 +927,8 @@ mod tests {
         assert_eq!(here("10.0.0.1"), Remote::Elsewhere);
     }
 
-    /// Lost without it: versions that talk past each other.
     #[test]
-    fn the_newest_common_version_or_none() {
+    fn newest_common_version_is_negotiated() {
         let table = [
             ((1, 1), (1, 1), Some(1)),
             ((1, 3), (2, 5), Some(3)),
@@ -918,9 +954,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: an attacker without the secret who lets the node make the proof itself.
     #[test]
-    fn proofs_cannot_be_reflected_replayed_or_moved() {
+    fn reflection_replay_and_tampering_are_rejected() {
         let ends = Ends::new(secrets("s", "c"), secrets("s", "c"));
         let wrong = HandshakeError::WrongSecret { role: Role::Peer };
         let fails = |step: Step, error: &HandshakeError| match step {
@@ -932,56 +967,64 @@ mod tests {
             other => panic!("{other:?}"),
         };
 
-        // the dialler's proof comes back to it as if it were the acceptor's
+        // The dialler's proof is reflected as the acceptor's.
         let (mut dialler, hello) = ends.dial().unwrap();
         let challenge = send(ends.accept(2).step(&hello));
         let proof = send(dialler.step(&challenge));
-        let Ok(Say::Proof(mac)) = read_header(&proof) else {
+        let Ok(HandshakeMessage::Proof(mac)) = read_header(&proof) else {
             panic!("no proof");
         };
-        fails(dialler.step(&Say::Accept(mac).bytes()), &wrong);
+        fails(dialler.step(&HandshakeMessage::Accept(mac).bytes()), &wrong);
 
-        // its own Hello comes back to it
+        // The dialler's `Hello` is reflected.
         let (mut dialler, hello) = ends.dial().unwrap();
-        let error = HandshakeError::Malformed("a step out of turn");
+        let error = HandshakeError::Malformed("unexpected message");
         fails(dialler.step(&hello), &error);
 
-        // the recorded proof is played to an acceptor that drew another nonce
+        // The recorded proof is replayed to an acceptor with another nonce.
         let mut acceptor = ends.accept(9);
         acceptor.step(&hello);
         fails(acceptor.step(&proof), &wrong);
 
-        // somebody in between changes what the dialler says of itself
+        // A man in the middle changes the dialler's identity.
         let mut forged = ends.dialler.clone();
         forged.name = "other".into();
-        let forged = Say::Hello(super::hello(&forged, Purpose::Bulk, [1; 32], None)).bytes();
+        let forged =
+            HandshakeMessage::Hello(super::hello(&forged, Purpose::Bulk, [1; 32], None)).bytes();
         let (mut dialler, _) = ends.dial().unwrap();
         let mut acceptor = ends.accept(2);
         let proof = send(dialler.step(&send(acceptor.step(&forged))));
         fails(acceptor.step(&proof), &wrong);
     }
 
-    /// Lost without it: an upgrade node by node ends in two clusters, or leaves those plain that know better.
+    /// Rolling upgrades depend on this. `Ends::run` checks that encryption is used whenever
+    /// possible.
     #[test]
-    fn versions_that_encrypt_talk_to_those_that_do_not() {
+    fn versions_with_and_without_encryption_interoperate() {
         for role in [Role::Peer, Role::Client] {
-            for seals in [(true, true), (true, false), (false, true), (false, false)] {
+            for encrypts in [(true, true), (true, false), (false, true), (false, false)] {
                 for secrets in [secrets("s", "c"), Secrets::none()] {
                     let mut ends = Ends::new(secrets.clone(), secrets).loopback();
-                    (ends.dialler.role, ends.seals) = (role, seals);
-                    assert!(matches!(ends.run(), (Ok(_), Ok(_))), "{role:?} {seals:?}");
+                    (ends.dialler.role, ends.encrypts) = (role, encrypts);
+                    assert!(
+                        matches!(ends.run(), (Ok(_), Ok(_))),
+                        "{role:?} {encrypts:?}"
+                    );
                 }
             }
         }
     }
 
-    /// Lost without it: who stands between two nodes takes their keys out, and reads all that follows.
     #[test]
-    fn nobody_in_between_can_take_a_key_out() {
+    fn stripping_a_public_key_fails_the_handshake() {
         let ends = Ends::new(secrets("s", "c"), secrets("s", "c"));
-        let without_key = |message: &[u8]| match read_header::<Say>(message).unwrap() {
-            Say::Hello(hello) => Say::Hello(Hello { key: None, ..hello }).bytes(),
-            Say::Challenge(hello) => Say::Challenge(Hello { key: None, ..hello }).bytes(),
+        let without_key = |message: &[u8]| match read_header::<HandshakeMessage>(message).unwrap() {
+            HandshakeMessage::Hello(hello) => {
+                HandshakeMessage::Hello(Hello { key: None, ..hello }).bytes()
+            }
+            HandshakeMessage::Challenge(hello) => {
+                HandshakeMessage::Challenge(Hello { key: None, ..hello }).bytes()
+            }
             other => panic!("{other:?}"),
         };
         for from_hello in [true, false] {
@@ -999,25 +1042,27 @@ mod tests {
             let Step::Send(proof) = dialler.step(&challenge) else {
                 panic!("no proof");
             };
-            let refused = acceptor.step(&proof);
-            assert!(matches!(refused, Step::Failed { .. }), "{refused:?}");
+            let step = acceptor.step(&proof);
+            assert!(matches!(step, Step::Failed { .. }), "{step:?}");
         }
     }
 
-    /// Lost without it: a node that a stranger's first bytes bring down, or that speaks before it is spoken to.
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_messages_are_rejected() {
         let ends = Ends::new(secrets("s", "c"), secrets("s", "c"));
         let failed = |step: Step| matches!(step, Step::Failed { .. });
         assert!(failed(ends.accept(2).step(b"")));
         assert!(failed(ends.accept(2).step(&[0xff; 100])));
-        assert!(failed(ends.accept(2).step(&Say::Proof([0; 32]).bytes())));
+        assert!(failed(
+            ends.accept(2)
+                .step(&HandshakeMessage::Proof([0; 32]).bytes())
+        ));
         let mut long = ends.dialler.clone();
         long.name = "x".repeat(MAX_TEXT + 1).into();
-        let long = Say::Hello(hello(&long, Purpose::Probe, [1; 32], None)).bytes();
+        let long = HandshakeMessage::Hello(hello(&long, Purpose::Probe, [1; 32], None)).bytes();
         assert!(failed(ends.accept(2).step(&long)));
 
-        // after its end a handshake stays over
+        // A failed handshake stays failed.
         let (_, hello) = ends.dial().unwrap();
         let mut acceptor = ends.accept(2);
         assert!(failed(acceptor.step(b"")));
@@ -1035,9 +1080,9 @@ mod tests {
     #[test]
     fn user_logs_in_without_the_client_secret() {
         // Over TLS neither end has a key exchange.
-        for seals in [(true, true), (false, false)] {
+        for encrypts in [(true, true), (false, false)] {
             let mut ends = login("ann", "hers", LoginScope::Anywhere);
-            ends.seals = seals;
+            ends.encrypts = encrypts;
             let (client, node) = ends.run();
             assert_eq!(client.unwrap().0.user, None);
             assert_eq!(node.unwrap().0.user.as_deref(), Some("ann"));
@@ -1067,10 +1112,10 @@ mod tests {
         let mut as_peer = login("ann", "hers", LoginScope::Anywhere);
         as_peer.dialler.role = Role::Peer;
         assert!(matches!(as_peer.run(), (Err(_), Err(_))));
-        for seals in [(true, false), (false, true)] {
+        for encrypts in [(true, false), (false, true)] {
             let mut ends = login("ann", "hers", LoginScope::Anywhere);
-            ends.seals = seals;
-            assert!(matches!(ends.run(), (Err(_), Err(_))), "{seals:?}");
+            ends.encrypts = encrypts;
+            assert!(matches!(ends.run(), (Err(_), Err(_))), "{encrypts:?}");
         }
     }
 
@@ -1082,15 +1127,16 @@ mod tests {
             panic!("no challenge");
         };
         assert!(matches!(client.step(&challenge), Step::Send(_)));
-        let step = client.step(&Say::Accept([0; 32]).bytes());
+        let step = client.step(&HandshakeMessage::Accept([0; 32]).bytes());
         assert!(matches!(step, Step::Failed { .. }), "{step:?}");
     }
 
     #[test]
     fn client_sends_no_password_to_a_node_without_logins() {
         let ends = login("ann", "hers", LoginScope::Anywhere);
-        let challenge = Say::Challenge(hello(&ends.acceptor, Purpose::Bulk, [2; 32], None));
-        for reply in [challenge, Say::Refuse(Refusal::NotLoopback)] {
+        let challenge =
+            HandshakeMessage::Challenge(hello(&ends.acceptor, Purpose::Bulk, [2; 32], None));
+        for reply in [challenge, HandshakeMessage::Refuse(Rejection::NotLoopback)] {
             let step = ends.dial().unwrap().0.step(&reply.bytes());
             let Step::Failed { error, .. } = step else {
                 panic!("{step:?}");
@@ -1099,7 +1145,6 @@ mod tests {
         }
     }
 
-    /// Lost without it: secrets in a log.
     #[test]
     fn secrets_are_not_printed() {
         let (handshake, _) = Ends::new(secrets("hunter2", "c"), Secrets::none())

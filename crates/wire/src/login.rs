@@ -1,4 +1,5 @@
-//! Password authentication of a client as an ACL user, as part of the [handshake](crate::handshake).
+//! Password authentication of a client as an ACL user, as part of the
+//! [handshake](crate::handshake).
 //!
 //! ```text
 //! client                                       node

@@ -1,15 +1,21 @@
-//! Encrypts what follows the handshake, where both ends hold the secret.
+//! Encryption of a connection after the handshake, used if both ends have the secret.
 //!
-//! Each opening message of the handshake carries a fresh X25519 key ([`Exchange`]). Both are part of what the two proofs
-//! are over, so only who has the secret can have sent them, and nobody in between can change or remove one. The keys of
-//! the connection come from the exchange, the secret and the transcript: who learns the secret later cannot read what was
-//! recorded before.
+//! Each opening message of the handshake carries an ephemeral X25519 key ([`Exchange`]). The
+//! handshake's MACs cover both keys, so a man in the middle can neither replace nor remove one. The
+//! connection keys are derived from the X25519 result, the secret and the transcript. This gives
+//! forward secrecy: learning the secret later does not reveal recorded traffic.
 //!
-//! What is sent travels in records: the length of the rest (u32, little-endian), the ciphertext, a tag of 16 bytes. The
-//! nonce is the record's number, so a record that is changed, left out, repeated or moved does not open, and ends the
-//! connection. ChaCha20-Poly1305 has no limit of volume at which a connection would need new keys.
+//! Data is sent in ChaCha20-Poly1305 records:
 //!
-//! Pure but for [`Exchange::draw`]: bytes go in, bytes come out.
+//! ```text
+//! length of the rest (u32, little-endian) | ciphertext | tag (16 bytes)
+//! ```
+//!
+//! The nonce is the record's sequence number, so a modified, dropped, replayed or reordered record
+//! fails to decrypt and closes the connection. The cipher has no data limit that would require
+//! rekeying.
+//!
+//! This module performs no I/O, except that [`Exchange::draw`] uses the system's random numbers.
 
 use std::fmt;
 use std::io::IoSlice;
@@ -19,21 +25,21 @@ use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundK
 use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
 use ring::rand::SystemRandom;
 
-/// Most bytes that one record holds.
-const MAX_PLAIN: usize = 64 * 1024;
-/// Before the ciphertext: its length and the tag's.
-const PREFIX: usize = 4;
-/// Behind it.
-const TAG: usize = 16;
+/// Maximum plaintext size of a record.
+const MAX_PLAINTEXT_BYTES: usize = 64 * 1024;
+/// Size of the length prefix, whose value counts the ciphertext and the tag.
+const PREFIX_BYTES: usize = 4;
+/// Size of the authentication tag.
+const TAG_BYTES: usize = 16;
 
-/// One end's part in agreeing on keys; for one handshake.
+/// An ephemeral X25519 key pair for one handshake.
 pub struct Exchange {
     private: EphemeralPrivateKey,
     public: [u8; 32],
 }
 
 impl Exchange {
-    /// A fresh one. `None`: the system gives no random numbers.
+    /// Generates a key pair. Returns `None` if the system's random number generator fails.
     pub fn draw() -> Option<Exchange> {
         let private = EphemeralPrivateKey::generate(&X25519, &SystemRandom::new()).ok()?;
         let public = private.compute_public_key().ok()?;
@@ -41,12 +47,13 @@ impl Exchange {
         Some(Exchange { private, public })
     }
 
-    /// What the other end is told.
+    /// Returns the public key.
     pub(crate) fn public(&self) -> [u8; 32] {
         self.public
     }
 
-    /// The keys of a connection with whoever said `theirs`; `None`: that is no key.
+    /// Derives the connection keys from the other end's public key. Returns `None` if `theirs` is
+    /// invalid.
     pub(crate) fn agree(
         self,
         theirs: &[u8; 32],
@@ -79,10 +86,10 @@ pub(crate) enum End {
 
 /// The keys of one end of one connection.
 pub struct Keys {
-    /// Of what this end sends.
-    pub(crate) sealer: Sealer,
-    /// Of what it receives.
-    pub(crate) opener: Opener,
+    /// Encrypts outgoing data.
+    pub(crate) encryptor: Encryptor,
+    /// Decrypts incoming data.
+    pub(crate) decryptor: Decryptor,
 }
 
 impl Keys {
@@ -95,7 +102,7 @@ impl Keys {
     ) -> Keys {
         let key = |context| {
             let mut hasher = blake3::Hasher::new_derive_key(context);
-            // each has 32 bytes, so their borders are known
+            // All inputs have 32 bytes, so their concatenation is unambiguous.
             hasher.update(secret).update(transcript).update(shared);
             key(hasher.finalize().as_bytes())
         };
@@ -106,8 +113,8 @@ impl Keys {
             End::Acceptor => (from_acceptor, from_dialler),
         };
         Keys {
-            sealer: Sealer(Numbered::new(send)),
-            opener: Opener(Numbered::new(receive)),
+            encryptor: Encryptor(SequencedKey::new(send)),
+            decryptor: Decryptor(SequencedKey::new(receive)),
         }
     }
 }
@@ -123,18 +130,18 @@ fn key(bytes: &[u8; 32]) -> LessSafeKey {
     LessSafeKey::new(key.expect("a key of this cipher has 32 bytes"))
 }
 
-/// A key, and how many records it was used for.
-struct Numbered {
+/// A key and the sequence number of its next record.
+struct SequencedKey {
     key: LessSafeKey,
     next: u64,
 }
 
-impl Numbered {
-    fn new(key: LessSafeKey) -> Numbered {
-        Numbered { key, next: 0 }
+impl SequencedKey {
+    fn new(key: LessSafeKey) -> SequencedKey {
+        SequencedKey { key, next: 0 }
     }
 
-    /// Each is used once: 2^64 records are never sent.
+    /// Returns the next nonce. None repeats, because no connection carries 2^64 records.
     fn nonce(&mut self) -> Nonce {
         let mut nonce = [0; NONCE_LEN];
         nonce[..8].copy_from_slice(&self.next.to_le_bytes());
@@ -143,62 +150,63 @@ impl Numbered {
     }
 }
 
-/// Makes records.
-pub(crate) struct Sealer(Numbered);
+/// Encrypts records.
+pub(crate) struct Encryptor(SequencedKey);
 
-impl Sealer {
-    /// Appends one record with the beginning of `parts` to `out`; returns how many bytes of them it holds.
-    pub(crate) fn seal(&mut self, parts: &[IoSlice<'_>], out: &mut BytesMut) -> usize {
+impl Encryptor {
+    /// Encrypts as much of `parts` as fits into one record and appends it to `out`. Returns the
+    /// number of plaintext bytes consumed.
+    pub(crate) fn encrypt(&mut self, parts: &[IoSlice<'_>], out: &mut BytesMut) -> usize {
         let start = out.len();
         let bytes: usize = parts.iter().map(|part| part.len()).sum();
-        out.reserve(PREFIX + bytes.min(MAX_PLAIN) + TAG);
+        out.reserve(PREFIX_BYTES + bytes.min(MAX_PLAINTEXT_BYTES) + TAG_BYTES);
         out.put_u32_le(0);
         let mut taken = 0;
         for part in parts {
-            let some = part.len().min(MAX_PLAIN - taken);
-            out.extend_from_slice(&part[..some]);
-            taken += some;
+            let chunk = part.len().min(MAX_PLAINTEXT_BYTES - taken);
+            out.extend_from_slice(&part[..chunk]);
+            taken += chunk;
         }
         let nonce = self.0.nonce();
-        let plain = &mut out[start + PREFIX..];
-        let sealed = self
+        let plain = &mut out[start + PREFIX_BYTES..];
+        let encrypted = self
             .0
             .key
             .seal_in_place_separate_tag(nonce, Aad::empty(), plain);
-        let tag = sealed.expect("a record is far shorter than what a nonce is good for");
+        let tag = encrypted.expect("records are far below the cipher's size limit");
         out.extend_from_slice(tag.as_ref());
-        let length = (taken + TAG) as u32;
-        out[start..start + PREFIX].copy_from_slice(&length.to_le_bytes());
+        let length = (taken + TAG_BYTES) as u32;
+        out[start..start + PREFIX_BYTES].copy_from_slice(&length.to_le_bytes());
         taken
     }
 }
 
-/// What came is no record of the other end.
+/// A record failed authentication or has an invalid length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("what came does not open with the keys of this connection: somebody in between changes it")]
-pub(crate) struct Unsealed;
+#[error("failed to decrypt a record: the data was modified in transit")]
+pub(crate) struct DecryptError;
 
-/// Opens records.
-pub(crate) struct Opener(Numbered);
+/// Decrypts records.
+pub(crate) struct Decryptor(SequencedKey);
 
-impl Opener {
-    /// Takes the next record out of `raw` and returns what it holds; `None`: it has not wholly come.
-    pub(crate) fn open(&mut self, raw: &mut BytesMut) -> Result<Option<BytesMut>, Unsealed> {
-        let Some(prefix) = raw.first_chunk::<PREFIX>() else {
+impl Decryptor {
+    /// Removes the next record from `raw` and returns its plaintext, or `None` if it is incomplete.
+    pub(crate) fn decrypt(&mut self, raw: &mut BytesMut) -> Result<Option<BytesMut>, DecryptError> {
+        let Some(prefix) = raw.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
         };
         let length = u32::from_le_bytes(*prefix) as usize;
-        if !(TAG..=MAX_PLAIN + TAG).contains(&length) {
-            return Err(Unsealed);
+        if !(TAG_BYTES..=MAX_PLAINTEXT_BYTES + TAG_BYTES).contains(&length) {
+            return Err(DecryptError);
         }
-        if raw.len() < PREFIX + length {
+        if raw.len() < PREFIX_BYTES + length {
             return Ok(None);
         }
-        let mut record = raw.split_to(PREFIX + length);
-        record.advance(PREFIX);
+        let mut record = raw.split_to(PREFIX_BYTES + length);
+        record.advance(PREFIX_BYTES);
         let nonce = self.0.nonce();
-        let opened = self.0.key.open_in_place(nonce, Aad::empty(), &mut record);
-        let plain = opened.map_err(|_| Unsealed)?.len();
+        let decrypted = self.0.key.open_in_place(nonce, Aad::empty(), &mut record);
+        let plain = decrypted.map_err(|_| DecryptError)?.len();
         record.truncate(plain);
         Ok(Some(record))
     }
@@ -217,75 +225,89 @@ mod tests {
         [dialler.unwrap(), acceptor.unwrap()]
     }
 
-    fn sealed(sealer: &mut Sealer, text: &[u8]) -> BytesMut {
+    fn encrypted(encryptor: &mut Encryptor, text: &[u8]) -> BytesMut {
         let mut out = BytesMut::new();
-        assert_eq!(sealer.seal(&[IoSlice::new(text)], &mut out), text.len());
+        assert_eq!(
+            encryptor.encrypt(&[IoSlice::new(text)], &mut out),
+            text.len()
+        );
         out
     }
 
-    /// Lost without it: values that arrive damaged, or readable on their way.
     #[test]
-    fn what_is_sealed_opens_at_the_other_end_and_shows_nothing() {
+    fn records_round_trip_and_hide_the_plaintext() {
         let [mut dialler, mut acceptor] = ends([[1; 32]; 2], [[2; 32]; 2]);
         let text = b"a value that nobody else reads";
         for (from, to) in [
-            (&mut dialler.sealer, &mut acceptor.opener),
-            (&mut acceptor.sealer, &mut dialler.opener),
+            (&mut dialler.encryptor, &mut acceptor.decryptor),
+            (&mut acceptor.encryptor, &mut dialler.decryptor),
         ] {
-            let mut raw = sealed(from, text);
-            let more = sealed(from, b"more");
-            assert!(!raw.windows(5).any(|some| some == b"value"));
+            let mut raw = encrypted(from, text);
+            let more = encrypted(from, b"more");
+            assert!(!raw.windows(5).any(|chunk| chunk == b"value"));
             let rest = raw.split_off(9);
-            assert_eq!(to.open(&mut raw), Ok(None));
+            assert_eq!(to.decrypt(&mut raw), Ok(None));
             raw.unsplit(rest);
             raw.extend_from_slice(&more);
-            assert_eq!(to.open(&mut raw).unwrap().unwrap(), text[..]);
-            assert_eq!(to.open(&mut raw).unwrap().unwrap(), b"more"[..]);
-            assert_eq!(to.open(&mut raw), Ok(None));
+            assert_eq!(to.decrypt(&mut raw).unwrap().unwrap(), text[..]);
+            assert_eq!(to.decrypt(&mut raw).unwrap().unwrap(), b"more"[..]);
+            assert_eq!(to.decrypt(&mut raw), Ok(None));
         }
-        let large = vec![b'x'; MAX_PLAIN];
+        let large = vec![b'x'; MAX_PLAINTEXT_BYTES];
         let mut raw = BytesMut::new();
         let parts = [IoSlice::new(&text[..]), IoSlice::new(&large)];
-        assert_eq!(dialler.sealer.seal(&parts, &mut raw), MAX_PLAIN);
-        let opened = acceptor.opener.open(&mut raw).unwrap().unwrap();
-        assert!(opened.starts_with(text) && opened.len() == MAX_PLAIN);
+        assert_eq!(
+            dialler.encryptor.encrypt(&parts, &mut raw),
+            MAX_PLAINTEXT_BYTES
+        );
+        let decrypted = acceptor.decryptor.decrypt(&mut raw).unwrap().unwrap();
+        assert!(decrypted.starts_with(text) && decrypted.len() == MAX_PLAINTEXT_BYTES);
     }
 
-    /// Lost without it: who stands between two nodes changes, repeats or drops what one writes to the other.
     #[test]
-    fn nothing_opens_that_was_changed_moved_or_sealed_by_another() {
+    fn modified_replayed_and_foreign_records_are_rejected() {
         let fresh = || ends([[1; 32]; 2], [[2; 32]; 2]);
         let [mut dialler, acceptor] = fresh();
-        let mut opener = acceptor.opener;
-        let first = sealed(&mut dialler.sealer, b"first");
-        let second = sealed(&mut dialler.sealer, b"second");
-        assert!(opener.open(&mut first.clone()).is_ok());
-        assert_eq!(opener.open(&mut first.clone()), Err(Unsealed), "repeated");
-        assert!(opener.open(&mut second.clone()).is_err(), "after a failure");
+        let mut decryptor = acceptor.decryptor;
+        let first = encrypted(&mut dialler.encryptor, b"first");
+        let second = encrypted(&mut dialler.encryptor, b"second");
+        assert!(decryptor.decrypt(&mut first.clone()).is_ok());
+        assert_eq!(
+            decryptor.decrypt(&mut first.clone()),
+            Err(DecryptError),
+            "replayed"
+        );
+        assert!(
+            decryptor.decrypt(&mut second.clone()).is_err(),
+            "after a failure"
+        );
 
         for at in 0..first.len() {
             let [mut dialler, mut acceptor] = fresh();
-            let mut changed = sealed(&mut dialler.sealer, b"first");
+            let mut changed = encrypted(&mut dialler.encryptor, b"first");
             changed[at] ^= 1;
-            let opened = acceptor.opener.open(&mut changed);
-            assert!(matches!(opened, Err(Unsealed) | Ok(None)), "{at}");
+            let decrypted = acceptor.decryptor.decrypt(&mut changed);
+            assert!(matches!(decrypted, Err(DecryptError) | Ok(None)), "{at}");
         }
         for (secrets, transcripts) in [
             ([[1; 32], [9; 32]], [[2; 32]; 2]),
             ([[1; 32]; 2], [[2; 32], [9; 32]]),
         ] {
             let [mut dialler, mut acceptor] = ends(secrets, transcripts);
-            let mut raw = sealed(&mut dialler.sealer, b"first");
-            assert_eq!(acceptor.opener.open(&mut raw), Err(Unsealed));
+            let mut raw = encrypted(&mut dialler.encryptor, b"first");
+            assert_eq!(acceptor.decryptor.decrypt(&mut raw), Err(DecryptError));
         }
         let [mut dialler, _] = fresh();
-        let mut raw = sealed(&mut dialler.sealer, b"first");
-        assert_eq!(dialler.opener.open(&mut raw), Err(Unsealed), "sent back");
+        let mut raw = encrypted(&mut dialler.encryptor, b"first");
+        assert_eq!(
+            dialler.decryptor.decrypt(&mut raw),
+            Err(DecryptError),
+            "reflected"
+        );
     }
 
-    /// Lost without it: a key that makes the exchange worthless is taken.
     #[test]
-    fn a_key_without_a_secret_part_is_refused() {
+    fn low_order_public_key_is_rejected() {
         let exchange = Exchange::draw().unwrap();
         let agreed = exchange.agree(&[0; 32], &[1; 32], &[2; 32], End::Dialler);
         assert!(agreed.is_none());

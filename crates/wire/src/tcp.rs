@@ -1,23 +1,28 @@
-//! Carries messages between machines over TCP.
+//! The TCP transport.
 //!
-//! Each node dials each other node once for each lane, when it first has something to send, and sends only on connections
-//! that it dialled. So crossing dials need no agreement, and the order on a lane is the order of one socket. Clients cannot
-//! be dialled: their answers go back on the connection that they opened.
+//! A node dials each peer once per lane, when it first has something to send, and sends only on
+//! connections that it dialled. Simultaneous dials therefore need no tie-break, and the order on a
+//! lane is that of one socket. Clients cannot be dialled: their replies use the connection that
+//! they opened.
+//!
+//! ```text
+//! send -> Queue -> Link (dials, backs off) -> Connection ==TCP==> Inbound -> Connection -> Handler
+//! ```
 //!
 //! Raft's heartbeats, votes and acknowledgements share the requests lane while it has no backlog.
 //! Otherwise they use a third connection, so that large values cannot cause an election. It is
 //! dialled with the first such message, because a handshake on a congested link takes too long.
 //!
-//! A message costs a push on a locked queue, its place in a batch and its share of a write: no task, no allocation, no
-//! other lock. Messages that are ready together leave in one write.
+//! Sending a message takes one queue lock and needs no task or allocation. Messages that are ready
+//! at the same time are batched into one write.
 
 mod connection;
+mod dial;
+mod encrypted;
+mod handshake;
 mod inbound;
 mod link;
 mod queue;
-mod reach;
-mod sealed;
-mod shake;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -35,9 +40,9 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+pub use self::handshake::ConnectError;
 pub use self::inbound::{MAX_CLIENT_CONNECTIONS, MAX_HANDSHAKES, MAX_PEER_CONNECTIONS};
 pub use self::queue::{BATCH_BYTES, BATCH_MESSAGES, QUEUE_BYTES, QUEUE_MESSAGES};
-pub use self::shake::ConnectError;
 pub use self::stream::Tls;
 
 use self::inbound::Inbound;
@@ -48,26 +53,31 @@ use crate::transport::{Handler, Peer};
 use rkv_messages::message::{Envelope, Lane, Message};
 
 /// The first protocol version that accepts [`Purpose::Control`].
-const CONTROL_VERSION: u16 = 3;
+const MIN_CONTROL_VERSION: u16 = 3;
 
-/// How long things may take.
+/// Timeouts and intervals of the transport.
 #[derive(Debug, Clone)]
 pub struct Timings {
-    /// Until a socket is connected: 1 s. Longer means that packets go nowhere.
+    /// Timeout of the TCP connect. Default: 1 s; anything slower suggests that packets are dropped.
     pub connect: Duration,
-    /// Until who was dialled has proved itself: 2 s. A paused node's kernel accepts for it.
+    /// Timeout of the handshake on an outgoing connection. Default: 2 s. The kernel of a paused
+    /// node still accepts connections.
     pub dial_handshake: Duration,
-    /// Until who dialled has proved itself: 5 s. A busy machine is slow, a slow loris slower.
+    /// Timeout of the handshake on an incoming connection. Default: 5 s, which tolerates a busy
+    /// host but limits slowloris attacks.
     pub accept_handshake: Duration,
-    /// How often each end says that it lives: 1 s.
+    /// The heartbeat interval. Default: 1 s.
     pub beat: Duration,
-    /// How many beats without a word until the other end counts as hung: 3.
+    /// Number of heartbeat intervals without incoming data after which the connection is closed.
+    /// Default: 3.
     pub silent_beats: u32,
-    /// How many beats in which the other end takes nothing of what is being written until it counts as hung: 10.
+    /// Number of heartbeat intervals without progress of a pending write after which the connection
+    /// is closed. Default: 10.
     pub stuck_beats: u32,
-    /// The first wait after a failure: 20 ms.
+    /// The initial reconnect backoff. Default: 20 ms.
     pub backoff_start: Duration,
-    /// The longest: 500 ms, well below the 2 s in which gossip finds a node dead.
+    /// The maximum reconnect backoff. Default: 500 ms, well below the 2 s that gossip takes to
+    /// detect a dead node.
     pub backoff_most: Duration,
 }
 
@@ -86,34 +96,34 @@ impl Default for Timings {
     }
 }
 
-/// What a TCP transport is told.
+/// The configuration of a [`TcpTransport`].
 #[derive(Debug, Clone)]
 pub struct TcpConfig {
-    /// Who this end is.
+    /// The identity of this end.
     pub identity: Identity,
-    /// What it proves that by.
+    /// The secrets with which it authenticates.
     pub secrets: Secrets,
-    /// How its connections use TLS; none: not at all.
+    /// The TLS settings, or `None` to disable TLS.
     pub tls: Option<Tls>,
-    /// How long things may take.
+    /// Timeouts and intervals of the transport.
     pub timings: Timings,
-    /// Links cut or slowed on purpose.
+    /// The injected link faults.
     pub faults: Arc<FaultSwitch>,
 }
 
-/// The ways to all nodes that were ever sent to.
-type Links = BTreeMap<NodeName, Pair>;
+/// The links to every node that this transport has sent to.
+type Links = BTreeMap<NodeName, PeerLinks>;
 
 #[derive(Debug, Clone)]
-struct Pair {
+struct PeerLinks {
     requests: Arc<Link>,
     bulk: Arc<Link>,
     control: Arc<Link>,
 }
 
-impl Pair {
-    fn new(name: &NodeName) -> Pair {
-        Pair {
+impl PeerLinks {
+    fn new(name: &NodeName) -> PeerLinks {
+        PeerLinks {
             requests: Arc::new(Link::new(name.clone(), Purpose::Requests)),
             bulk: Arc::new(Link::new(name.clone(), Purpose::Bulk)),
             control: Arc::new(Link::new(name.clone(), Purpose::Control)),
@@ -127,7 +137,7 @@ impl Pair {
     fn link_for(&self, to: &Peer, message: &Message) -> &Arc<Link> {
         let is_control = matches!(message, Message::Raft { message, .. } if message.is_control());
         let can_bypass = is_control
-            && self.requests.version() >= CONTROL_VERSION
+            && self.requests.version() >= MIN_CONTROL_VERSION
             && self.control.ensure_connected(&to.address);
         match message.lane() {
             Lane::Requests if can_bypass && self.requests.queue.has_backlog() => &self.control,
@@ -141,14 +151,16 @@ impl Pair {
     }
 }
 
-/// Messages over TCP. Dropping it ends everything soon, [`abort`](TcpTransport::abort) at once, and
-/// [`close`](TcpTransport::close) politely.
+/// Sends and receives messages over TCP.
+///
+/// [`close`](TcpTransport::close) shuts it down gracefully, and [`abort`](TcpTransport::abort)
+/// immediately. Dropping it cancels its tasks without waiting for them.
 pub struct TcpTransport {
     config: Arc<TcpConfig>,
     links: Arc<ArcSwap<Links>>,
     inbound: Arc<Inbound>,
     closing: watch::Sender<bool>,
-    /// None before the start and after the end. Also serialises the making of links.
+    /// `None` before the start and after shutdown. The lock also serialises the creation of links.
     running: Mutex<Option<Running>>,
 }
 
@@ -165,7 +177,7 @@ impl Running {
 }
 
 impl TcpTransport {
-    /// A transport that does nothing yet.
+    /// Creates a transport, which is inactive until [`start`](Self::start).
     pub fn new(config: TcpConfig) -> TcpTransport {
         let config = Arc::new(config);
         let links = Arc::new(ArcSwap::default());
@@ -178,8 +190,8 @@ impl TcpTransport {
         }
     }
 
-    /// Begins: what arrives goes to `handler`, on the runtime that this is called in. Before it, sends are dropped.
-    /// Without a listener (a client) it only dials.
+    /// Starts the transport on the current runtime, delivering incoming messages to `handler`.
+    /// Messages sent before this are dropped. Without a listener, as on a client, it only dials.
     pub fn start(&self, listener: Option<TcpListener>, handler: Arc<dyn Handler>) {
         let mut running = Running {
             handler: handler.clone(),
@@ -193,60 +205,73 @@ impl TcpTransport {
         *self.running.lock() = Some(running);
     }
 
-    /// Asks who listens at `address`, for the joining of a cluster or a seed: what is known so far is only an address.
-    /// The connection serves for that alone; a [`send`](TcpTransport::send) to the name then found dials as ever.
+    /// Returns the identity of the node at `address`. Used for seeds and joins, where only the
+    /// address is known.
+    ///
+    /// The connection is closed after the handshake; a later [`send`](TcpTransport::send) dials a
+    /// new one.
     pub async fn connect(&self, address: &str) -> Result<PeerInfo, ConnectError> {
-        let peer = shake::dial(&self.config, address, Purpose::Probe)
+        let peer = handshake::dial(&self.config, address, Purpose::Probe)
             .await?
             .peer;
-        if let Some(pair) = self.links.load().get(&peer.name) {
-            pair.appeared(&peer);
+        if let Some(peer_links) = self.links.load().get(&peer.name) {
+            peer_links.appeared(&peer);
         }
         Ok(peer)
     }
 
-    /// Tells whoever connects to `listener` who this node is, and no more: for the time before the [start](Self::start).
+    /// Completes the handshake of each connection to `listener` and then closes it, so that others
+    /// can identify this node before its [start](Self::start). Never returns.
     pub async fn introduce(&self, listener: &TcpListener) -> Infallible {
-        let mut visits = JoinSet::new();
+        let mut handshakes = JoinSet::new();
         loop {
             match listener.accept().await {
                 Ok((stream, from)) => {
                     let config = self.config.clone();
-                    visits.spawn(async move { drop(shake::accept(&config, stream, from).await) });
+                    handshakes
+                        .spawn(async move { drop(handshake::accept(&config, stream, from).await) });
                 }
                 Err(_) => tokio::time::sleep(self.config.timings.backoff_start).await,
             }
-            while visits.try_join_next().is_some() {}
+            while handshakes.try_join_next().is_some() {}
         }
     }
 
-    /// Whether a client is connected.
+    /// Returns whether any client is connected.
     pub fn has_clients(&self) -> bool {
         self.inbound.has_clients()
     }
 
-    /// Links cut or slowed on purpose.
+    /// Returns the switch for injecting link faults.
     pub fn faults(&self) -> &Arc<FaultSwitch> {
         &self.config.faults
     }
 
-    /// Takes no more, writes what waits, waits for the other ends to have read it, ends. At most for `within`.
+    /// Shuts down gracefully: stops accepting messages, writes those queued, and waits for the
+    /// peers to read them. Aborts the remaining connections after `within`.
     pub async fn close(&self, within: Duration) {
         let Some(mut running) = self.running.lock().take() else {
             return;
         };
         self.closing.send_replace(true);
-        for pair in self.links.load().values() {
-            pair.all().into_iter().for_each(|link| link.queue.close());
+        for peer_links in self.links.load().values() {
+            peer_links
+                .all()
+                .into_iter()
+                .for_each(|link| link.queue.close());
         }
         let all = async { while running.tasks.join_next().await.is_some() {} };
         if timeout(within, all).await.is_err() {
-            tracing::warn!("connections still busy after {} ms", within.as_millis());
+            tracing::warn!(
+                "aborting connections that are still busy after {} ms",
+                within.as_millis()
+            );
             running.tasks.shutdown().await;
         }
     }
 
-    /// Ends everything at once, as a crash would; afterwards the listener's address is free.
+    /// Closes all connections immediately, as a crash would. The listener's address is free when
+    /// this returns.
     pub async fn abort(&self) {
         let running = self.running.lock().take();
         if let Some(mut running) = running {
@@ -254,51 +279,57 @@ impl TcpTransport {
         }
     }
 
-    /// The way to a node that was not sent to before.
+    /// Creates the links to a new peer and returns the one for `message`. Returns `None` if the
+    /// transport is not running.
     fn new_link(&self, to: &Peer, message: &Message) -> Option<Arc<Link>> {
         let name = &to.name;
         let mut running = self.running.lock();
         let running = running.as_mut()?;
         let links = self.links.load();
-        if let Some(pair) = links.get(name) {
-            return Some(pair.link_for(to, message).clone());
+        if let Some(peer_links) = links.get(name) {
+            return Some(peer_links.link_for(to, message).clone());
         }
-        let pair = Pair::new(name);
-        for link in pair.all() {
+        let peer_links = PeerLinks::new(name);
+        for link in peer_links.all() {
             let task = Link::run(link.clone(), self.config.clone(), running.handler.clone());
             running.spawn(task);
         }
         let mut more = Links::clone(&links);
-        more.insert(name.clone(), pair.clone());
+        more.insert(name.clone(), peer_links.clone());
         self.links.store(more.into());
-        Some(pair.link_for(to, message).clone())
+        Some(peer_links.link_for(to, message).clone())
     }
 }
 
 impl TcpTransport {
-    /// Sends a message. Never blocks, and never calls the [`Handler`] before it returns.
+    /// Queues a message. Never blocks, and never calls the [`Handler`] before it returns.
     ///
-    /// The message goes behind those sent to the same node on the same lane before; when the node cannot be reached
-    /// or its queue is full it is dropped, and the handler hears of it. Only Raft control
-    /// messages may overtake others.
+    /// Messages to the same node on the same lane are sent in order, except that Raft control
+    /// messages may overtake others. If the node is unreachable or its queue is full, the message
+    /// is dropped and reported to the handler.
     pub fn send(&self, to: &Peer, envelope: Envelope) {
         if to.address.is_empty() {
             match self.inbound.client(&to.name) {
                 Some(queue) => queue.push("", envelope, None),
-                None => tracing::debug!(to = %to.name, "an answer to a client that is gone"),
+                None => {
+                    tracing::debug!(to = %to.name, "dropped a reply: the client has disconnected")
+                }
             }
             return;
         }
         let delay = self.config.faults.delay(&to.name);
-        if let Some(pair) = self.links.load().get(&to.name) {
-            return pair
-                .link_for(to, &envelope.message)
-                .queue
-                .push(&to.address, envelope, delay);
+        if let Some(peer_links) = self.links.load().get(&to.name) {
+            return peer_links.link_for(to, &envelope.message).queue.push(
+                &to.address,
+                envelope,
+                delay,
+            );
         }
         match self.new_link(to, &envelope.message) {
             Some(link) => link.queue.push(&to.address, envelope, delay),
-            None => tracing::debug!(to = %to.name, "a message before the start or after the end"),
+            None => {
+                tracing::debug!(to = %to.name, "dropped a message: the transport is not running")
+            }
         }
     }
 }

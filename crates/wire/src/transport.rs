@@ -1,8 +1,9 @@
-//! What a node may expect of the carrier of its messages.
+//! The interface between a node and its transport.
 //!
-//! Messages to one node on one lane arrive in order, each at most once. Some may be missing, since nothing is sent again.
-//! What is known never to have left is handed back, so that "not applied" can be said truthfully; of the rest nothing is
-//! known, and the sender's deadline decides.
+//! Messages to one node on one lane arrive in order, each at most once. They may be lost, because
+//! nothing is retransmitted. Messages that are known not to have been sent are returned to the
+//! handler, so the sender can safely report them as not applied. The outcome of any other message
+//! is unknown until a reply arrives or the sender times out.
 
 use std::net::SocketAddr;
 
@@ -11,17 +12,19 @@ use rkv_ring::NodeName;
 use crate::handshake::{HandshakeError, PeerInfo, Role};
 use rkv_messages::message::{Envelope, Message};
 
-/// Whom to send to.
+/// The destination of a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Peer {
-    /// Its name, or its [life's](PeerInfo::life); whoever answers at the address under another gets nothing.
+    /// The node's name, optionally [qualified by its incarnation](PeerInfo::life). Nothing is sent
+    /// if a different node listens at the address.
     pub name: NodeName,
-    /// `host:port` of its peer listener. Empty: a client, answered on the connection it came by.
+    /// `host:port` of its peer listener. Empty for a client, which receives replies on its own
+    /// connection.
     pub address: String,
 }
 
 impl PeerInfo {
-    /// Where to answer it.
+    /// Returns the destination for replies to this peer.
     pub fn peer(&self) -> Peer {
         Peer {
             name: self.name.clone(),
@@ -29,71 +32,82 @@ impl PeerInfo {
         }
     }
 
-    /// The name of this life of it and of no other, for who must not be taken for another node of its name.
+    /// Returns the name qualified by the incarnation, which distinguishes this node from others
+    /// with the same name.
     pub fn life(&self) -> NodeName {
         format!("{}~{}", self.name, self.incarnation).into()
     }
 
-    /// Whether its role lets it say `message`.
+    /// Returns whether the peer's role allows it to send `message`.
     pub fn may_say(&self, message: &Message) -> bool {
         self.role == Role::Peer || message.is_clients()
     }
 }
 
-/// Takes what arrives. Called on the transport's own tasks, one at a time for each connection: whoever is slow here
-/// slows that peer down, and whoever blocks holds up the runtime and is taken for dead by all.
+/// Receives the messages and connection events of a transport.
+///
+/// Methods are called on the transport's tasks, sequentially for each connection. A slow handler
+/// slows down that peer. A blocking one stalls the runtime, so that all peers consider this node
+/// dead.
 pub trait Handler: Send + Sync + 'static {
-    /// `from` said this. Clients' messages come here too, and of theirs only those that they may send.
+    /// Handles a message. Messages from clients also arrive here, but only those that clients may
+    /// send.
     fn message(&self, from: &PeerInfo, envelope: Envelope);
 
-    /// `from` said these, and they came together. All are taken out; left to itself, each goes to [`Handler::message`], in their
-    /// order.
+    /// Handles messages that arrived together, and must leave `envelopes` empty. The default passes
+    /// each to [`Handler::message`] in order.
     fn messages(&self, from: &PeerInfo, envelopes: &mut Vec<Envelope>) {
         for envelope in envelopes.drain(..) {
             self.message(from, envelope);
         }
     }
 
-    /// `name` could not be connected to, or the connection was lost. `undelivered`, in order: what is known never to
-    /// have left. Called again for what is sent within the back-off; after it a send tries anew.
+    /// Called when dialling `name` failed or the connection was lost. `undelivered` holds, in
+    /// order, the messages known not to have been sent.
+    ///
+    /// Also called for messages sent during the backoff. After the backoff, the next send dials
+    /// again.
     fn unreachable(&self, name: &NodeName, undelivered: Vec<Envelope>);
 
-    /// Nobody listens at the address of `name`: it is gone, whatever else is heard of it.
+    /// Called when the address of `name` refused the connection. The node is down, whatever gossip
+    /// reports.
     fn refused(&self, name: &NodeName) {
         let _ = name;
     }
 
-    /// `peer` has just proved to be there.
+    /// Called when `peer` has completed a handshake.
     fn appeared(&self, peer: &PeerInfo) {
         let _ = peer;
     }
 
-    /// `peer` called from `from` with the identity of this node, and is another process: one on a copy of its data folder.
-    /// Nothing else that it says is heard.
+    /// Called when another process with this node's identity connects from `from`. It runs on a
+    /// clone of the data directory, and its messages are ignored.
     fn twin_called(&self, peer: &PeerInfo, from: SocketAddr) {
         let _ = (peer, from);
     }
 
-    /// Whether nothing that `peer` says is to be heard for now, as another process is there with its identity. Its connection is closed,
-    /// and it will dial again.
+    /// Returns whether to ignore `peer` for now, because another process has the same identity. Its
+    /// connection is then closed, and it will dial again.
     fn holds_back(&self, peer: &PeerInfo) -> bool {
         let _ = peer;
         false
     }
 
-    /// Whether to find out at once, with nothing to send, if `name` is there whose connection was lost or refused.
+    /// Returns whether to redial `name` after a lost or failed connection even with nothing to
+    /// send, to learn quickly whether it is down.
     fn is_missed(&self, name: &NodeName) -> bool {
         let _ = name;
         false
     }
 
-    /// These never left although `name` is there: its queue was full, or they break a bound. Treated as unreachable
-    /// unless told otherwise.
+    /// Called with messages that were not sent because the queue for `name` was full or they exceed
+    /// a size limit. The default calls [`Handler::unreachable`].
     fn overloaded(&self, name: &NodeName, undelivered: Vec<Envelope>) {
         self.unreachable(name, undelivered);
     }
 
-    /// Someone at `remote` was turned away. For people: it is also in the log.
+    /// Called when the handshake of an incoming connection from `remote` was rejected. The
+    /// transport also logs this.
     fn turned_away(&self, remote: &str, error: &HandshakeError) {
         let _ = (remote, error);
     }

@@ -1,7 +1,9 @@
 //! The steps of a handshake in which the client logs in as a user. [`crate::login`] describes the
 //! protocol.
 
-use super::{Handshake, HandshakeError, Hello, MAX_TEXT, Met, Role, Say, State, Step};
+use super::{
+    Handshake, HandshakeError, HandshakeMessage, Hello, MAX_TEXT, Openings, Role, State, Step,
+};
 use crate::login::{Binding, Credentials};
 use crate::seal::{End, Keys};
 
@@ -44,39 +46,39 @@ impl Handshake {
     /// Client: replies to the challenge with the masked password.
     pub(super) fn log_in(
         &mut self,
-        met: Met,
+        openings: Openings,
         credentials: &Credentials,
     ) -> Result<Step, HandshakeError> {
-        let (binding, is_encrypted) = self.binding(&met)?;
+        let (binding, is_encrypted) = self.binding(&openings)?;
         let (key, proof) = credentials.prove(&binding);
         let session = Box::new(Session::new(&key, &binding, is_encrypted, End::Dialler));
-        self.state = State::AwaitLoginVerdict { met, session };
-        Ok(Step::Send(Say::Login(proof.into()).bytes()))
+        self.state = State::AwaitLoginVerdict { openings, session };
+        Ok(Step::Send(HandshakeMessage::Login(proof.into()).bytes()))
     }
 
     /// Node: verifies the password.
     pub(super) fn verify_login(
         &mut self,
-        mut met: Met,
+        mut openings: Openings,
         user: String,
         proof: &[u8],
     ) -> Result<Step, HandshakeError> {
-        let (binding, is_encrypted) = self.binding(&met)?;
+        let (binding, is_encrypted) = self.binding(&openings)?;
         let key = self.secrets.verifier.verify(&user, &binding, proof);
         let key = key.ok_or(HandshakeError::WrongPassword)?;
         let session = Session::new(&key, &binding, is_encrypted, End::Acceptor);
-        met.peer.user = Some(user.into());
+        openings.peer.user = Some(user.into());
         Ok(Step::Done {
-            send: Some(Say::Accept(session.accept.into()).bytes()),
+            send: Some(HandshakeMessage::Accept(session.accept.into()).bytes()),
             keys: session.keys,
-            peer: met.peer,
-            purpose: met.purpose,
+            peer: openings.peer,
+            purpose: openings.purpose,
         })
     }
 
     /// Client: verifies the node.
     pub(super) fn conclude_login(
-        met: Met,
+        openings: Openings,
         session: Session,
         mac: [u8; 32],
     ) -> Result<Step, HandshakeError> {
@@ -87,22 +89,22 @@ impl Handshake {
         Ok(Step::Done {
             send: None,
             keys: session.keys,
-            peer: met.peer,
-            purpose: met.purpose,
+            peer: openings.peer,
+            purpose: openings.purpose,
         })
     }
 
     /// Completes the key exchange, and returns whether there was one. Only TLS replaces it: a
     /// login never continues in plaintext.
-    fn binding(&mut self, met: &Met) -> Result<(Binding, bool), HandshakeError> {
+    fn binding(&mut self, openings: &Openings) -> Result<(Binding, bool), HandshakeError> {
         let exchange = self.exchange.take();
         let is_encrypted = exchange.is_some();
         let shared = match exchange {
-            Some(exchange) => met.key.and_then(|theirs| exchange.shared(&theirs)),
+            Some(exchange) => openings.key.and_then(|theirs| exchange.shared(&theirs)),
             None => Some([0; 32]),
         };
         let shared = shared.ok_or(HandshakeError::Malformed("a login without a key exchange"))?;
-        let transcript = met.transcript;
+        let transcript = openings.transcript;
         Ok((Binding { transcript, shared }, is_encrypted))
     }
 }

@@ -1,9 +1,10 @@
-//! Runs one established connection until it ends.
+//! Runs an established connection until it closes.
 //!
-//! One task does three things at once: it decodes what arrives and passes it on, writes what waits, and sends a sign of
-//! life every second unless it has just sent something else. An end that misses three of these takes the other for hung,
-//! since a kernel goes on taking bytes that nobody reads; so is a peer that speaks and takes nothing. Signs of life need no
-//! answer, so a long body on a slow line does not make its receiver look dead.
+//! One task concurrently decodes and delivers incoming messages, writes queued ones, and sends a
+//! heartbeat in every interval (1 s by default) in which it wrote nothing else. The peer counts as
+//! hung after three silent intervals; TCP cannot detect this, because the kernel of a hung process
+//! keeps accepting data. A peer that sends but stops reading also counts as hung. Heartbeats are
+//! not acknowledged, so a large body on a slow link does not make its receiver look dead.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -18,39 +19,39 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 
 use crate::handshake::PeerInfo;
 use crate::tcp::TcpConfig;
+use crate::tcp::encrypted::{Reader, Writer};
+use crate::tcp::handshake::Established;
 use crate::tcp::queue::{Queue, Taken};
-use crate::tcp::sealed::{Reader, Writer};
-use crate::tcp::shake::Established;
 use crate::tcp::stream::Stream;
 use crate::transport::Handler;
 use rkv_messages::codec::{Batch, Decoder, FrameError, Kind};
 use rkv_messages::message::Envelope;
 
-/// Most messages handed on together.
-const TOGETHER: usize = 32;
-/// Most pieces given to one write.
-const PIECES: usize = 64;
-/// Most messages held back on a link that is slowed on purpose; beyond it nothing is read.
-const MAX_HELD: usize = 64 * 1024;
+/// Maximum number of messages passed to the handler in one call.
+const MAX_DELIVERY_BATCH: usize = 32;
+/// Maximum number of slices in one vectored write.
+const MAX_IO_SLICES: usize = 64;
+/// Maximum number of messages held back by an injected delay. Reading pauses at this limit.
+const MAX_DELAYED_MESSAGES: usize = 64 * 1024;
 
-/// Why a connection ended.
+/// The reason why a connection closed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Ending {
+pub(super) enum CloseReason {
     #[error("closed by the other end")]
     Eof,
-    #[error("broken: {0}")]
+    #[error("I/O error: {0}")]
     Io(#[from] io::Error),
-    #[error("nothing heard for {0} beats")]
+    #[error("nothing received for {0} heartbeat intervals")]
     Silent(u32),
-    #[error("nothing of what was written was taken for {0} beats")]
-    Stuck(u32),
+    #[error("write stalled: the peer has read nothing for {0} heartbeat intervals")]
+    WriteStalled(u32),
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error("replaced: {0}")]
     Replaced(&'static str),
 }
 
-/// What the task of a connection needs.
+/// The context of a connection's task.
 pub(super) struct Connection<'a> {
     pub(super) config: &'a TcpConfig,
     pub(super) handler: &'a Arc<dyn Handler>,
@@ -58,30 +59,32 @@ pub(super) struct Connection<'a> {
 }
 
 #[derive(Default)]
-struct Signs {
-    /// Something arrived since the last beat.
-    heard: AtomicBool,
-    /// Something was written since the last beat.
-    said: AtomicBool,
-    /// A write is under way.
+struct Activity {
+    /// Data was received since the last heartbeat tick.
+    has_read: AtomicBool,
+    /// Data was written since the last heartbeat tick.
+    has_written: AtomicBool,
+    /// A write is in progress.
     writing: AtomicBool,
-    /// A beat is to be written.
-    beat_due: AtomicBool,
+    /// The writer should send a heartbeat.
+    heartbeat_due: AtomicBool,
 }
 
-/// The batch under way: kept apart from the task that writes it, so that an end in the middle leaves a record.
+/// The batch being written. It outlives the write future, so that unsent messages can be reported
+/// if the connection closes mid-write.
 struct Outgoing {
     envelopes: Vec<Envelope>,
     batch: Batch,
 }
 
 impl Connection<'_> {
-    /// Runs it until it ends or `replaced` does; returns why, and what is known never to have left.
+    /// Runs the connection until it closes or `replaced` completes. Returns the reason, and the
+    /// messages that are known not to have been sent.
     pub(super) async fn run(
         &self,
         established: Established,
         replaced: impl Future<Output = &'static str>,
-    ) -> (Ending, Vec<Envelope>) {
+    ) -> (CloseReason, Vec<Envelope>) {
         let Established {
             stream,
             decoder,
@@ -98,23 +101,24 @@ impl Connection<'_> {
             (Stream::Plain(mut stream), None) => {
                 let (read, write) = stream.split();
                 let incoming = (read, decoder, buffer);
-                let talk = self.talk(incoming, write, &mut outgoing, &peer, replaced);
-                talk.await
+                let drive = self.drive(incoming, write, &mut outgoing, &peer, replaced);
+                drive.await
             }
             (Stream::Plain(mut stream), Some(keys)) => {
                 let (read, write) = stream.split();
-                let read = Reader::new(read, keys.opener, buffer);
+                let read = Reader::new(read, keys.decryptor, buffer);
                 let incoming = (read, decoder, BytesMut::new());
-                let write = Writer::new(write, keys.sealer);
-                let talk = self.talk(incoming, write, &mut outgoing, &peer, replaced);
-                // On the heap: else every connection's task would have room for all kinds.
-                Box::pin(talk).await
+                let write = Writer::new(write, keys.encryptor);
+                let drive = self.drive(incoming, write, &mut outgoing, &peer, replaced);
+                // Boxed, so that the task of a plaintext connection is not sized for the larger
+                // futures.
+                Box::pin(drive).await
             }
             (Stream::Tls(stream), _) => {
                 let (read, write) = tokio::io::split(stream);
                 let incoming = (read, decoder, buffer);
-                let talk = self.talk(incoming, write, &mut outgoing, &peer, replaced);
-                Box::pin(talk).await
+                let drive = self.drive(incoming, write, &mut outgoing, &peer, replaced);
+                Box::pin(drive).await
             }
         };
         let mut undelivered = outgoing.unwritten();
@@ -122,20 +126,20 @@ impl Connection<'_> {
         (ending, undelivered)
     }
 
-    async fn talk(
+    async fn drive(
         &self,
         (read, decoder, buffer): (impl AsyncRead + Unpin, Decoder, BytesMut),
         write: impl AsyncWrite + Unpin,
         outgoing: &mut Outgoing,
         peer: &PeerInfo,
         replaced: impl Future<Output = &'static str>,
-    ) -> Ending {
-        let signs = Signs::default();
+    ) -> CloseReason {
+        let activity = Activity::default();
         tokio::select! {
-            ending = self.read(read, decoder, buffer, peer, &signs) => ending,
-            ending = self.write(write, outgoing, peer, &signs) => ending,
-            ending = self.watch(peer, &signs) => ending,
-            why = replaced => Ending::Replaced(why),
+            ending = self.read(read, decoder, buffer, peer, &activity) => ending,
+            ending = self.write(write, outgoing, peer, &activity) => ending,
+            ending = self.watch(peer, &activity) => ending,
+            why = replaced => CloseReason::Replaced(why),
         }
     }
 
@@ -145,48 +149,50 @@ impl Connection<'_> {
         mut decoder: Decoder,
         mut buffer: BytesMut,
         peer: &PeerInfo,
-        signs: &Signs,
-    ) -> Ending {
-        let mut held = Held::default();
-        let mut came = Vec::new();
+        activity: &Activity,
+    ) -> CloseReason {
+        let mut delayed = DelayedMessages::default();
+        let mut received = Vec::new();
         loop {
-            let arrived = self.take_in(&mut decoder, &mut buffer, peer, &mut came, &mut held);
+            let arrived =
+                self.receive(&mut decoder, &mut buffer, peer, &mut received, &mut delayed);
             if let Err(error) = arrived {
                 return error.into();
             }
             decoder.room(&mut buffer);
-            let read = match held.due() {
+            let read = match delayed.due() {
                 None => stream.read_buf(&mut buffer).await,
                 Some(due) => tokio::select! {
-                    read = stream.read_buf(&mut buffer), if held.has_room() => read,
+                    read = stream.read_buf(&mut buffer), if delayed.has_capacity() => read,
                     () = sleep_until(due) => {
-                        held.release(|envelope| self.handler.message(peer, envelope));
+                        delayed.release(|envelope| self.handler.message(peer, envelope));
                         continue;
                     }
                 },
             };
             match read {
-                Ok(0) => return Ending::Eof,
+                Ok(0) => return CloseReason::Eof,
                 Ok(_) if self.config.faults.is_deaf_to(&peer.name) => {}
-                Ok(_) => signs.heard.store(true, Ordering::Relaxed),
+                Ok(_) => activity.has_read.store(true, Ordering::Relaxed),
                 Err(error) => return error.into(),
             }
         }
     }
 
-    /// Hands on what has wholly come, by way of `came`, which is empty before and after.
-    fn take_in(
+    /// Decodes and delivers all complete frames. `received` is scratch space, empty before and
+    /// after.
+    fn receive(
         &self,
         decoder: &mut Decoder,
         buffer: &mut BytesMut,
         peer: &PeerInfo,
-        came: &mut Vec<Envelope>,
-        held: &mut Held,
+        received: &mut Vec<Envelope>,
+        delayed: &mut DelayedMessages,
     ) -> Result<(), FrameError> {
         loop {
-            let decoded = self.decode(decoder, buffer, peer, came);
-            if !came.is_empty() {
-                self.hand_on(peer, came, held);
+            let decoded = self.decode(decoder, buffer, peer, received);
+            if !received.is_empty() {
+                self.deliver(peer, received, delayed);
             }
             if !decoded? {
                 return Ok(());
@@ -194,13 +200,14 @@ impl Connection<'_> {
         }
     }
 
-    /// Decodes some of what came; whether there may be more.
+    /// Decodes up to [`MAX_DELIVERY_BATCH`] messages into `received`. Returns whether there may be
+    /// more.
     fn decode(
         &self,
         decoder: &mut Decoder,
         buffer: &mut BytesMut,
         peer: &PeerInfo,
-        came: &mut Vec<Envelope>,
+        received: &mut Vec<Envelope>,
     ) -> Result<bool, FrameError> {
         let is_cut = self.config.faults.is_deaf_to(&peer.name);
         while let Some(frame) = decoder.next(buffer)? {
@@ -212,8 +219,8 @@ impl Connection<'_> {
                     if !peer.may_say(&envelope.message) {
                         return Err(FrameError::NotAClients);
                     }
-                    came.push(envelope);
-                    if came.len() == TOGETHER {
+                    received.push(envelope);
+                    if received.len() == MAX_DELIVERY_BATCH {
                         return Ok(true);
                     }
                 }
@@ -223,12 +230,19 @@ impl Connection<'_> {
         Ok(false)
     }
 
-    fn hand_on(&self, peer: &PeerInfo, came: &mut Vec<Envelope>, held: &mut Held) {
+    fn deliver(
+        &self,
+        peer: &PeerInfo,
+        received: &mut Vec<Envelope>,
+        delayed: &mut DelayedMessages,
+    ) {
         match self.config.faults.delay(&peer.name) {
-            None if held.is_empty() => self.handler.messages(peer, came),
+            None if delayed.is_empty() => self.handler.messages(peer, received),
             delay => {
                 let due = Instant::now() + delay.unwrap_or_default();
-                came.drain(..).for_each(|envelope| held.push(envelope, due));
+                received
+                    .drain(..)
+                    .for_each(|envelope| delayed.push(envelope, due));
             }
         }
     }
@@ -238,8 +252,8 @@ impl Connection<'_> {
         mut stream: impl AsyncWrite + Unpin,
         outgoing: &mut Outgoing,
         peer: &PeerInfo,
-        signs: &Signs,
-    ) -> Ending {
+        activity: &Activity,
+    ) -> CloseReason {
         loop {
             outgoing.clear();
             let taken = self.queue.take(&mut outgoing.envelopes);
@@ -253,9 +267,9 @@ impl Connection<'_> {
             match taken {
                 Taken::Some => {
                     let oversized = outgoing.encode();
-                    self.report_refused(peer, oversized);
+                    self.report_rejected(peer, oversized);
                 }
-                _ if signs.beat_due.swap(false, Ordering::Relaxed) => {
+                _ if activity.heartbeat_due.swap(false, Ordering::Relaxed) => {
                     outgoing.batch.push_bare(Kind::Beat, &[]);
                 }
                 Taken::NotBefore(due) => {
@@ -266,80 +280,81 @@ impl Connection<'_> {
                 }
                 Taken::Nothing => {
                     self.queue.woken().await;
-                    // Whoever else is ready to send does so first, and who becomes so meanwhile: what they send leaves in the
-                    // same write, which costs as much as the rest of a message's way.
+                    // Let other senders run first, including those that become ready meanwhile, so
+                    // that their messages share this write. A write costs as much as all other work
+                    // on a message.
                     yield_now().await;
                     yield_now().await;
                 }
                 Taken::Closed => {
-                    // The other end closes when it has read all of it. Closing at once could cost it the last
-                    // bytes: unread beats on our side would turn the close into a reset.
+                    // Wait for the peer to close after reading everything. Closing now could lose
+                    // the last bytes, because unread heartbeats would turn the close into a reset.
                     return match stream.shutdown().await {
                         Ok(()) => pending().await,
                         Err(error) => error.into(),
                     };
                 }
             }
-            signs.writing.store(true, Ordering::Relaxed);
+            activity.writing.store(true, Ordering::Relaxed);
             while !outgoing.batch.is_done() {
-                let mut pieces = [IoSlice::new(&[]); PIECES];
-                let filled = outgoing.batch.fill(&mut pieces);
-                match stream.write_vectored(&pieces[..filled]).await {
+                let mut slices = [IoSlice::new(&[]); MAX_IO_SLICES];
+                let filled = outgoing.batch.fill(&mut slices);
+                match stream.write_vectored(&slices[..filled]).await {
                     Ok(0) => return io::Error::from(io::ErrorKind::WriteZero).into(),
                     Ok(bytes) => outgoing.batch.advance(bytes),
                     Err(error) => return error.into(),
                 }
-                signs.said.store(true, Ordering::Relaxed);
+                activity.has_written.store(true, Ordering::Relaxed);
             }
-            // Only an encrypted connection keeps anything back.
+            // Only an encrypted connection buffers data.
             if let Err(error) = stream.flush().await {
                 return error.into();
             }
-            signs.writing.store(false, Ordering::Relaxed);
+            activity.writing.store(false, Ordering::Relaxed);
         }
     }
 
-    /// Beats, listens for the other's, and reports what the queue turns away.
-    async fn watch(&self, peer: &PeerInfo, signs: &Signs) -> Ending {
+    /// Schedules heartbeats, detects a hung peer, and reports messages that the queue rejected.
+    async fn watch(&self, peer: &PeerInfo, activity: &Activity) -> CloseReason {
         let timings = &self.config.timings;
         let mut beat = interval_at(Instant::now() + timings.beat, timings.beat);
-        // After a pause of this process the other end gets its time again.
+        // After a pause of this process, give the peer its full timeout again.
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut silent = 0;
-        let mut stuck = 0;
+        let mut stalled = 0;
         loop {
             tokio::select! {
                 _ = beat.tick() => {
-                    silent = match signs.heard.swap(false, Ordering::Relaxed) {
+                    silent = match activity.has_read.swap(false, Ordering::Relaxed) {
                         true => 0,
                         false => silent + 1,
                     };
                     if silent >= timings.silent_beats {
-                        return Ending::Silent(silent);
+                        return CloseReason::Silent(silent);
                     }
-                    let said = signs.said.swap(false, Ordering::Relaxed);
-                    stuck = match signs.writing.load(Ordering::Relaxed) && !said {
-                        true => stuck + 1,
+                    let has_written = activity.has_written.swap(false, Ordering::Relaxed);
+                    stalled = match activity.writing.load(Ordering::Relaxed) && !has_written {
+                        true => stalled + 1,
                         false => 0,
                     };
-                    if stuck >= timings.stuck_beats {
-                        return Ending::Stuck(stuck);
+                    if stalled >= timings.stuck_beats {
+                        return CloseReason::WriteStalled(stalled);
                     }
-                    if !said {
-                        signs.beat_due.store(true, Ordering::Relaxed);
+                    if !has_written {
+                        activity.heartbeat_due.store(true, Ordering::Relaxed);
                         self.queue.wake();
                     }
                 }
                 () = self.queue.overflowed() => {
-                    self.report_refused(peer, self.queue.take_refused());
+                    self.report_rejected(peer, self.queue.take_rejected());
                 }
             }
         }
     }
 
-    fn report_refused(&self, peer: &PeerInfo, refused: Vec<Envelope>) {
-        if !refused.is_empty() {
-            self.handler.overloaded(&peer.name, refused);
+    fn report_rejected(&self, peer: &PeerInfo, rejected: Vec<Envelope>) {
+        if !rejected.is_empty() {
+            self.handler.overloaded(&peer.name, rejected);
         }
     }
 }
@@ -350,36 +365,38 @@ impl Outgoing {
         self.batch.clear();
     }
 
-    /// Encodes the envelopes; takes out and returns those that break a bound.
+    /// Encodes the envelopes. Removes and returns those that cannot be encoded, such as oversized
+    /// ones.
     fn encode(&mut self) -> Vec<Envelope> {
         let batch = &mut self.batch;
-        let refused = self.envelopes.extract_if(.., |envelope| {
+        let rejected = self.envelopes.extract_if(.., |envelope| {
             let pushed = batch.push(envelope);
             if let Err(error) = &pushed {
-                tracing::error!(%error, "a message that cannot be sent");
+                tracing::error!(%error, "failed to encode a message; dropping it");
             }
             pushed.is_err()
         });
-        refused.collect()
+        rejected.collect()
     }
 
-    /// The messages that did not leave to their last byte: nobody can have understood them.
+    /// Removes and returns the messages that were not written completely, which the peer cannot
+    /// have decoded.
     fn unwritten(&mut self) -> Vec<Envelope> {
         self.envelopes.split_off(self.batch.messages_written())
     }
 }
 
-/// Messages that arrived on a link that is slowed on purpose.
+/// Received messages that are held back by an injected delay.
 #[derive(Default)]
-struct Held(VecDeque<(Instant, Envelope)>);
+struct DelayedMessages(VecDeque<(Instant, Envelope)>);
 
-impl Held {
+impl DelayedMessages {
     fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    fn has_room(&self) -> bool {
-        self.0.len() < MAX_HELD
+    fn has_capacity(&self) -> bool {
+        self.0.len() < MAX_DELAYED_MESSAGES
     }
 
     fn due(&self) -> Option<Instant> {

@@ -1,7 +1,8 @@
-//! Accepts connections, up to a limit.
+//! Accepts incoming connections, up to a limit.
 //!
-//! A connection that another node dialled carries that node's messages only; ours to it use the one that we dialled. A
-//! client has no listener, so its answers go back on its own connection.
+//! A connection from another node carries only that node's messages; messages to it use a
+//! connection that this node dialled. A client has no listener, so its replies use its own
+//! connection.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -19,46 +20,49 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::handshake::{PeerInfo, Purpose, Role};
-use crate::tcp::connection::{Connection, Ending};
+use crate::tcp::connection::{CloseReason, Connection};
+use crate::tcp::handshake::{ConnectError, accept};
 use crate::tcp::queue::Queue;
-use crate::tcp::shake::{ConnectError, accept};
 use crate::tcp::{Links, TcpConfig};
 use crate::transport::Handler;
 
-/// Most connections that have not said who they are; each may take [`Timings::accept_handshake`] for it.
+/// Maximum number of concurrent incoming handshakes. Each may take up to
+/// [`Timings::accept_handshake`].
 ///
 /// [`Timings::accept_handshake`]: crate::tcp::Timings
 pub const MAX_HANDSHAKES: usize = 256;
-/// Most connections dialled by nodes.
+/// Maximum number of incoming connections from nodes.
 pub const MAX_PEER_CONNECTIONS: usize = 4096;
-/// Most connections dialled by clients.
+/// Maximum number of incoming connections from clients.
 pub const MAX_CLIENT_CONNECTIONS: usize = 4096;
-/// How long to wait when the system gives no more sockets.
+/// The pause after a failed `accept`, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// All that was dialled from elsewhere.
+/// The state of all incoming connections.
 pub(super) struct Inbound {
     config: Arc<TcpConfig>,
     links: Arc<ArcSwap<Links>>,
     handshakes: Arc<Semaphore>,
     peers: Arc<Semaphore>,
     clients: Arc<Semaphore>,
-    /// For each origin, the connection that is read.
-    turns: Mutex<BTreeMap<Origin, Turn>>,
-    /// Answers to each client.
-    answers: ArcSwap<BTreeMap<NodeName, Arc<Queue>>>,
-    /// Serialises changes of `answers`.
+    /// The current connection of each origin.
+    turns: Mutex<BTreeMap<Origin, ReadTurn>>,
+    /// The reply queue of each connected client.
+    reply_queues: ArcSwap<BTreeMap<NodeName, Arc<Queue>>>,
+    /// Serialises updates of `reply_queues`.
     changes: Mutex<()>,
-    numbers: AtomicU64,
+    next_number: AtomicU64,
 }
 
-/// What one start of a node dials once. Another start of it may be on a copy of its folder, and replaces nothing.
+/// Identifies the source of a connection: one boot of a node, and a purpose. Another boot may be a
+/// clone of the node, so its connections do not replace this one's.
 type Origin = (NodeName, (Incarnation, u64), Purpose);
 
-/// Of several connections from one origin the newest is right: the node gave the others up. It is read only when the
-/// one before is no longer, so that messages stay in order.
+/// A connection's right to be read. A newer connection from the same origin replaces the older,
+/// which the peer has abandoned. It is read only after the older one has stopped, to keep messages
+/// in order.
 #[derive(Clone)]
-struct Turn {
+struct ReadTurn {
     number: u64,
     replaced: Arc<Notify>,
     reading: Arc<tokio::sync::Mutex<()>>,
@@ -73,23 +77,23 @@ impl Inbound {
             peers: Arc::new(Semaphore::new(MAX_PEER_CONNECTIONS)),
             clients: Arc::new(Semaphore::new(MAX_CLIENT_CONNECTIONS)),
             turns: Mutex::default(),
-            answers: ArcSwap::default(),
+            reply_queues: ArcSwap::default(),
             changes: Mutex::default(),
-            numbers: AtomicU64::default(),
+            next_number: AtomicU64::default(),
         }
     }
 
-    /// The queue of answers to a client, while it is connected.
+    /// Returns the reply queue of a client, or `None` if it is not connected.
     pub(super) fn client(&self, name: &NodeName) -> Option<Arc<Queue>> {
-        self.answers.load().get(name).cloned()
+        self.reply_queues.load().get(name).cloned()
     }
 
-    /// Whether a client is connected.
+    /// Returns whether any client is connected.
     pub(super) fn has_clients(&self) -> bool {
-        !self.answers.load().is_empty()
+        !self.reply_queues.load().is_empty()
     }
 
-    /// Accepts until `closing`, then lets every connection write what waits.
+    /// Accepts connections until `closing` fires, then waits for each to write its queued messages.
     pub(super) async fn serve(
         self: Arc<Inbound>,
         listener: TcpListener,
@@ -102,15 +106,16 @@ impl Inbound {
                 _ = closing.changed() => break,
                 accepted = listener.accept() => match accepted {
                     Ok((stream, from)) => {
-                        let Ok(slot) = self.handshakes.clone().try_acquire_owned() else {
-                            tracing::warn!(%from, "turned away: too many handshakes under way");
+                        let Ok(permit) = self.handshakes.clone().try_acquire_owned() else {
+                            tracing::warn!(%from, "rejected incoming connection: too many handshakes in progress");
                             continue;
                         };
                         let (inbound, handler) = (self.clone(), handler.clone());
-                        tasks.spawn(inbound.welcome(stream, from, slot, handler, closing.clone()));
+                        let closing = closing.clone();
+                        tasks.spawn(inbound.run_connection(stream, from, permit, handler, closing));
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot accept connections");
+                        tracing::warn!(%error, "failed to accept a connection; retrying");
                         sleep(ACCEPT_PAUSE).await;
                     }
                 },
@@ -121,28 +126,28 @@ impl Inbound {
         while tasks.join_next().await.is_some() {}
     }
 
-    /// Whether `peer` is another process with the identity of this one.
-    fn is_twin(&self, peer: &PeerInfo) -> bool {
+    /// Returns whether `peer` is another process with this node's identity.
+    fn is_clone(&self, peer: &PeerInfo) -> bool {
         let me = &self.config.identity;
         let is_same = (&peer.name, peer.incarnation) == (&me.name, me.incarnation);
         peer.role == Role::Peer && is_same && peer.boot != me.boot
     }
 
-    /// The task of one connection.
-    async fn welcome(
+    /// Runs one incoming connection, starting with its handshake.
+    async fn run_connection(
         self: Arc<Inbound>,
         stream: TcpStream,
         from: SocketAddr,
-        slot: OwnedSemaphorePermit,
+        permit: OwnedSemaphorePermit,
         handler: Arc<dyn Handler>,
         mut closing: watch::Receiver<bool>,
     ) {
         let mut established = match accept(&self.config, stream, from).await {
             Ok(established) => established,
-            Err(error) => return turned_away(from, &error, &handler),
+            Err(error) => return report_failed_handshake(from, &error, &handler),
         };
-        drop(slot);
-        if self.is_twin(&established.peer) {
+        drop(permit);
+        if self.is_clone(&established.peer) {
             return handler.twin_called(&established.peer, from);
         }
         if established.peer.role == Role::Peer && handler.holds_back(&established.peer) {
@@ -151,15 +156,15 @@ impl Inbound {
         if established.purpose == Purpose::Probe {
             return;
         }
-        let room = match established.peer.role {
+        let permit = match established.peer.role {
             Role::Peer => self.peers.clone().try_acquire_owned(),
             Role::Client => self.clients.clone().try_acquire_owned(),
         };
-        let Ok(_room) = room else {
-            tracing::warn!(%from, name = %established.peer.name, "turned away: too many connections");
+        let Ok(_permit) = permit else {
+            tracing::warn!(%from, name = %established.peer.name, "rejected incoming connection: too many connections");
             return;
         };
-        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let queue = Arc::new(Queue::default());
         match established.peer.role {
             Role::Peer => {
@@ -173,7 +178,7 @@ impl Inbound {
                 established.peer.address.clear();
             }
         }
-        let visit = Visit::begin(
+        let registration = Registration::begin(
             &self,
             &established.peer,
             established.purpose,
@@ -185,10 +190,10 @@ impl Inbound {
             handler: &handler,
             queue: &queue,
         };
-        let _reading = visit.turn.reading.lock().await;
+        let _reading = registration.turn.reading.lock().await;
         let replaced = async {
             tokio::select! {
-                () = visit.turn.replaced.notified() => "a newer connection of the same node",
+                () = registration.turn.replaced.notified() => "the node has reconnected",
                 _ = closing.changed() => {
                     queue.close();
                     pending().await
@@ -198,9 +203,12 @@ impl Inbound {
         let peer = established.peer.clone();
         let (ending, undelivered) = connection.run(established, replaced).await;
         match &ending {
-            // it has the secret and breaks the rules: a bug on one side, or a broken machine
-            Ending::Frame(error) => tracing::warn!(%from, name = %peer.name, %error, "bad frame"),
-            ending => tracing::debug!(%from, name = %peer.name, %ending, "connection ended"),
+            // An authenticated peer violated the protocol, which indicates a bug or faulty
+            // hardware.
+            CloseReason::Frame(error) => {
+                tracing::warn!(%from, name = %peer.name, %error, "closed connection: invalid frame")
+            }
+            ending => tracing::debug!(%from, name = %peer.name, %ending, "connection closed"),
         }
         if peer.role == Role::Client && !undelivered.is_empty() {
             handler.unreachable(&peer.name, undelivered);
@@ -208,22 +216,22 @@ impl Inbound {
     }
 }
 
-/// The entries of one connection in the tables; taken out when it ends, however it ends.
-struct Visit<'a> {
+/// Registers a connection in the tables of [`Inbound`], and unregisters it when dropped.
+struct Registration<'a> {
     inbound: &'a Inbound,
     origin: Origin,
     role: Role,
-    turn: Turn,
+    turn: ReadTurn,
 }
 
-impl Visit<'_> {
+impl Registration<'_> {
     fn begin<'a>(
         inbound: &'a Inbound,
         peer: &PeerInfo,
         purpose: Purpose,
         number: u64,
         queue: &Arc<Queue>,
-    ) -> Visit<'a> {
+    ) -> Registration<'a> {
         let start = (peer.incarnation, peer.boot);
         let origin = (peer.name.clone(), start, purpose);
         let mut turns = inbound.turns.lock();
@@ -231,7 +239,7 @@ impl Visit<'_> {
         if let Some(before) = before {
             before.replaced.notify_one();
         }
-        let turn = Turn {
+        let turn = ReadTurn {
             number,
             replaced: Arc::new(Notify::new()),
             reading: before.map_or_else(Arc::default, |before| before.reading.clone()),
@@ -239,9 +247,11 @@ impl Visit<'_> {
         turns.insert(origin.clone(), turn.clone());
         drop(turns);
         if peer.role == Role::Client {
-            inbound.change_answers(|answers| answers.insert(peer.name.clone(), queue.clone()));
+            inbound.update_reply_queues(|reply_queues| {
+                reply_queues.insert(peer.name.clone(), queue.clone())
+            });
         }
-        Visit {
+        Registration {
             inbound,
             origin,
             role: peer.role,
@@ -250,7 +260,7 @@ impl Visit<'_> {
     }
 }
 
-impl Drop for Visit<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut turns = self.inbound.turns.lock();
         if turns
@@ -262,27 +272,34 @@ impl Drop for Visit<'_> {
         drop(turns);
         if self.role == Role::Client {
             self.inbound
-                .change_answers(|answers| answers.remove(&self.origin.0));
+                .update_reply_queues(|reply_queues| reply_queues.remove(&self.origin.0));
         }
     }
 }
 
 impl Inbound {
-    fn change_answers<T>(&self, change: impl FnOnce(&mut BTreeMap<NodeName, Arc<Queue>>) -> T) {
+    fn update_reply_queues<T>(
+        &self,
+        change: impl FnOnce(&mut BTreeMap<NodeName, Arc<Queue>>) -> T,
+    ) {
         let _serialised = self.changes.lock();
-        let mut answers = BTreeMap::clone(&self.answers.load());
-        change(&mut answers);
-        self.answers.store(answers.into());
+        let mut reply_queues = BTreeMap::clone(&self.reply_queues.load());
+        change(&mut reply_queues);
+        self.reply_queues.store(reply_queues.into());
     }
 }
 
-fn turned_away(from: SocketAddr, error: &ConnectError, handler: &Arc<dyn Handler>) {
+fn report_failed_handshake(from: SocketAddr, error: &ConnectError, handler: &Arc<dyn Handler>) {
     match error {
         ConnectError::Handshake(error) => {
-            tracing::warn!(%from, %error, "turned away");
+            tracing::warn!(%from, %error, "rejected incoming connection: handshake failed");
             handler.turned_away(&from.to_string(), error);
         }
-        ConnectError::Tls(why) => tracing::warn!(%from, why, "turned away"),
-        error => tracing::debug!(%from, %error, "no handshake"),
+        ConnectError::Tls(why) => {
+            tracing::warn!(%from, why, "rejected incoming connection: TLS handshake failed")
+        }
+        error => {
+            tracing::debug!(%from, %error, "incoming connection did not complete the handshake")
+        }
     }
 }

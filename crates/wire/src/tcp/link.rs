@@ -1,12 +1,13 @@
-//! The connection to one other node: dials, keeps and renews it.
+//! The outgoing connection to one node: dialling, backoff and reconnection.
 //!
-//! A link is a queue and a task. It dials when there is something to send, and after a failure or a loss it waits a little
-//! longer each time. Messages sent during that wait are handed back at once, since the node was gone a moment ago and the
-//! sender has others to ask. The wait ends early when that node itself connects. A lost node is dialled again even when
-//! there is nothing to send: a refused connection is worth knowing at once.
+//! A link consists of a queue and a task. It dials when there is something to send, and backs off
+//! exponentially after a failed dial or a lost connection. Messages sent during the backoff are
+//! returned as undelivered immediately, so that the sender can try another replica. The backoff
+//! ends early if the node connects to us. If the handler asks for it, a lost node is redialled even
+//! with nothing to send, because a refused connection quickly shows that it is down.
 //!
-//! What waited when a connection was lost is handed back, so nothing that was meant for one start of a node is sent to its
-//! next.
+//! Messages that are queued when a connection is lost are returned as undelivered, so those meant
+//! for one boot of a node never reach the next.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
@@ -20,19 +21,19 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::handshake::{PeerInfo, Purpose};
 use crate::tcp::TcpConfig;
 use crate::tcp::connection::Connection;
+use crate::tcp::handshake::{ConnectError, Established, dial};
 use crate::tcp::queue::Queue;
-use crate::tcp::shake::{ConnectError, Established, dial};
 use crate::transport::Handler;
 use rkv_messages::message::Envelope;
 
-/// The way to one node on one lane.
+/// The outgoing connection to one node for one purpose.
 #[derive(Debug)]
 pub(super) struct Link {
     name: NodeName,
     purpose: Purpose,
     pub(super) queue: Queue,
-    /// The life in which the node last turned up here.
-    latest: Mutex<Option<Life>>,
+    /// The process that most recently completed a handshake under this node's name.
+    latest: Mutex<Option<ProcessId>>,
     appeared: Notify,
     /// The protocol version of the current connection, or 0 without one.
     version: AtomicU16,
@@ -40,7 +41,8 @@ pub(super) struct Link {
     is_wanted: AtomicBool,
 }
 
-type Life = (Incarnation, u64);
+/// The incarnation and boot ID of a node's process.
+type ProcessId = (Incarnation, u64);
 
 impl Link {
     pub(super) fn new(name: NodeName, purpose: Purpose) -> Link {
@@ -71,22 +73,25 @@ impl Link {
         is_connected
     }
 
-    /// The node has just proved to be there: ends a back-off, and a connection to an earlier life of it.
+    /// Records that the node has just completed a handshake. This ends a backoff, and closes a
+    /// connection to an earlier boot of the node.
     pub(super) fn appeared(&self, peer: &PeerInfo) {
         *self.latest.lock() = Some((peer.incarnation, peer.boot));
         self.appeared.notify_one();
     }
 
-    /// The task of this link; ends when its queue is closed.
+    /// Runs the link until its queue is closed.
     pub(super) async fn run(self: Arc<Link>, config: Arc<TcpConfig>, handler: Arc<dyn Handler>) {
         let mut backoff = Backoff::new(&config);
-        let mut knocks = false;
+        let mut should_probe = false;
         loop {
             while !self.queue.has_work() {
                 if self.queue.is_closing() {
                     return;
                 }
-                if std::mem::take(&mut knocks) || self.is_wanted.swap(false, Ordering::Relaxed) {
+                if std::mem::take(&mut should_probe)
+                    || self.is_wanted.swap(false, Ordering::Relaxed)
+                {
                     break;
                 }
                 self.queue.woken().await;
@@ -95,8 +100,8 @@ impl Link {
                 Ok(established) => {
                     handler.appeared(&established.peer);
                     let since = Instant::now();
-                    let undelivered = self.talk(established, &config, &handler).await;
-                    backoff.lived(since.elapsed());
+                    let undelivered = self.run_connection(established, &config, &handler).await;
+                    backoff.on_closed(since.elapsed());
                     undelivered
                 }
                 Err(error) => {
@@ -107,7 +112,7 @@ impl Link {
                     self.queue.drain()
                 }
             };
-            knocks = self.purpose == Purpose::Requests && handler.is_missed(&self.name);
+            should_probe = self.purpose == Purpose::Requests && handler.is_missed(&self.name);
             // No request depends on the control connection, and Raft tolerates the loss.
             let is_control = self.purpose == Purpose::Control;
             if !is_control && (!self.queue.is_closing() || !undelivered.is_empty()) {
@@ -133,16 +138,16 @@ impl Link {
         }
     }
 
-    /// Keeps the connection until it ends; returns what never left.
-    async fn talk(
+    /// Runs the connection until it closes. Returns the messages that were not sent.
+    async fn run_connection(
         &self,
         established: Established,
         config: &TcpConfig,
         handler: &Arc<dyn Handler>,
     ) -> Vec<Envelope> {
-        let life = (established.peer.incarnation, established.peer.boot);
-        let is_sealed = established.is_encrypted();
-        tracing::debug!(node = %self.name, lane = ?self.purpose, encrypted = is_sealed, "connected");
+        let process = (established.peer.incarnation, established.peer.boot);
+        let is_encrypted = established.is_encrypted();
+        tracing::debug!(node = %self.name, lane = ?self.purpose, encrypted = is_encrypted, "connected");
         let connection = Connection {
             config,
             handler,
@@ -150,7 +155,9 @@ impl Link {
         };
         self.version
             .store(established.peer.version, Ordering::Relaxed);
-        let (ending, undelivered) = connection.run(established, self.next_life(life)).await;
+        let (ending, undelivered) = connection
+            .run(established, self.wait_for_restart(process))
+            .await;
         self.version.store(0, Ordering::Relaxed);
         if !self.queue.is_closing() {
             tracing::info!(node = %self.name, lane = ?self.purpose, %ending, "connection lost");
@@ -158,25 +165,29 @@ impl Link {
         undelivered
     }
 
-    /// Until the node turns up in a later life than `life` of the same folder.
-    async fn next_life(&self, life: Life) -> &'static str {
+    /// Completes when a later boot than `process` appears with the same incarnation.
+    async fn wait_for_restart(&self, process: ProcessId) -> &'static str {
         loop {
             self.appeared.notified().await;
             let latest = *self.latest.lock();
-            if latest.is_some_and(|(folder, number)| {
-                folder == life.0 && number != life.1 && !boot::is_outdated(number, life.1)
+            if latest.is_some_and(|(incarnation, number)| {
+                incarnation == process.0
+                    && number != process.1
+                    && !boot::is_outdated(number, process.1)
             }) {
-                return "its node was started anew";
+                return "the node restarted";
             }
         }
     }
 
-    /// Waits until `wait` is over or the node turns up; hands back what is sent meanwhile.
+    /// Sleeps for `wait` or until the node appears, returning messages sent meanwhile as
+    /// undelivered.
     async fn wait(&self, wait: Duration, handler: &Arc<dyn Handler>) {
         let until = Instant::now() + wait;
         loop {
             tokio::select! {
-                biased; // who sends because the node turned up is not told that it is gone
+                // A message sent because the node appeared must not be reported as undelivered.
+                biased;
                 () = self.appeared.notified() => return,
                 () = sleep_until(until) => return,
                 () = self.queue.woken() => {
@@ -192,7 +203,7 @@ impl Link {
         }
     }
 
-    /// A node that stays away is news once.
+    /// Logs the first failure as a warning, and repeated ones at debug level.
     fn log_failure(&self, error: &ConnectError, first: bool) {
         let (node, lane, address) = (&self.name, self.purpose, self.queue.address());
         if first {
@@ -203,10 +214,10 @@ impl Link {
     }
 }
 
-/// How long to wait before the next try.
+/// The exponential backoff between dials.
 struct Backoff {
     start: Duration,
-    most: Duration,
+    max: Duration,
     next: Duration,
 }
 
@@ -215,7 +226,7 @@ impl Backoff {
         let timings = &config.timings;
         Backoff {
             start: timings.backoff_start,
-            most: timings.backoff_most,
+            max: timings.backoff_most,
             next: timings.backoff_start,
         }
     }
@@ -224,16 +235,16 @@ impl Backoff {
         self.next == self.start
     }
 
-    /// A connection lasted `time`: long enough, and the next failure is a first one.
-    fn lived(&mut self, time: Duration) {
-        if time >= self.most {
+    /// Resets the backoff if the connection lasted at least the maximum backoff.
+    fn on_closed(&mut self, time: Duration) {
+        if time >= self.max {
             self.next = self.start;
         }
     }
 
     fn next(&mut self) -> Duration {
         let wait = self.next;
-        self.next = (wait * 2).min(self.most);
+        self.next = (wait * 2).min(self.max);
         wait
     }
 }

@@ -1,6 +1,6 @@
-//! The bounded queue of messages that wait for one connection.
+//! The bounded queue of outgoing messages for one connection.
 //!
-//! Its lock is the only one on a message's way out, held for a push or for taking a batch.
+//! Its lock is the only one on the send path. It is held to push a message or to take a batch.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 use rkv_messages::message::Envelope;
 
-/// Most messages that wait for one connection.
+/// Maximum number of queued messages per connection.
 pub const QUEUE_MESSAGES: usize = 16 * 1024;
-/// Most bytes that wait for one connection; a single message may be larger.
+/// Maximum number of queued bytes per connection. An empty queue accepts a message of any size.
 pub const QUEUE_BYTES: usize = 128 * 1024 * 1024;
-/// Most messages in one write.
+/// Maximum number of messages in one write.
 pub const BATCH_MESSAGES: usize = 64;
-/// No message is added to a write that has this many bytes.
+/// A write batch takes no more messages once it has this many bytes.
 pub const BATCH_BYTES: usize = 1024 * 1024;
 /// A connection with more unwritten bytes than this has a backlog.
 const BACKLOG_BYTES: usize = 128 * 1024;
@@ -29,58 +29,59 @@ const SLOW_LINK_BYTES_PER_S: f64 = 250_000.0;
 /// Bounds of the estimated time to drain: less is no backlog, and more exceeds any send buffer.
 const MIN_DRAIN_TIME: Duration = Duration::from_millis(250);
 const MAX_DRAIN_TIME: Duration = Duration::from_secs(30);
-/// What a message is taken to weigh besides its body.
-const MESSAGE_WEIGHT: usize = 256;
+/// Estimated size of a message without its body, in bytes.
+const MESSAGE_OVERHEAD_BYTES: usize = 256;
 
-/// Messages on their way to one connection.
+/// The outgoing messages of one connection.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
     inner: Mutex<Inner>,
-    /// Something was pushed, a beat is due, or the queue closes.
+    /// Notified when a message is pushed, a heartbeat is due, or the queue closes.
     writer: Notify,
-    /// Something was turned away.
+    /// Notified when a message is rejected.
     overflow: Notify,
 }
 
 #[derive(Debug, Default)]
 struct Inner {
-    waiting: VecDeque<Waiting>,
-    weight: usize,
-    /// Weight of the batch that is being written.
+    queued: VecDeque<Queued>,
+    size: usize,
+    /// Estimated size of the batch being written.
     writing: usize,
     /// When a slow link would have delivered the large bodies that were written.
     drained_at: Option<Instant>,
-    /// Turned away, until the connection's task reports them.
-    refused: Vec<Envelope>,
+    /// Rejected messages that the connection's task has yet to report.
+    rejected: Vec<Envelope>,
     closing: bool,
-    /// Where the node of the newest message is.
+    /// The destination address of the most recent message.
     address: String,
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct Queued {
     envelope: Envelope,
-    /// Not before: links can be slowed on purpose.
+    /// The earliest time to send it, if a delay is injected.
     due: Option<Instant>,
 }
 
-/// What [`Queue::take`] found.
+/// The result of [`Queue::take`].
 #[derive(Debug, PartialEq)]
 pub(super) enum Taken {
-    /// Messages.
+    /// At least one message was taken.
     Some,
-    /// None that is due before this.
+    /// The next message is delayed until this time.
     NotBefore(Instant),
-    /// None.
+    /// The queue is empty.
     Nothing,
-    /// None, and no more will come.
+    /// The queue is empty and closed.
     Closed,
 }
 
 impl Queue {
-    /// Adds `envelope`, to a node at `address`. Never waits.
+    /// Queues `envelope` for the node at `address`. Never blocks. A full queue rejects the message,
+    /// and a closed one drops it.
     pub(super) fn push(&self, address: &str, envelope: Envelope, delay: Option<Duration>) {
-        let weight = weight(&envelope);
+        let size = size(&envelope);
         let mut inner = self.inner.lock();
         if inner.closing {
             return;
@@ -88,37 +89,38 @@ impl Queue {
         if inner.address != address {
             inner.address = address.to_owned();
         }
-        let full = inner.waiting.len() >= QUEUE_MESSAGES
-            || (inner.weight + weight > QUEUE_BYTES && !inner.waiting.is_empty());
+        let full = inner.queued.len() >= QUEUE_MESSAGES
+            || (inner.size + size > QUEUE_BYTES && !inner.queued.is_empty());
         if full {
-            // Beyond the bound nobody hears of it either: to the sender it is as if lost on the way.
-            if inner.refused.len() < QUEUE_MESSAGES {
-                inner.refused.push(envelope);
+            // The list of rejected messages is bounded too. Any excess is dropped silently, as if
+            // lost in transit.
+            if inner.rejected.len() < QUEUE_MESSAGES {
+                inner.rejected.push(envelope);
             }
             drop(inner);
             return self.overflow.notify_one();
         }
-        inner.weight += weight;
+        inner.size += size;
         let due = delay.map(|delay| {
             let due = Instant::now() + delay;
-            let last = inner.waiting.back().and_then(|last| last.due);
+            let last = inner.queued.back().and_then(|last| last.due);
             last.map_or(due, |last| last.max(due))
         });
-        let idle = inner.waiting.is_empty();
-        inner.waiting.push_back(Waiting { envelope, due });
+        let idle = inner.queued.is_empty();
+        inner.queued.push_back(Queued { envelope, due });
         drop(inner);
         if idle {
             self.writer.notify_one();
         }
     }
 
-    /// Moves up to a write's worth of messages to `batch`.
+    /// Moves the messages for one write into `batch`.
     pub(super) fn take(&self, batch: &mut Vec<Envelope>) -> Taken {
         let mut inner = self.inner.lock();
         inner.writing = 0;
         let (mut count, mut bytes, mut large_bytes) = (0, 0, 0);
-        for waiting in inner.waiting.iter().take(BATCH_MESSAGES) {
-            let due = waiting.due.filter(|due| *due > Instant::now());
+        for queued in inner.queued.iter().take(BATCH_MESSAGES) {
+            let due = queued.due.filter(|due| *due > Instant::now());
             match due {
                 Some(due) if count == 0 => return Taken::NotBefore(due),
                 Some(_) => break,
@@ -126,10 +128,10 @@ impl Queue {
                 None => {}
             }
             count += 1;
-            let weight = weight(&waiting.envelope);
-            bytes += weight;
-            if weight >= MESSAGE_WEIGHT + LARGE_BODY_BYTES {
-                large_bytes += weight;
+            let size = size(&queued.envelope);
+            bytes += size;
+            if size >= MESSAGE_OVERHEAD_BYTES + LARGE_BODY_BYTES {
+                large_bytes += size;
             }
         }
         if large_bytes > 0 {
@@ -138,9 +140,9 @@ impl Queue {
             let time = Duration::from_secs_f64(large_bytes as f64 / SLOW_LINK_BYTES_PER_S);
             inner.drained_at = Some((start + time).min(now + MAX_DRAIN_TIME));
         }
-        inner.weight -= bytes;
+        inner.size -= bytes;
         inner.writing = bytes;
-        batch.extend(inner.waiting.drain(..count).map(|waiting| waiting.envelope));
+        batch.extend(inner.queued.drain(..count).map(|queued| queued.envelope));
         match (batch.is_empty(), inner.closing) {
             (false, _) => Taken::Some,
             (true, false) => Taken::Nothing,
@@ -148,42 +150,42 @@ impl Queue {
         }
     }
 
-    /// All that waits, and all that was turned away.
+    /// Removes and returns all queued and rejected messages.
     pub(super) fn drain(&self) -> Vec<Envelope> {
         let mut inner = self.inner.lock();
-        inner.weight = 0;
+        inner.size = 0;
         inner.writing = 0;
-        let waiting = inner.waiting.drain(..).map(|waiting| waiting.envelope);
-        let mut all: Vec<Envelope> = waiting.collect();
-        all.append(&mut inner.refused);
+        let queued = inner.queued.drain(..).map(|queued| queued.envelope);
+        let mut all: Vec<Envelope> = queued.collect();
+        all.append(&mut inner.rejected);
         all
     }
 
-    /// What was turned away since the last call.
-    pub(super) fn take_refused(&self) -> Vec<Envelope> {
-        std::mem::take(&mut self.inner.lock().refused)
+    /// Returns the messages rejected since the last call.
+    pub(super) fn take_rejected(&self) -> Vec<Envelope> {
+        std::mem::take(&mut self.inner.lock().rejected)
     }
 
-    /// Whether something waits.
+    /// Returns whether any message is queued.
     pub(super) fn has_work(&self) -> bool {
-        !self.inner.lock().waiting.is_empty()
+        !self.inner.lock().queued.is_empty()
     }
 
     /// Returns whether a message pushed now may wait behind many bytes, here or in the kernel.
     pub(super) fn has_backlog(&self) -> bool {
         let inner = self.inner.lock();
-        inner.weight + inner.writing > BACKLOG_BYTES
+        inner.size + inner.writing > BACKLOG_BYTES
             || inner
                 .drained_at
                 .is_some_and(|at| at > Instant::now() + MIN_DRAIN_TIME)
     }
 
-    /// Whether [`Queue::close`] was called.
+    /// Returns whether [`Queue::close`] was called.
     pub(super) fn is_closing(&self) -> bool {
         self.inner.lock().closing
     }
 
-    /// Where the node of the newest message is.
+    /// Returns the destination address of the most recent message.
     pub(super) fn address(&self) -> String {
         self.inner.lock().address.clone()
     }
@@ -193,7 +195,7 @@ impl Queue {
         address.clone_into(&mut self.inner.lock().address);
     }
 
-    /// Takes no more; what waits may still go.
+    /// Stops accepting messages. Those already queued can still be taken.
     pub(super) fn close(&self) {
         self.inner.lock().closing = true;
         self.writer.notify_one();
@@ -204,19 +206,19 @@ impl Queue {
         self.writer.notify_one();
     }
 
-    /// Until the writer has something to look at. For one task.
+    /// Waits until the writer is notified. Only one task may wait.
     pub(super) async fn woken(&self) {
         self.writer.notified().await;
     }
 
-    /// Until something was turned away. For one task.
+    /// Waits until a message is rejected. Only one task may wait.
     pub(super) async fn overflowed(&self) {
         self.overflow.notified().await;
     }
 }
 
-fn weight(envelope: &Envelope) -> usize {
-    MESSAGE_WEIGHT + envelope.message.body().map_or(0, Bytes::len)
+fn size(envelope: &Envelope) -> usize {
+    MESSAGE_OVERHEAD_BYTES + envelope.message.body().map_or(0, Bytes::len)
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! The socket below a connection between nodes, or with a Rust client: as it is, or with TLS around it.
+//! The socket of a peer or client connection, with or without TLS.
 //!
-//! TLS tells by certificates who answers at an address. The handshake of the peers runs inside, and demands the secret all the
-//! same; what is encrypted by TLS is not encrypted again.
+//! TLS authenticates the host at an address by its certificate. The peer handshake runs inside TLS
+//! and still requires the secret, but does not add a second layer of encryption.
 
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice};
@@ -16,22 +16,22 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
-use crate::tcp::shake::ConnectError;
+use crate::tcp::handshake::ConnectError;
 
-/// The first byte of a TLS connection; no frame begins with it.
+/// The first byte of a TLS connection. No rkv frame starts with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
 
-/// How connections use TLS.
+/// The TLS settings of a transport.
 #[derive(Clone)]
 pub enum Tls {
-    /// A node's: it accepts TLS, and dials by it where the other end knows it.
+    /// A node accepts TLS, and dials with TLS if the other end supports it.
     Node {
-        /// What it shows, and whom it trusts.
+        /// Its certificate and trusted CAs.
         certificates: Arc<Certificates>,
-        /// Nothing else is accepted or dialled.
+        /// Whether to reject connections without TLS, in both directions.
         is_required: bool,
     },
-    /// A client's, which dials by nothing else.
+    /// A client always dials with TLS.
     Client(Arc<ClientConfig>),
 }
 
@@ -49,7 +49,8 @@ pub(super) enum Stream {
 }
 
 impl Tls {
-    /// Puts TLS around a connection to `address`. `None`: the other end does not speak it, and may be dialled without.
+    /// Runs the TLS handshake with `address`. Returns `None` if TLS is optional and the other end
+    /// does not support it.
     pub(super) async fn dial(
         &self,
         stream: TcpStream,
@@ -69,16 +70,17 @@ impl Tls {
             .to_owned();
         let name = ServerName::try_from(host);
         let name =
-            name.map_err(|_| ConnectError::Tls(format!("{address} has no name of a host")))?;
+            name.map_err(|_| ConnectError::Tls(format!("{address} has no valid host name")))?;
         let connected = TlsConnector::from(config).connect(name, stream).await;
         match connected {
             Ok(stream) => Ok(Some(Stream::Tls(Box::new(stream.into())))),
             Err(error) if !is_required && is_hung_up(&error) => Ok(None),
-            Err(error) => Err(ConnectError::Tls(told(&error))),
+            Err(error) => Err(ConnectError::Tls(describe(&error))),
         }
     }
 
-    /// Accepts a connection, by TLS if that is what it begins with.
+    /// Accepts a connection, using TLS if it starts with a TLS record. Fails if it does not and TLS
+    /// is required.
     pub(super) async fn accept(&self, stream: TcpStream) -> Result<Stream, ConnectError> {
         let Tls::Node {
             certificates,
@@ -94,7 +96,7 @@ impl Tls {
                 .await;
             return match accepted {
                 Ok(stream) => Ok(Stream::Tls(Box::new(stream.into()))),
-                Err(error) => Err(ConnectError::Tls(told(&error))),
+                Err(error) => Err(ConnectError::Tls(describe(&error))),
             };
         }
         match is_required {
@@ -104,7 +106,8 @@ impl Tls {
     }
 }
 
-/// Whether the other end closed the connection when it was greeted: as those do that know no TLS.
+/// Returns whether the other end closed the connection during the TLS handshake, as a node without
+/// TLS does.
 fn is_hung_up(error: &io::Error) -> bool {
     let kinds = [
         ErrorKind::UnexpectedEof,
@@ -117,7 +120,7 @@ fn is_hung_up(error: &io::Error) -> bool {
         && kinds.contains(&error.kind())
 }
 
-fn told(error: &io::Error) -> String {
+fn describe(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|error| error.downcast_ref());
     inner.map_or_else(|| error.to_string(), rkv_tls::why)
 }

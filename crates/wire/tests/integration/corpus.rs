@@ -1,4 +1,4 @@
-//! Replays the inputs that fuzzing found worth keeping: see `fuzz/entry.rs` and `scripts/fuzz`.
+//! Replays the fuzz corpora as regression tests. See `fuzz/entry.rs` and `scripts/fuzz`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ use rkv_wire::{Envelope, Message};
 #[path = "../../fuzz/entry.rs"]
 mod entry;
 
-fn folder(target: &str) -> PathBuf {
+fn corpus_dir(target: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("fuzz/corpus")
         .join(target)
@@ -32,36 +32,34 @@ fn folder(target: &str) -> PathBuf {
 
 fn replay(target: &str, entry: fn(&[u8])) {
     let mut count = 0;
-    for file in fs::read_dir(folder(target)).unwrap() {
+    for file in fs::read_dir(corpus_dir(target)).unwrap() {
         let file = file.unwrap().path();
-        println!("{}", file.display()); // shown when it panics
+        println!("{}", file.display()); // Shown if the input panics.
         entry(&fs::read(&file).unwrap());
         count += 1;
     }
     assert!(count > 0, "no corpus of {target}");
 }
 
-/// Lost without it: bytes that once broke the codec, or that reach its rarest branches, could break it again.
 #[test]
 fn frames() {
     replay("frames", entry::frames);
 }
 
-/// Lost without it: the same for what stands in a frame.
 #[test]
 fn messages() {
     replay("messages", entry::messages);
 }
 
-/// Lost without it: the same for steps of the handshake, and a stranger might be taken for a peer.
 #[test]
 fn handshake() {
     replay("handshake", entry::handshake);
 }
 
-/// Writes a message of each kind where the fuzzers begin; to be run again after a change of the messages.
+/// Writes a message of each kind as the fuzzers' seed inputs. Run it again after changing the
+/// messages.
 #[test]
-#[ignore = "writes to the tree: the corpora's first inputs"]
+#[ignore = "writes the seed inputs into the source tree"]
 fn seeds() {
     for (name, message) in samples() {
         let mut batch = Batch::of_version(rkv_wire::handshake::PROTOCOL_MAX);
@@ -74,11 +72,11 @@ fn seeds() {
         let mut frame = BytesMut::new();
         batch.copy_to(&mut frame);
         let length = u16::from_le_bytes([frame[8], frame[9]]);
-        let header = length | if frame[5] == 3 { entry::IS_PLAIN } else { 0 };
+        let header = length | if frame[5] == 3 { entry::IS_COMPACT } else { 0 };
         let one = [&header.to_le_bytes(), &frame[PREFIX..]].concat();
-        fs::write(folder("messages").join(name), one).unwrap();
+        fs::write(corpus_dir("messages").join(name), one).unwrap();
         fs::write(
-            folder("frames").join(name),
+            corpus_dir("frames").join(name),
             [&[0x82, 7], &frame[..]].concat(),
         )
         .unwrap();
@@ -91,7 +89,7 @@ fn seeds() {
         ("repeated", &[8, 0, 0, 2, 1]),
     ];
     for (name, script) in scripts {
-        fs::write(folder("handshake").join(name), script).unwrap();
+        fs::write(corpus_dir("handshake").join(name), script).unwrap();
     }
 }
 
@@ -134,7 +132,7 @@ fn samples() -> Vec<(&'static str, Message)> {
         role: tally::Role::Owner,
         result: ResultWord::Ok,
     };
-    let said = |body| {
+    let cluster_message = |body| {
         Message::Cluster(Box::new(ClusterMessage {
             incarnation: Incarnation(5),
             boot: 1,
@@ -370,10 +368,13 @@ fn samples() -> Vec<(&'static str, Message)> {
                 copies: vec![copy],
             },
         ),
-        ("ring", said(Body::RingIs(EncodedRing::of(&ring)))),
+        (
+            "ring",
+            cluster_message(Body::RingIs(EncodedRing::of(&ring))),
+        ),
         (
             "pull",
-            said(Body::PullRing {
+            cluster_message(Body::PullRing {
                 cluster: ring.cluster,
                 lineage: 0,
                 have: ring.epoch,

@@ -1,4 +1,4 @@
-//! Strangers and peers that are slow on purpose, over real sockets of this machine.
+//! Tests deliberately slow peers, authenticated or not, over loopback sockets.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +15,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// A machine may be busy; only that it happens matters.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Generous, because the host may be busy and the tests do not measure time.
+const TIMEOUT: Duration = Duration::from_secs(30);
 const SHORT: Duration = Duration::from_millis(400);
 
-/// Tells who spoke, and who went.
+/// Reports the sender of each message, and the number of undelivered messages.
 struct Recorder(
     UnboundedSender<(&'static str, PeerInfo)>,
     UnboundedSender<usize>,
@@ -27,7 +27,7 @@ struct Recorder(
 
 impl Handler for Recorder {
     fn message(&self, from: &PeerInfo, _: Envelope) {
-        let _ = self.0.send(("spoke", from.clone()));
+        let _ = self.0.send(("message", from.clone()));
     }
 
     fn unreachable(&self, _: &rkv_ring::NodeName, undelivered: Vec<Envelope>) {
@@ -38,7 +38,7 @@ impl Handler for Recorder {
 struct Node {
     transport: TcpTransport,
     address: String,
-    spoke: UnboundedReceiver<(&'static str, PeerInfo)>,
+    received: UnboundedReceiver<(&'static str, PeerInfo)>,
     lost: UnboundedReceiver<usize>,
 }
 
@@ -64,17 +64,17 @@ async fn node(timings: Timings) -> Node {
         timings,
         faults: Arc::new(FaultSwitch::new()),
     });
-    let ((tell, spoke), (tell_lost, lost)) = (unbounded_channel(), unbounded_channel());
-    transport.start(Some(listener), Arc::new(Recorder(tell, tell_lost)));
+    let ((received_tx, received), (lost_tx, lost)) = (unbounded_channel(), unbounded_channel());
+    transport.start(Some(listener), Arc::new(Recorder(received_tx, lost_tx)));
     Node {
         transport,
         address,
-        spoke,
+        received,
         lost,
     }
 }
 
-async fn say(stream: &mut TcpStream, kind: Kind, header: &[u8]) {
+async fn send_frame(stream: &mut TcpStream, kind: Kind, header: &[u8]) {
     let mut batch = Batch::new();
     batch.push_bare(kind, header);
     let mut bytes = BytesMut::new();
@@ -82,17 +82,21 @@ async fn say(stream: &mut TcpStream, kind: Kind, header: &[u8]) {
     stream.write_all(&bytes).await.unwrap();
 }
 
-async fn hear(stream: &mut TcpStream, decoder: &mut Decoder, buffer: &mut BytesMut) -> Frame {
+async fn read_frame(stream: &mut TcpStream, decoder: &mut Decoder, buffer: &mut BytesMut) -> Frame {
     loop {
         if let Some(frame) = decoder.next(buffer).unwrap() {
             return frame;
         }
-        assert_ne!(stream.read_buf(buffer).await.unwrap(), 0, "it hung up");
+        assert_ne!(
+            stream.read_buf(buffer).await.unwrap(),
+            0,
+            "unexpected end of stream"
+        );
     }
 }
 
-/// A client's connection, made by hand.
-async fn by_hand(address: &str) -> TcpStream {
+/// Opens a client connection by driving the handshake directly.
+async fn connect_raw_client(address: &str) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let (mut decoder, mut buffer) = (Decoder::new(Limits::HANDSHAKE), BytesMut::new());
     let me = identity("app", Role::Client, "");
@@ -105,67 +109,67 @@ async fn by_hand(address: &str) -> TcpStream {
         Remote::Loopback,
     );
     let (mut handshake, hello) = dialled.unwrap();
-    say(&mut stream, Kind::Handshake, &hello).await;
+    send_frame(&mut stream, Kind::Handshake, &hello).await;
     loop {
-        let frame = hear(&mut stream, &mut decoder, &mut buffer).await;
+        let frame = read_frame(&mut stream, &mut decoder, &mut buffer).await;
         match handshake.step(frame.header()) {
-            Step::Send(message) => say(&mut stream, Kind::Handshake, &message).await,
+            Step::Send(message) => send_frame(&mut stream, Kind::Handshake, &message).await,
             Step::Done { .. } => return stream,
             Step::Failed { error, .. } => panic!("{error}"),
         }
     }
 }
 
-async fn ended(stream: &mut TcpStream) {
+async fn wait_until_closed(stream: &mut TcpStream) {
     let mut rest = Vec::new();
-    let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut rest)).await;
-    // A reset is an end as well.
-    let _ = read.expect("the connection is ended");
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut rest)).await;
+    // A reset also counts as closed.
+    let _ = read.expect("the connection is closed");
 }
 
-/// Lost without it: connections that never say who they are, or one byte now and then, keep the cluster's own out for ever.
+/// Verifies that idle or trickling connections cannot lock out legitimate peers.
 #[tokio::test]
-async fn strangers_have_little_time_and_few_places() {
+async fn incomplete_handshakes_time_out_and_free_their_permits() {
     let node = node(Timings {
         accept_handshake: SHORT,
         ..Timings::default()
     })
     .await;
-    // The prefix of the longest step that is taken, whole; its header never comes.
+    // The largest allowed handshake frame, of which only a part is sent.
     let mut batch = Batch::new();
     batch.push_bare(Kind::Handshake, &[0; 4096]);
-    let mut claim = BytesMut::new();
-    batch.copy_to(&mut claim);
-    for begun in [&b""[..], b"rkv", &claim[..24], &claim[..4000]] {
+    let mut frame = BytesMut::new();
+    batch.copy_to(&mut frame);
+    for partial in [&b""[..], b"rkv", &frame[..24], &frame[..4000]] {
         let mut stream = TcpStream::connect(&node.address).await.unwrap();
-        stream.write_all(begun).await.unwrap();
-        ended(&mut stream).await;
+        stream.write_all(partial).await.unwrap();
+        wait_until_closed(&mut stream).await;
     }
     let mut slow = TcpStream::connect(&node.address).await.unwrap();
     let trickling = async {
-        for byte in claim.iter().cycle() {
+        for byte in frame.iter().cycle() {
             if slow.write_all(&[*byte]).await.is_err() {
                 return;
             }
             tokio::time::sleep(SHORT / 20).await;
         }
     };
-    let ended_in_time = tokio::time::timeout(PATIENCE, trickling).await;
-    ended_in_time.expect("the connection is ended");
+    let closed_in_time = tokio::time::timeout(TIMEOUT, trickling).await;
+    closed_in_time.expect("the connection is closed");
 
     let mut crowd = Vec::new();
     for _ in 0..2 * MAX_HANDSHAKES {
         crowd.push(TcpStream::connect(&node.address).await.unwrap());
     }
     for stream in &mut crowd {
-        ended(stream).await;
+        wait_until_closed(stream).await;
     }
-    by_hand(&node.address).await;
+    connect_raw_client(&node.address).await;
 }
 
-/// Lost without it: a client that speaks and never reads, whose answers fill the memory for as long as it likes.
+/// Otherwise its queued replies would hold memory indefinitely.
 #[tokio::test]
-async fn who_takes_nothing_is_hung() {
+async fn client_that_stops_reading_is_disconnected() {
     let mut node = node(Timings {
         beat: Duration::from_millis(50),
         silent_beats: u32::MAX,
@@ -173,8 +177,8 @@ async fn who_takes_nothing_is_hung() {
         ..Timings::default()
     })
     .await;
-    let mut stream = by_hand(&node.address).await;
-    let question = Envelope {
+    let mut stream = connect_raw_client(&node.address).await;
+    let request = Envelope {
         clock: 0,
         message: Message::Request {
             id: RequestId(1),
@@ -185,12 +189,12 @@ async fn who_takes_nothing_is_hung() {
         },
     };
     let mut batch = Batch::new();
-    batch.push(&question).unwrap();
+    batch.push(&request).unwrap();
     let mut bytes = BytesMut::new();
     batch.copy_to(&mut bytes);
     stream.write_all(&bytes).await.unwrap();
-    let spoke = tokio::time::timeout(PATIENCE, node.spoke.recv()).await;
-    let (_, from) = spoke.expect("the question arrives").unwrap();
+    let received = tokio::time::timeout(TIMEOUT, node.received.recv()).await;
+    let (_, from) = received.expect("the request arrives").unwrap();
     let to = Peer {
         name: from.name,
         address: String::new(),
@@ -204,7 +208,7 @@ async fn who_takes_nothing_is_hung() {
         let (clock, message) = (0, answer);
         node.transport.send(&to, Envelope { clock, message });
     }
-    let lost = tokio::time::timeout(PATIENCE, node.lost.recv()).await;
-    assert!(lost.expect("it is noticed").unwrap() > 0);
-    ended(&mut stream).await;
+    let lost = tokio::time::timeout(TIMEOUT, node.lost.recv()).await;
+    assert!(lost.expect("the stall is detected").unwrap() > 0);
+    wait_until_closed(&mut stream).await;
 }

@@ -1,4 +1,4 @@
-//! Nodes that talk over real sockets of this machine.
+//! Tests the transport over loopback sockets.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,26 +18,26 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 mod control;
+mod encryption;
 #[path = "../../../tls/tests/made/mod.rs"]
 mod made;
-mod sealed;
-mod secure;
+mod tls;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 enum Event {
     Message(PeerInfo, Box<Envelope>),
     Unreachable(NodeName, Vec<Envelope>),
     Overloaded(NodeName, Vec<Envelope>),
-    TurnedAway(HandshakeError),
+    Rejected(HandshakeError),
 }
 
 struct Recorder(UnboundedSender<Event>);
 
 impl Recorder {
     fn record(&self, event: Event) {
-        let _ = self.0.send(event); // nobody listens to a node that the test is done with
+        let _ = self.0.send(event); // The test may have dropped the receiver.
     }
 }
 
@@ -55,7 +55,7 @@ impl Handler for Recorder {
     }
 
     fn turned_away(&self, _: &str, error: &HandshakeError) {
-        self.record(Event::TurnedAway(error.clone()));
+        self.record(Event::Rejected(error.clone()));
     }
 }
 
@@ -65,7 +65,7 @@ struct Node {
     events: UnboundedReceiver<Event>,
 }
 
-/// What a test's node is started with.
+/// The settings of a test node.
 struct Setup {
     name: &'static str,
     boot: u64,
@@ -86,7 +86,7 @@ fn setup(name: &'static str) -> Setup {
     }
 }
 
-/// Quick enough for a test, slow enough for a loaded machine.
+/// Returns timings that are fast enough for a test but tolerate a loaded host.
 fn timings() -> Timings {
     Timings {
         beat: Duration::from_millis(200),
@@ -151,9 +151,9 @@ impl Node {
     }
 
     async fn event(&mut self) -> Event {
-        tokio::time::timeout(PATIENCE, self.events.recv())
+        tokio::time::timeout(TIMEOUT, self.events.recv())
             .await
-            .expect("something happens in time")
+            .expect("an event arrives in time")
             .expect("the transport runs")
     }
 
@@ -174,7 +174,8 @@ impl Node {
         }
     }
 
-    /// Sends until it arrives at `other`, whatever happens on the way; returns the sender as `other` saw it.
+    /// Resends a request until `other` receives it. Returns the sender's identity as `other` saw
+    /// it.
     async fn reach(&mut self, other: &mut Node, id: u64) -> PeerInfo {
         loop {
             self.send(&other.peer, request(id));
@@ -199,7 +200,7 @@ fn request(id: u64) -> Envelope {
     }
 }
 
-/// What a client may say.
+/// Returns a message that clients may send.
 fn ask(id: u64) -> Envelope {
     Envelope {
         clock: id,
@@ -243,7 +244,6 @@ fn is_request(envelope: &Envelope, id: u64) -> bool {
     *envelope == request(id)
 }
 
-/// Lost without it: order, completeness and bodies of what nodes say to each other under load, on both lanes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_thousand_messages_each_way_arrive_in_order() {
     const COUNT: u64 = 10_000;
@@ -281,26 +281,25 @@ async fn ten_thousand_messages_each_way_arrive_in_order() {
     }
 }
 
-/// Lost without it: "not applied" could no longer be said truthfully of what never left.
 #[tokio::test]
-async fn what_cannot_be_sent_comes_back_in_order() {
+async fn unsent_messages_are_returned_in_order() {
     let mut a = setup("a").start().await;
     let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = free.local_addr().unwrap().to_string();
     drop(free);
-    let nobody = Peer {
+    let absent = Peer {
         name: "b".into(),
         address: address.clone(),
     };
     for id in 0..100 {
-        a.send(&nobody, request(id));
+        a.send(&absent, request(id));
     }
-    let mut back = Vec::new();
-    while back.len() < 100 {
-        back.append(&mut a.undelivered().await);
+    let mut returned = Vec::new();
+    while returned.len() < 100 {
+        returned.append(&mut a.undelivered().await);
     }
     let expected: Vec<Envelope> = (0..100).map(request).collect();
-    assert_eq!(back, expected);
+    assert_eq!(returned, expected);
 
     let mut b = setup("b");
     b.listen = address;
@@ -308,18 +307,18 @@ async fn what_cannot_be_sent_comes_back_in_order() {
     a.reach(&mut b, 100).await;
 }
 
-/// Lost without it: a node that never hears of its peer's crash, or never finds it again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restarted_node_is_found_again() {
+async fn restarted_node_is_reconnected() {
     let mut a = setup("a");
-    a.timings.backoff_start = 1000 * PATIENCE;
-    a.timings.backoff_most = 1000 * PATIENCE;
+    a.timings.backoff_start = 1000 * TIMEOUT;
+    a.timings.backoff_most = 1000 * TIMEOUT;
     let mut a = a.start().await;
     let mut b = setup("b").start().await;
     a.reach(&mut b, 1).await;
     b.reach(&mut a, 2).await;
     b.transport.abort().await;
-    // this may leave into a socket whose end is not known yet: then it is lost, but the end is heard of
+    // This message may be written before the close is noticed. It is then lost, but the lost
+    // connection is still reported.
     a.send(&b.peer, request(3));
     a.undelivered().await;
 
@@ -328,15 +327,15 @@ async fn a_restarted_node_is_found_again() {
     again.listen = b.peer.address.clone();
     let mut b = again.start().await;
     assert_eq!(b.reach(&mut a, 4).await.boot, 2);
-    // b has shown itself, which ended a's wait
-    let reached = tokio::time::timeout(PATIENCE, a.reach(&mut b, 5)).await;
+    // The connection from b has ended a's backoff.
+    let reached = tokio::time::timeout(TIMEOUT, a.reach(&mut b, 5)).await;
     assert!(reached.is_ok());
 }
 
-/// Lost without it: a process that runs on a copy of a node's folder cuts that node off from its peers. Whose messages count is
-/// decided by those who hear them.
+/// The transport must not disconnect a node because of its clone. The handler decides whose
+/// messages count.
 #[tokio::test]
-async fn another_start_of_a_node_ends_no_connection_of_the_first() {
+async fn clone_does_not_replace_connections_of_the_original() {
     let mut first = setup("a").start().await;
     let mut b = setup("b").start().await;
     let mut other = setup("a");
@@ -344,8 +343,8 @@ async fn another_start_of_a_node_ends_no_connection_of_the_first() {
     let mut other = other.start().await;
     for id in 0..3 {
         assert_eq!(first.reach(&mut b, 2 * id).await.boot, 1);
-        let heard = other.reach(&mut b, 2 * id + 1).await;
-        assert_eq!(heard.boot, boot::next(1, 0));
+        let seen = other.reach(&mut b, 2 * id + 1).await;
+        assert_eq!(seen.boot, boot::next(1, 0));
     }
     let lost = |node: &mut Node| {
         std::iter::from_fn(|| node.events.try_recv().ok())
@@ -354,9 +353,8 @@ async fn another_start_of_a_node_ends_no_connection_of_the_first() {
     assert!(!lost(&mut first) && !lost(&mut other));
 }
 
-/// Lost without it: strangers in the cluster, or an operator who cannot tell why a node stays out.
 #[tokio::test]
-async fn a_wrong_secret_is_told_at_both_ends() {
+async fn wrong_secret_is_reported_at_both_ends() {
     let mut a = setup("a");
     a.secrets = Secrets::new(Some("one"), None);
     let mut b = setup("b");
@@ -368,16 +366,16 @@ async fn a_wrong_secret_is_told_at_both_ends() {
         other => panic!("{other:?}"),
     }
     match b.event().await {
-        Event::TurnedAway(error) => assert_eq!(error, wrong),
+        Event::Rejected(error) => assert_eq!(error, wrong),
         other => panic!("{other:?}"),
     }
     a.send(&b.peer, request(1));
     assert!(is_request(&a.undelivered().await[0], 1));
 }
 
-/// Lost without it: `cluster join` and seeds, which know an address and no name.
+/// `cluster join` and seeds know only an address.
 #[tokio::test]
-async fn an_address_tells_the_name() {
+async fn probe_identifies_the_node_at_an_address() {
     let mut a = setup("a").start().await;
     let mut b = setup("b").start().await;
     let found = a.transport.connect(&b.peer.address).await.unwrap();
@@ -386,7 +384,7 @@ async fn an_address_tells_the_name() {
     a.send(&found.peer(), request(1));
     assert!(is_request(&b.message().await.1, 1));
 
-    // an address that another node has taken over
+    // Another node has taken over the address.
     let mistaken = Peer {
         name: "c".into(),
         address: b.peer.address.clone(),
@@ -395,9 +393,8 @@ async fn an_address_tells_the_name() {
     assert!(is_request(&a.undelivered().await[0], 2));
 }
 
-/// Lost without it: a port scan, a browser or a broken peer that harms a node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn garbage_ends_its_connection_and_nothing_else() {
+async fn garbage_closes_only_its_own_connection() {
     let mut a = setup("a").start().await;
     let mut b = setup("b").start().await;
     let address: SocketAddr = b.peer.address.parse().unwrap();
@@ -411,16 +408,15 @@ async fn garbage_ends_its_connection_and_nothing_else() {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let _ = stream.write_all(garbage).await;
         let mut end = Vec::new();
-        let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut end)).await;
-        assert!(read.is_ok(), "the connection is ended");
+        let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut end)).await;
+        assert!(read.is_ok(), "the connection is closed");
         silent.push(TcpStream::connect(address).await.unwrap());
     }
     a.reach(&mut b, 1).await;
 }
 
-/// Lost without it: clients, who cannot be dialled, without answers, or with each other's.
 #[tokio::test]
-async fn clients_are_answered_where_they_came_by() {
+async fn clients_get_replies_on_their_own_connections() {
     let with_secret = |name| {
         let mut setup = setup(name);
         setup.secrets = Secrets::new(Some("peers"), Some("clients"));
@@ -443,17 +439,17 @@ async fn clients_are_answered_where_they_came_by() {
     }
 }
 
-/// Lost without it: whoever has the clients' secret writes past every quorum, votes on rings and moves copies.
+/// Otherwise the client secret would suffice to bypass quorums, vote on rings and move replicas.
 #[tokio::test]
-async fn a_client_that_speaks_as_a_node_is_cut_off() {
+async fn client_that_sends_node_messages_is_disconnected() {
     let mut node = setup("a").start().await;
-    for unfit in [request(1), answer(2, Bytes::new()), bulk(3, Bytes::new())] {
+    for forbidden in [request(1), answer(2, Bytes::new()), bulk(3, Bytes::new())] {
         let mut client = setup("b").client();
-        client.send(&node.peer, unfit);
+        client.send(&node.peer, forbidden);
         assert_eq!(
             client.undelivered().await,
             [],
-            "it left, and so the connection"
+            "the message was sent, then the connection closed"
         );
     }
     let client = setup("b").client();
@@ -462,12 +458,12 @@ async fn a_client_that_speaks_as_a_node_is_cut_off() {
     assert_eq!((from.role, envelope), (Role::Client, ask(4)));
 }
 
-/// Lost without it: a hung node whose kernel goes on taking what nobody reads, and requests that wait for it.
+/// The kernel of a hung node keeps accepting data, so only missing heartbeats reveal it.
 #[tokio::test]
-async fn a_hung_node_is_noticed() {
+async fn hung_node_is_detected() {
     let mut a = setup("a").start().await;
-    let (tell, started) = tokio::sync::oneshot::channel();
-    let (let_go, hang) = std::sync::mpsc::channel::<()>();
+    let (started_tx, started) = tokio::sync::oneshot::channel();
+    let (release, hang) = std::sync::mpsc::channel::<()>();
     let frozen = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -475,22 +471,21 @@ async fn a_hung_node_is_noticed() {
             .unwrap();
         let _b = runtime.block_on(async {
             let mut b = setup("b").start().await;
-            tell.send(b.peer.clone()).unwrap();
+            started_tx.send(b.peer.clone()).unwrap();
             b.message().await;
             b
         });
-        let _ = hang.recv(); // its sockets are open, and nothing runs
+        let _ = hang.recv(); // The sockets stay open, but no task runs.
     });
     let b = started.await.unwrap();
     a.send(&b, request(1));
     assert_eq!(a.undelivered().await, []);
-    drop(let_go);
+    drop(release);
     frozen.join().unwrap();
 }
 
-/// Lost without it: game days, and every test that cuts or slows a link.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn links_are_cut_and_slowed_on_purpose() {
+async fn injected_faults_cut_and_delay_links() {
     let mut a = setup("a").start().await;
     let mut b = setup("b").start().await;
     a.reach(&mut b, 1).await;
@@ -537,28 +532,27 @@ async fn links_are_cut_and_slowed_on_purpose() {
     b.reach(&mut a, 201).await;
 }
 
-/// Lost without it: a queue that grows without bound, or messages that are lost there without a word.
 #[tokio::test]
-async fn a_full_queue_and_a_message_over_its_bound_come_back() {
+async fn overflowing_and_oversized_messages_are_returned() {
     let mut a = setup("a").start().await;
     let mut b = setup("b").start().await;
     a.reach(&mut b, 1).await;
     let over = answer(2, Bytes::from(vec![0; MAX_BODY + 1]));
     a.send(&b.peer, over.clone());
     match a.event().await {
-        Event::Overloaded(name, back) => assert_eq!((name, back), ("b".into(), vec![over])),
+        Event::Overloaded(name, returned) => assert_eq!((name, returned), ("b".into(), vec![over])),
         other => panic!("{other:?}"),
     }
-    // nothing is written between these sends: this runtime has one thread
+    // The runtime has one thread, so nothing is written between these sends.
     let first = 10;
     let bound = first + QUEUE_MESSAGES as u64;
     for id in first..bound + 5 {
         a.send(&b.peer, request(id));
     }
     match a.event().await {
-        Event::Overloaded(_, back) => {
+        Event::Overloaded(_, returned) => {
             let expected: Vec<Envelope> = (bound..bound + 5).map(request).collect();
-            assert_eq!(back, expected);
+            assert_eq!(returned, expected);
         }
         other => panic!("{other:?}"),
     }
@@ -567,16 +561,15 @@ async fn a_full_queue_and_a_message_over_its_bound_come_back() {
     }
 }
 
-/// Lost without it: answers that a stopping node owes and never gives.
 #[tokio::test]
-async fn closing_writes_what_waits() {
+async fn close_flushes_queued_messages() {
     let a = setup("a").start().await;
     let mut b = setup("b").start().await;
     let body = Bytes::from(vec![1; 10_000]);
     for id in 0..1000 {
         a.send(&b.peer, answer(id, body.clone()));
     }
-    let (closed, received) = tokio::join!(a.transport.close(PATIENCE), async {
+    let (closed, received) = tokio::join!(a.transport.close(TIMEOUT), async {
         for id in 0..1000 {
             assert_eq!(b.message().await.1.clock, id);
         }
@@ -584,5 +577,5 @@ async fn closing_writes_what_waits() {
     assert_eq!((closed, received), ((), ()));
     let refused = b.transport.connect(&a.peer.address).await;
     assert!(matches!(refused, Err(ConnectError::Io(_))));
-    a.send(&b.peer, request(1)); // after the end: nothing happens
+    a.send(&b.peer, request(1)); // Ignored after shutdown.
 }

@@ -1,4 +1,4 @@
-//! What others can read of a connection.
+//! Tests the encryption of connections.
 
 use std::sync::Mutex;
 
@@ -6,15 +6,15 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::*;
 
-/// All that passed by, in each direction.
+/// The recorded traffic in each direction.
 #[derive(Clone, Default)]
-struct Tape(Arc<Mutex<[Vec<u8>; 2]>>);
+struct Recording(Arc<Mutex<[Vec<u8>; 2]>>);
 
-impl Tape {
-    fn holds(&self, text: &[u8]) -> bool {
+impl Recording {
+    fn contains(&self, text: &[u8]) -> bool {
         let [there, back] = &*self.0.lock().unwrap();
-        let holds = |bytes: &Vec<u8>| bytes.windows(text.len()).any(|some| some == text);
-        holds(there) || holds(back)
+        let contains = |bytes: &Vec<u8>| bytes.windows(text.len()).any(|some| some == text);
+        contains(there) || contains(back)
     }
 
     async fn copy(
@@ -33,25 +33,26 @@ impl Tape {
     }
 }
 
-/// Somebody between `peer` and who asks it: where `peer` is reached through him, and what he hears.
-async fn listened_to(peer: &Peer) -> (Peer, Tape) {
+/// Starts a recording proxy in front of `peer`. Returns the proxy as a destination, and its
+/// recording.
+async fn recording_proxy(peer: &Peer) -> (Peer, Recording) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let through = Peer {
         name: peer.name.clone(),
         address: listener.local_addr().unwrap().to_string(),
     };
-    let (tape, to) = (Tape::default(), peer.address.clone());
-    let heard = tape.clone();
+    let (recording, to) = (Recording::default(), peer.address.clone());
+    let recorded = recording.clone();
     tokio::spawn(async move {
         while let Ok((near, _)) = listener.accept().await {
             let far = TcpStream::connect(&to).await.unwrap();
             let ((near_read, near_write), (far_read, far_write)) =
                 (near.into_split(), far.into_split());
-            tokio::spawn(tape.clone().copy(0, near_read, far_write));
-            tokio::spawn(tape.clone().copy(1, far_read, near_write));
+            tokio::spawn(recording.clone().copy(0, near_read, far_write));
+            tokio::spawn(recording.clone().copy(1, far_read, near_write));
         }
     });
-    (through, heard)
+    (through, recorded)
 }
 
 fn put(key: &'static str, value: &'static str) -> Envelope {
@@ -74,9 +75,8 @@ fn put(key: &'static str, value: &'static str) -> Envelope {
     }
 }
 
-/// Lost without it: keys and values that whoever listens between two nodes, or between a client and its node, can read.
 #[tokio::test]
-async fn with_a_secret_no_key_or_value_can_be_read_on_the_way() {
+async fn secret_hides_keys_and_values_in_transit() {
     let secret = Secrets::new(Some("of the peers"), Some("of the clients"));
     for (secrets, is_plain) in [(secret, false), (Secrets::none(), true)] {
         let with_secrets = |name| {
@@ -85,7 +85,7 @@ async fn with_a_secret_no_key_or_value_can_be_read_on_the_way() {
             setup
         };
         let mut node = with_secrets("a").start().await;
-        let (through, tape) = listened_to(&node.peer).await;
+        let (through, recording) = recording_proxy(&node.peer).await;
         for mut other in [
             with_secrets("b").start().await,
             with_secrets("app").client(),
@@ -96,18 +96,17 @@ async fn with_a_secret_no_key_or_value_can_be_read_on_the_way() {
             if from.role == Role::Client {
                 node.send(&from.peer(), answer(2, Bytes::from("an answer of ours")));
                 assert_eq!(other.message().await.1.clock, 2);
-                assert_eq!(tape.holds(b"an answer of ours"), is_plain);
+                assert_eq!(recording.contains(b"an answer of ours"), is_plain);
             }
-            assert_eq!(tape.holds(b"a key of theirs"), is_plain);
-            assert_eq!(tape.holds(b"a value of theirs"), is_plain);
-            *tape.0.lock().unwrap() = Default::default();
+            assert_eq!(recording.contains(b"a key of theirs"), is_plain);
+            assert_eq!(recording.contains(b"a value of theirs"), is_plain);
+            *recording.0.lock().unwrap() = Default::default();
         }
     }
 }
 
-/// Lost without it: order, completeness and ends of what nodes say to each other where it is encrypted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn encrypted_messages_arrive_in_order_and_whole() {
+async fn encrypted_messages_arrive_intact_and_in_order() {
     const COUNT: u64 = 2_000;
     let with_secret = |name| {
         let mut setup = setup(name);
@@ -134,10 +133,10 @@ async fn encrypted_messages_arrive_in_order_and_whole() {
     for id in 0..100 {
         a.send(&b.peer, answer(id, body(id)));
     }
-    a.transport.close(PATIENCE).await;
+    a.transport.close(TIMEOUT).await;
     for id in 0..100 {
         let envelope = loop {
-            // That it cannot send to the other any more is no news.
+            // Ignore events about the closed connection.
             if let Event::Message(_, envelope) = b.event().await {
                 break envelope;
             }

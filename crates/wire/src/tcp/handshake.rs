@@ -1,6 +1,4 @@
-//! Runs the handshake over a new socket.
-//!
-//! Carries [`Handshake`] over a socket, within a time and within [`Limits::HANDSHAKE`].
+//! Runs a [`Handshake`] over a new socket, with a timeout and within [`Limits::HANDSHAKE`].
 
 use std::future::pending;
 use std::io;
@@ -16,45 +14,46 @@ use tokio::time::timeout;
 use crate::handshake::{Handshake, HandshakeError, PeerInfo, Purpose, Remote, Role, Step};
 use crate::seal::{Exchange, Keys};
 use crate::tcp::TcpConfig;
-use crate::tcp::reach::connect;
+use crate::tcp::dial::connect;
 use crate::tcp::stream::Stream;
 use rkv_messages::codec::{Batch, Decoder, Frame, FrameError, Kind, Limits};
 
-/// Why there is no connection.
+/// The reason why a connection could not be established.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The address cannot be resolved or connected to, or the connection broke.
     #[error("cannot be reached: {0}")]
     Io(#[from] io::Error),
-    /// Nobody answered in time.
+    /// The connect or the handshake timed out.
     #[error("no answer within {} ms", .0.as_millis())]
     Timeout(Duration),
-    /// The two ends do not come together over TLS.
-    #[error("over TLS: {0}")]
+    /// The TLS handshake failed.
+    #[error("TLS handshake failed: {0}")]
     Tls(String),
-    /// Somebody answered who is not one to talk to.
+    /// The peer handshake failed.
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
-    /// Something else than rkv answered.
+    /// The other end does not speak the rkv peer protocol.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// Another node lives at that address now.
-    #[error("{found} answers where {expected} was expected")]
+    /// A different node listens at the address.
+    #[error("expected node {expected} at this address, but found {found}")]
     WrongName {
-        /// Who was dialled.
+        /// The node that was dialled.
         expected: NodeName,
-        /// Who answered.
+        /// The node that replied.
         found: NodeName,
     },
 }
 
 impl ConnectError {
-    /// Whether nobody listens there: whoever did is gone.
+    /// Returns whether the connection was refused, which means that no process listens there.
     pub fn is_refused(&self) -> bool {
         matches!(self, ConnectError::Io(error) if error.kind() == io::ErrorKind::ConnectionRefused)
     }
 
-    /// Whether no node can be expected at that address: nobody listens, the name means nothing, or something else answers.
+    /// Returns whether there is evidently no node at the address: the connection was refused, the
+    /// name does not resolve, or another protocol replied.
     pub fn is_nobody(&self) -> bool {
         match self {
             ConnectError::Io(error) => matches!(
@@ -66,7 +65,7 @@ impl ConnectError {
         }
     }
 
-    /// Whether the two ends hold different secrets: no other try will go better.
+    /// Returns whether the two ends have different secrets, in which case retrying is pointless.
     pub fn is_wrong_secret(&self) -> bool {
         matches!(
             self,
@@ -75,33 +74,33 @@ impl ConnectError {
     }
 }
 
-/// A connection whose two ends know each other.
+/// An authenticated connection.
 #[derive(Debug)]
 pub(super) struct Established {
     pub(super) stream: Stream,
     pub(super) decoder: Decoder,
-    /// Received behind the handshake already.
+    /// Bytes already received after the handshake.
     pub(super) buffer: BytesMut,
     pub(super) peer: PeerInfo,
     pub(super) purpose: Purpose,
-    /// What it is encrypted by; `None`: it is plain.
+    /// The encryption keys. `None` for plaintext and for TLS.
     pub(super) keys: Option<Keys>,
 }
 
 impl Established {
-    /// Whether others cannot read what passes.
+    /// Returns whether the connection is encrypted, by its own keys or by TLS.
     pub(super) fn is_encrypted(&self) -> bool {
         self.keys.is_some() || matches!(self.stream, Stream::Tls(_))
     }
 }
 
-/// Connects to `address` and proves who both are.
+/// Connects to `address` and runs the handshake as the dialler.
 pub(super) async fn dial(
     config: &TcpConfig,
     address: &str,
     purpose: Purpose,
 ) -> Result<Established, ConnectError> {
-    let (stream, remote) = reach(config, address).await?;
+    let (stream, remote) = open_stream(config, address).await?;
     let (handshake, hello) = Handshake::dial(
         config.identity.clone(),
         config.secrets.clone(),
@@ -110,21 +109,22 @@ pub(super) async fn dial(
         exchange(&stream)?,
         remote,
     )?;
-    let mut shake = Shake::new(stream, handshake);
+    let mut driver = HandshakeDriver::new(stream, handshake);
     let within = config.timings.dial_handshake;
     timeout(within, async {
-        shake.say(&hello).await?;
-        shake
+        driver.send_frame(&hello).await?;
+        driver
             .run(|peer| !config.faults.is_deaf_to(&peer.name))
             .await
     })
     .await
     .map_err(|_| ConnectError::Timeout(within))?
-    .map(|met| shake.establish(met))
+    .map(|outcome| driver.establish(outcome))
 }
 
-/// A socket that is connected to `address`, with TLS around it where that is wanted.
-async fn reach(config: &TcpConfig, address: &str) -> Result<(Stream, Remote), ConnectError> {
+/// Connects to `address`, with TLS if configured. Falls back to a new connection without TLS if it
+/// is optional and the peer does not support it.
+async fn open_stream(config: &TcpConfig, address: &str) -> Result<(Stream, Remote), ConnectError> {
     let connected = async || {
         let within = config.timings.connect;
         let stream = timeout(within, connect(address)).await;
@@ -146,7 +146,8 @@ async fn reach(config: &TcpConfig, address: &str) -> Result<(Stream, Remote), Co
     Ok((stream, remote))
 }
 
-/// Hears out whoever connected from `from`. A node whose link is cut on purpose gets no answer.
+/// Runs the handshake as the acceptor. A node whose link is cut by fault injection gets no final
+/// reply.
 pub(super) async fn accept(
     config: &TcpConfig,
     stream: TcpStream,
@@ -168,14 +169,14 @@ pub(super) async fn accept(
         exchange(&stream)?,
         Remote::from(from.ip()),
     );
-    let mut shake = Shake::new(stream, handshake);
-    // A client may call itself what it likes: no link of it is cut.
-    let welcome =
+    let mut driver = HandshakeDriver::new(stream, handshake);
+    // Link faults never apply to clients, whose names are arbitrary.
+    let is_link_up =
         |peer: &PeerInfo| peer.role == Role::Client || !config.faults.is_deaf_to(&peer.name);
-    let met = timeout(within, shake.run(welcome))
+    let outcome = timeout(within, driver.run(is_link_up))
         .await
         .map_err(|_| ConnectError::Timeout(within))??;
-    Ok(shake.establish(met))
+    Ok(driver.establish(outcome))
 }
 
 fn nonce() -> io::Result<[u8; 32]> {
@@ -184,28 +185,28 @@ fn nonce() -> io::Result<[u8; 32]> {
     Ok(nonce)
 }
 
-/// The part in keys for a connection; none: it is encrypted already.
+/// Generates a key pair for the connection. Returns `None` if TLS already encrypts it.
 fn exchange(stream: &Stream) -> io::Result<Option<Exchange>> {
     if let Stream::Tls(_) = stream {
         return Ok(None);
     }
-    let none = || io::Error::other("the system gives no random numbers");
+    let none = || io::Error::other("the system's random number generator failed");
     Exchange::draw().ok_or_else(none).map(Some)
 }
 
-/// What a handshake comes to.
-type Met = (PeerInfo, Purpose, Option<Keys>);
+/// The result of a successful handshake.
+type Outcome = (PeerInfo, Purpose, Option<Keys>);
 
-struct Shake {
+struct HandshakeDriver {
     stream: Stream,
     handshake: Handshake,
     decoder: Decoder,
     buffer: BytesMut,
 }
 
-impl Shake {
-    fn new(stream: Stream, handshake: Handshake) -> Shake {
-        Shake {
+impl HandshakeDriver {
+    fn new(stream: Stream, handshake: Handshake) -> HandshakeDriver {
+        HandshakeDriver {
             stream,
             handshake,
             decoder: Decoder::new(Limits::HANDSHAKE),
@@ -213,33 +214,38 @@ impl Shake {
         }
     }
 
-    /// Until both are done or one refuses. A peer that is not `welcome` waits for ever for the last word.
-    async fn run(&mut self, welcome: impl Fn(&PeerInfo) -> bool) -> Result<Met, ConnectError> {
+    /// Runs the handshake until it succeeds or fails. Hangs before the final message if
+    /// `is_link_up` returns `false` for the peer.
+    async fn run(
+        &mut self,
+        is_link_up: impl Fn(&PeerInfo) -> bool,
+    ) -> Result<Outcome, ConnectError> {
         loop {
-            let frame = self.hear().await?;
+            let frame = self.read_frame().await?;
             if frame.kind() != Kind::Handshake {
                 return Err(FrameError::OutOfPlace(frame.kind()).into());
             }
             match self.handshake.step(frame.header()) {
-                Step::Send(message) => self.say(&message).await?,
+                Step::Send(message) => self.send_frame(&message).await?,
                 Step::Done {
                     send,
                     peer,
                     purpose,
                     keys,
                 } => {
-                    if !welcome(&peer) {
+                    if !is_link_up(&peer) {
                         pending::<()>().await;
                     }
                     if let Some(message) = send {
-                        self.say(&message).await?;
+                        self.send_frame(&message).await?;
                     }
                     return Ok((peer, purpose, keys));
                 }
                 Step::Failed { send, error } => {
                     if let Some(message) = send {
-                        // The refusal is a courtesy: our own reason stands whether or not it arrives.
-                        let _ = self.say(&message).await;
+                        // Sending the rejection is best effort. The local error is returned either
+                        // way.
+                        let _ = self.send_frame(&message).await;
                         let _ = self.stream.shutdown().await;
                     }
                     return Err(error.into());
@@ -248,7 +254,7 @@ impl Shake {
         }
     }
 
-    async fn hear(&mut self) -> Result<Frame, ConnectError> {
+    async fn read_frame(&mut self) -> Result<Frame, ConnectError> {
         loop {
             if let Some(frame) = self.decoder.next(&mut self.buffer)? {
                 return Ok(frame);
@@ -260,7 +266,7 @@ impl Shake {
         }
     }
 
-    async fn say(&mut self, message: &[u8]) -> io::Result<()> {
+    async fn send_frame(&mut self, message: &[u8]) -> io::Result<()> {
         let mut batch = Batch::new();
         batch.push_bare(Kind::Handshake, message);
         let mut bytes = BytesMut::with_capacity(batch.len());
@@ -269,7 +275,7 @@ impl Shake {
         self.stream.flush().await
     }
 
-    fn establish(mut self, (peer, purpose, keys): Met) -> Established {
+    fn establish(mut self, (peer, purpose, keys): Outcome) -> Established {
         self.decoder.set_limits(match peer.role {
             Role::Peer => Limits::NODE,
             Role::Client => Limits::CLIENT,

@@ -1,4 +1,4 @@
-//! Nodes and Rust clients that talk over TLS.
+//! Tests nodes and Rust clients over TLS.
 
 use std::path::Path;
 
@@ -8,23 +8,23 @@ use rkv_tls::{Source, client, server};
 use super::made::{Authority, file};
 use super::*;
 
-fn source(folder: &Path, name: &'static str) -> Source {
-    let path = folder.join(name);
+fn source(dir: &Path, name: &'static str) -> Source {
+    let path = dir.join(name);
     Source { name, path }
 }
 
-/// A node that shows a certificate of `authority` and trusts whoever it signed.
+/// Returns the settings of a node that has a certificate from `authority` and trusts that CA.
 fn node(authority: &Authority, is_required: bool) -> Tls {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let made = authority.make("127.0.0.1", 2100);
-    file(folder, "cert", made.certificate);
-    file(folder, "key", made.key);
-    file(folder, "ca", &authority.pem);
+    file(dir, "cert", made.certificate);
+    file(dir, "key", made.key);
+    file(dir, "ca", &authority.pem);
     let files = server::Files {
-        certificate: source(folder, "cert"),
-        key: source(folder, "key"),
-        authorities: Some(source(folder, "ca")),
+        certificate: source(dir, "cert"),
+        key: source(dir, "key"),
+        authorities: Some(source(dir, "ca")),
         asks_clients: true,
     };
     Tls::Node {
@@ -33,17 +33,17 @@ fn node(authority: &Authority, is_required: bool) -> Tls {
     }
 }
 
-/// A client with a certificate of its own.
+/// Returns the settings of a client with a client certificate.
 fn client(authority: &Authority) -> Tls {
-    let folder = tempfile::tempdir().unwrap();
-    let folder = folder.path();
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
     let made = authority.make("app", 2100);
-    file(folder, "cert", made.certificate);
-    file(folder, "key", made.key);
-    file(folder, "ca", &authority.pem);
+    file(dir, "cert", made.certificate);
+    file(dir, "key", made.key);
+    file(dir, "ca", &authority.pem);
     let files = client::Files {
-        authorities: Some(source(folder, "ca")),
-        own: Some((source(folder, "cert"), source(folder, "key"))),
+        authorities: Some(source(dir, "ca")),
+        own: Some((source(dir, "cert"), source(dir, "key"))),
     };
     Tls::Client(files.config().unwrap())
 }
@@ -55,19 +55,19 @@ fn with(name: &'static str, tls: Option<Tls>) -> Setup {
     setup
 }
 
-/// Lost without it: a cluster cannot change over to TLS node by node, or goes on in plain where TLS is demanded.
+/// Verifies that a cluster can switch to TLS node by node, and that required TLS never falls back.
 #[tokio::test]
-async fn who_demands_tls_talks_to_those_that_know_it() {
+async fn only_required_tls_rejects_peers_without_tls() {
     let ours = Authority::new("ours");
     let all = || [None, Some(node(&ours, false)), Some(node(&ours, true))];
     for (i, dialler) in all().into_iter().enumerate() {
         for (j, acceptor) in all().into_iter().enumerate() {
             let a = with("a", dialler.clone()).start().await;
             let mut b = with("b", acceptor).start().await;
-            let met = a.transport.connect(&b.peer.address).await;
-            let is_kept_apart = matches!((i, j), (0, 2) | (2, 0));
-            assert_eq!(met.is_err(), is_kept_apart, "{i} {j}: {met:?}");
-            if met.is_ok() {
+            let result = a.transport.connect(&b.peer.address).await;
+            let should_fail = matches!((i, j), (0, 2) | (2, 0));
+            assert_eq!(result.is_err(), should_fail, "{i} {j}: {result:?}");
+            if result.is_ok() {
                 let body = Bytes::from(vec![7; 3_000_000]);
                 a.send(&b.peer, answer(1, body.clone()));
                 assert!(b.message().await.1 == answer(1, body));
@@ -76,16 +76,15 @@ async fn who_demands_tls_talks_to_those_that_know_it() {
     }
 }
 
-/// Lost without it: a node or client talks to a stranger who has taken an address, or cannot tell why it does not.
 #[tokio::test]
-async fn a_certificate_of_another_authority_is_refused() {
+async fn certificate_of_another_authority_is_rejected() {
     let (ours, other) = (Authority::new("ours"), Authority::new("other"));
     let mut b = with("b", Some(node(&ours, false))).start().await;
     for tls in [node(&other, false), client(&other)] {
-        let stranger = with("a", Some(tls)).start().await;
-        match stranger.transport.connect(&b.peer.address).await {
+        let untrusted = with("a", Some(tls)).start().await;
+        match untrusted.transport.connect(&b.peer.address).await {
             Err(ConnectError::Tls(why)) => assert!(why.contains("no authority"), "{why}"),
-            met => panic!("{met:?}"),
+            result => panic!("{result:?}"),
         }
     }
     let mut app = with("app", Some(client(&ours))).client();

@@ -1,6 +1,6 @@
-//! Carries an encrypted connection over a socket.
+//! Adapters that run the encryption of [`crate::seal`] over a socket.
 //!
-//! [`Reader`] and [`Writer`] stand where a plain connection has the halves of its socket.
+//! [`Reader`] and [`Writer`] wrap the two halves of the socket.
 
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -9,27 +9,27 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use crate::seal::{Opener, Sealer};
+use crate::seal::{Decryptor, Encryptor};
 
-/// How much room a read gets.
-const READ_ROOM: usize = 64 * 1024;
+/// Buffer capacity reserved for each read.
+const READ_RESERVE_BYTES: usize = 64 * 1024;
 
-/// Opens what arrives.
+/// Decrypts incoming data.
 pub(super) struct Reader<R> {
     stream: R,
-    opener: Opener,
-    /// As it came.
+    decryptor: Decryptor,
+    /// Received ciphertext.
     raw: BytesMut,
-    /// Opened, and not taken yet.
+    /// Plaintext that has not been read yet.
     plain: BytesMut,
 }
 
 impl<R> Reader<R> {
-    /// `raw` came behind the handshake already.
-    pub(super) fn new(stream: R, opener: Opener, raw: BytesMut) -> Reader<R> {
+    /// `raw` holds the bytes already received after the handshake.
+    pub(super) fn new(stream: R, decryptor: Decryptor, raw: BytesMut) -> Reader<R> {
         Reader {
             stream,
-            opener,
+            decryptor,
             raw,
             plain: BytesMut::new(),
         }
@@ -45,19 +45,19 @@ impl<R: AsyncRead + Unpin> AsyncRead for Reader<R> {
         let this = self.get_mut();
         loop {
             if !this.plain.is_empty() {
-                let some = this.plain.len().min(buffer.remaining());
-                buffer.put_slice(&this.plain[..some]);
-                this.plain.advance(some);
+                let len = this.plain.len().min(buffer.remaining());
+                buffer.put_slice(&this.plain[..len]);
+                this.plain.advance(len);
                 return Poll::Ready(Ok(()));
             }
-            let opened = this.opener.open(&mut this.raw);
-            if let Some(plain) = opened.map_err(invalid)? {
+            let decrypted = this.decryptor.decrypt(&mut this.raw);
+            if let Some(plain) = decrypted.map_err(invalid)? {
                 this.plain = plain;
                 continue;
             }
-            // Else its memory could not be used again.
+            // Release the slice of `raw`, so that its memory can be reused.
             this.plain = BytesMut::new();
-            this.raw.reserve(READ_ROOM);
+            this.raw.reserve(READ_RESERVE_BYTES);
             let read = pin!(this.stream.read_buf(&mut this.raw)).poll(cx);
             if ready!(read)? == 0 {
                 return Poll::Ready(match this.raw.is_empty() {
@@ -73,28 +73,28 @@ fn invalid(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// Seals what is written. What it has taken may still be here until a flush.
+/// Encrypts outgoing data. Written data may stay buffered until a flush.
 pub(super) struct Writer<W> {
     stream: W,
-    sealer: Sealer,
-    /// Sealed, and not taken by the socket yet.
-    sealed: BytesMut,
+    encryptor: Encryptor,
+    /// Ciphertext that the socket has not accepted yet.
+    ciphertext: BytesMut,
 }
 
 impl<W: AsyncWrite + Unpin> Writer<W> {
-    pub(super) fn new(stream: W, sealer: Sealer) -> Writer<W> {
+    pub(super) fn new(stream: W, encryptor: Encryptor) -> Writer<W> {
         Writer {
             stream,
-            sealer,
-            sealed: BytesMut::new(),
+            encryptor,
+            ciphertext: BytesMut::new(),
         }
     }
 
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while !self.sealed.is_empty() {
-            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.sealed))? {
+        while !self.ciphertext.is_empty() {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, &self.ciphertext))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.sealed.advance(written),
+                written => self.ciphertext.advance(written),
             }
         }
         Poll::Ready(Ok(()))
@@ -117,7 +117,7 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for Writer<W> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         ready!(this.poll_drain(cx))?;
-        let taken = this.sealer.seal(parts, &mut this.sealed);
+        let taken = this.encryptor.encrypt(parts, &mut this.ciphertext);
         match this.poll_drain(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             _ => Poll::Ready(Ok(taken)),
