@@ -1,7 +1,8 @@
-//! The seam to the Raft core, `noraft`: elections, agreement of logs, and what is committed.
+//! The adapter for `noraft`, the Raft core that implements elections, log matching and commitment.
 //!
-//! The core knows neither entries' bodies, nor time, nor the disk, and counts what it appends as stored at once. All of that is
-//! the business of [`crate::Group`]. No other file names the core's types, so that another core fits here.
+//! The core knows nothing of entry payloads, time or the disk, and treats an appended entry as
+//! durable immediately. [`crate::Group`] handles all of these. No other file uses the core's types,
+//! so the core can be replaced here.
 
 use noraft::{
     ClusterConfig, Log, LogEntries, LogEntry, LogIndex, LogPosition, Message, Node, NodeId, Role,
@@ -12,37 +13,37 @@ use crate::id::Position;
 use crate::members::Members;
 use crate::record::{Base, Vote};
 
-/// An entry as the core sees it.
+/// A log entry without its payload, as the core sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Mark {
-    /// The first of this term.
+pub(crate) enum CoreEntry {
+    /// The no-op entry that starts this term.
     Begin(u64),
     Members(Members),
     Other,
 }
 
-/// What the core has appended.
+/// The kind of an entry that the core has appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Grown {
+pub(crate) enum EntryKind {
     Begin,
     Members,
     Other,
 }
 
-/// What the core wishes for, taken since the last time.
+/// The actions that the core has requested since they were last taken.
 #[derive(Debug, Default)]
-pub(crate) struct Wishes {
-    /// Term or vote changed.
-    pub(crate) vote: bool,
-    /// The election timer begins anew.
-    pub(crate) timer: bool,
-    /// It stands for election, and asks all peers.
-    pub(crate) stands: bool,
-    /// The answer to a request for a vote.
+pub(crate) struct CoreActions {
+    /// The term or vote changed and must be persisted.
+    pub(crate) save_vote: bool,
+    /// The election timer must be reset.
+    pub(crate) reset_timer: bool,
+    /// The replica became a candidate and must request votes from all voters.
+    pub(crate) request_votes: bool,
+    /// The reply to a vote request: whether the vote is granted.
     pub(crate) voted: Option<bool>,
 }
 
-/// The core of one replica.
+/// The Raft core of one replica.
 #[derive(Debug)]
 pub(crate) struct Core {
     node: Node,
@@ -52,7 +53,7 @@ fn position(at: Position) -> LogPosition {
     LogPosition::new(Term::new(at.term), LogIndex::new(at.index))
 }
 
-fn known(at: LogPosition) -> Position {
+fn from_core_position(at: LogPosition) -> Position {
     Position {
         term: at.term.get(),
         index: at.index.get(),
@@ -70,18 +71,18 @@ fn config(members: &Members) -> ClusterConfig {
     config
 }
 
-fn entries(before: Position, marks: impl IntoIterator<Item = Mark>) -> LogEntries {
-    let marks = marks.into_iter().map(|mark| match mark {
-        Mark::Begin(term) => LogEntry::Term(Term::new(term)),
-        Mark::Members(members) => LogEntry::ClusterConfig(config(&members)),
-        Mark::Other => LogEntry::Command,
+fn entries(before: Position, core_entries: impl IntoIterator<Item = CoreEntry>) -> LogEntries {
+    let core_entries = core_entries.into_iter().map(|core_entry| match core_entry {
+        CoreEntry::Begin(term) => LogEntry::Term(Term::new(term)),
+        CoreEntry::Members(members) => LogEntry::ClusterConfig(config(&members)),
+        CoreEntry::Other => LogEntry::Command,
     });
-    LogEntries::from_iter(position(before), marks)
+    LogEntries::from_iter(position(before), core_entries)
 }
 
 impl Core {
-    pub(crate) fn open(me: u64, vote: Vote, base: &Base, marks: Vec<Mark>) -> Core {
-        let log = Log::new(config(&base.members), entries(base.at, marks));
+    pub(crate) fn open(me: u64, vote: Vote, base: &Base, core_entries: Vec<CoreEntry>) -> Core {
+        let log = Log::new(config(&base.members), entries(base.at, core_entries));
         let candidate = (vote.candidate != 0).then(|| NodeId::new(vote.candidate));
         let node = Node::restart(NodeId::new(me), Term::new(vote.term), candidate, log);
         Core { node }
@@ -103,15 +104,15 @@ impl Core {
     }
 
     pub(crate) fn last(&self) -> Position {
-        known(self.node.log().last_position())
+        from_core_position(self.node.log().last_position())
     }
 
-    /// Committed, if the leader's own entries are stored.
+    /// Returns the commit index, which assumes that the leader's own entries are durable.
     pub(crate) fn commit(&self) -> u64 {
         self.node.commit_index().get()
     }
 
-    /// The position at an index that the log has, or that it begins behind.
+    /// Returns the position of `index`, or `None` if it is neither in the log nor the log's base.
     pub(crate) fn at(&self, index: u64) -> Option<Position> {
         let term = self.node.log().entries().get_term(LogIndex::new(index))?;
         let term = term.get();
@@ -122,7 +123,8 @@ impl Core {
         self.node.log().entries().contains(position(at))
     }
 
-    /// The last position that may be in a log which ends at `end`, and differs from this one there.
+    /// Returns the last position at which this log may match a conflicting log that ends at `end`.
+    /// Returns `None` if that is before the base.
     pub(crate) fn common(&self, end: Position) -> Option<Position> {
         let base = self.node.log().snapshot_position().index.get();
         let mut index = end.index.min(self.last().index);
@@ -136,24 +138,24 @@ impl Core {
         None
     }
 
-    /// What this follower is known to have; 0: nothing is known.
+    /// Returns the follower's match index, or 0 if it is unknown.
     pub(crate) fn matched(&self, replica: u64) -> u64 {
         let index = self.node.follower_match_index(NodeId::new(replica));
         index.map_or(0, LogIndex::get)
     }
 
-    /// Begins the next term as a candidate; of a group of one as its leader.
-    pub(crate) fn stand(&mut self) {
+    /// Starts an election in the next term. A sole voter becomes leader immediately.
+    pub(crate) fn start_election(&mut self) {
         if !self.is_leader() {
             self.node.handle_election_timeout();
         }
     }
 
-    /// Learns of a term.
-    pub(crate) fn learn(&mut self, term: u64) {
+    /// Advances to `term` and becomes a follower, if that term is newer.
+    pub(crate) fn observe_term(&mut self, term: u64) {
         if term > self.term() {
-            self.hear(&Message::RequestVoteReply {
-                // nobody's number
+            self.handle(&Message::RequestVoteReply {
+                // No replica has the number 0.
                 from: NodeId::new(0),
                 term: Term::new(term),
                 vote_granted: false,
@@ -161,94 +163,95 @@ impl Core {
         }
     }
 
-    pub(crate) fn hear_vote(&mut self, from: u64, term: u64, last: Position) {
-        self.hear(&Message::RequestVoteCall {
+    pub(crate) fn handle_vote_request(&mut self, from: u64, term: u64, last: Position) {
+        self.handle(&Message::RequestVoteCall {
             from: NodeId::new(from),
             term: Term::new(term),
             last_position: position(last),
         });
     }
 
-    pub(crate) fn hear_voted(&mut self, from: u64, term: u64, vote_granted: bool) {
-        self.hear(&Message::RequestVoteReply {
+    pub(crate) fn handle_vote_reply(&mut self, from: u64, term: u64, vote_granted: bool) {
+        self.handle(&Message::RequestVoteReply {
             from: NodeId::new(from),
             term: Term::new(term),
             vote_granted,
         });
     }
 
-    /// Takes a leader's entries. False: they contradict what was committed here.
+    /// Handles AppendEntries. Returns `false` if the entries conflict with committed ones.
     #[must_use]
-    pub(crate) fn hear_append(
+    pub(crate) fn handle_append(
         &mut self,
         from: u64,
         term: u64,
         commit: u64,
         prev: Position,
-        marks: Vec<Mark>,
+        core_entries: Vec<CoreEntry>,
     ) -> bool {
         let call = Message::AppendEntriesCall {
             from: NodeId::new(from),
             term: Term::new(term),
             commit_index: LogIndex::new(commit),
-            entries: entries(prev, marks),
+            entries: entries(prev, core_entries),
         };
         self.node.handle_message(&call).is_ok()
     }
 
-    pub(crate) fn hear_appended(&mut self, from: u64, term: u64, last: Position) {
-        self.hear(&Message::AppendEntriesReply {
+    pub(crate) fn handle_append_reply(&mut self, from: u64, term: u64, last: Position) {
+        self.handle(&Message::AppendEntriesReply {
             from: NodeId::new(from),
             term: Term::new(term),
             last_position: position(last),
         });
     }
 
-    fn hear(&mut self, message: &Message) {
+    fn handle(&mut self, message: &Message) {
         let result = self.node.handle_message(message);
-        result.expect("only a leader's entries can contradict a log");
+        result.expect("only AppendEntries can conflict with the log");
     }
 
-    /// Appends a command; false: it does not lead.
+    /// Appends a command. Returns `false` if this replica is not the leader.
     #[must_use]
     pub(crate) fn propose(&mut self) -> bool {
         !self.node.propose_command().is_invalid()
     }
 
-    /// Appends a configuration; false: it does not lead, or another change is under way.
+    /// Appends a configuration. Returns `false` if this replica is not the leader or another change
+    /// is in progress.
     #[must_use]
     pub(crate) fn propose_members(&mut self, members: &Members) -> bool {
         !self.node.propose_config(config(members)).is_invalid()
     }
 
-    /// Lets go of the log up to an index that is committed.
-    pub(crate) fn cut(&mut self, index: u64) {
+    /// Compacts the log up to `index`, which must be committed.
+    pub(crate) fn compact(&mut self, index: u64) {
         let found = self
             .node
             .log()
             .get_position_and_config(LogIndex::new(index));
-        let (at, config) = found.expect("only what the log has is cut");
+        let (at, config) = found.expect("the compaction index is in the log");
         let config = config.clone();
-        let is_cut = self.node.handle_snapshot_installed(at, config);
-        assert!(is_cut, "only what is committed is cut");
+        let is_compacted = self.node.handle_snapshot_installed(at, config);
+        assert!(is_compacted, "only committed entries are compacted");
     }
 
-    /// Begins behind a state that was received; false: it has that already.
+    /// Installs a received snapshot. Returns `false` if the log already covers it.
     #[must_use]
     pub(crate) fn install(&mut self, base: &Base) -> bool {
-        self.learn(base.at.term);
+        self.observe_term(base.at.term);
         base.at.index > self.commit()
             && self
                 .node
                 .handle_snapshot_installed(position(base.at), config(&base.members))
     }
 
-    /// Forgets the entries from this index on, as a follower.
-    pub(crate) fn forget_from(&mut self, index: u64) {
+    /// Deletes the entries from `index` onwards, and restarts the core as a follower.
+    pub(crate) fn truncate_from(&mut self, index: u64) {
         let log = self.node.log();
         let mut entries = log.entries().clone();
         let first = log.snapshot_position().index.get() + 1;
-        entries.truncate(usize::try_from(index - first).expect("a log in memory"));
+        entries.truncate(usize::try_from(index - first).expect("the log fits in memory"));
         let log = Log::new(log.snapshot_config().clone(), entries);
         let (id, term, vote) = (
             self.node.id(),
@@ -260,35 +263,40 @@ impl Core {
         *self.node.actions_mut() = actions;
     }
 
-    /// What was appended since the last call: the first index, and each entry's term and kind.
-    pub(crate) fn take_grown(&mut self) -> Option<(u64, Vec<(u64, Grown)>)> {
-        let grown = self.node.actions_mut().append_log_entries.take()?;
-        let first = grown.prev_position().index.get() + 1;
-        let kinds = grown.iter_with_positions().map(|(at, entry)| {
+    /// Returns the entries appended since the last call: the first index, and each entry's term and
+    /// kind.
+    pub(crate) fn take_appended(&mut self) -> Option<(u64, Vec<(u64, EntryKind)>)> {
+        let appended = self.node.actions_mut().append_log_entries.take()?;
+        let first = appended.prev_position().index.get() + 1;
+        let kinds = appended.iter_with_positions().map(|(at, entry)| {
             let kind = match entry {
-                LogEntry::Term(_) => Grown::Begin,
-                LogEntry::ClusterConfig(_) => Grown::Members,
-                LogEntry::Command => Grown::Other,
+                LogEntry::Term(_) => EntryKind::Begin,
+                LogEntry::ClusterConfig(_) => EntryKind::Members,
+                LogEntry::Command => EntryKind::Other,
             };
             (at.term.get(), kind)
         });
         Some((first, kinds.collect()))
     }
 
-    /// What it wishes for besides. Calls to followers are [`crate::Group`]'s to decide, by what each one lacks.
-    pub(crate) fn take_wishes(&mut self) -> Wishes {
+    /// Returns the core's other pending actions. Its AppendEntries messages are discarded, because
+    /// [`crate::Group`] builds them from each follower's progress.
+    pub(crate) fn take_actions(&mut self) -> CoreActions {
         let actions = std::mem::take(self.node.actions_mut());
-        debug_assert!(actions.append_log_entries.is_none(), "taken before");
+        debug_assert!(
+            actions.append_log_entries.is_none(),
+            "appended entries are taken first"
+        );
         let is_vote = |message: &Message| matches!(message, Message::RequestVoteCall { .. });
         let voted = actions.send_messages.into_values();
         let mut voted = voted.filter_map(|message| match message {
             Message::RequestVoteReply { vote_granted, .. } => Some(vote_granted),
             _ => None,
         });
-        Wishes {
-            vote: actions.save_current_term || actions.save_voted_for,
-            timer: actions.set_election_timeout,
-            stands: actions.broadcast_message.as_ref().is_some_and(is_vote),
+        CoreActions {
+            save_vote: actions.save_current_term || actions.save_voted_for,
+            reset_timer: actions.set_election_timeout,
+            request_votes: actions.broadcast_message.as_ref().is_some_and(is_vote),
             voted: voted.next(),
         }
     }

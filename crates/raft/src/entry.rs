@@ -1,15 +1,16 @@
-//! The entries of the log, and their format on disk and on the wire.
+//! Log entries, and their encoding on disk and on the wire.
 //!
-//! An entry is encoded once, by the leader that writes it; followers store and pass on the same bytes. Version and kind come
-//! first: a replica that does not know them stops, since to skip an entry would make its state differ from the others'.
+//! The leader encodes an entry once; followers store and forward the same bytes. Version and kind
+//! come first. A replica that does not know them stops, because skipping an entry would make its
+//! state diverge.
 //!
-//! | bytes | what |
+//! | bytes | field |
 //! |---|---|
 //! | 1 | version |
 //! | 1 | kind |
 //! | 8 | term |
 //! | 8 | log time |
-//! | the rest | what belongs to the kind; of a command the last part is its body, opaque here |
+//! | the rest | payload of the kind; for a command, it ends with the opaque body |
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_ring::NodeName;
@@ -17,93 +18,93 @@ use serde::{Deserialize, Serialize};
 
 use crate::members::Members;
 
-/// The format that this program writes.
+/// The entry format version that this release writes.
 const VERSION: u8 = 1;
-const HEAD_BYTES: usize = 18;
+const HEADER_BYTES: usize = 18;
 
 const BEGIN: u8 = 0;
 const MEMBERS: u8 = 1;
 const COMMAND: u8 = 2;
-const ONCE: u8 = 3;
+const COMMAND_WITH_ID: u8 = 3;
 const TIME: u8 = 4;
-const END_LIFE: u8 = 5;
+const END_SESSION: u8 = 5;
 
-/// One entry of a log.
+/// A log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// The term of the leader that wrote it.
+    /// The term of the leader that appended it.
     pub term: u64,
-    /// Unix milliseconds by the group's own clock, which never goes back.
+    /// The log time in Unix milliseconds, which never decreases along the log.
     pub time_ms: u64,
-    /// What it says.
+    /// The payload.
     pub content: Content,
 }
 
-/// What an entry says.
+/// The payload of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
-    /// A leader's first entry.
+    /// The no-op entry that a leader appends at the start of its term.
     Begin,
-    /// The configuration from here on.
+    /// A new configuration, effective from this entry.
     Members(Members),
-    /// What somebody proposed.
+    /// A proposal.
     Proposal(Proposal),
 }
 
-/// What may be proposed to a group.
+/// A payload that can be proposed to a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Proposal {
-    /// Something to apply: a command, or what the leader's evaluation of one has written.
+    /// A command to apply, or the writes that resulted from the leader's evaluation of one.
     Command {
-        /// Names it, so that it is applied once however often it is sent; see [`crate::Sessions`].
+        /// The ID by which retries are deduplicated. See [`crate::Sessions`].
         id: Option<CommandId>,
-        /// Opaque here.
+        /// The command, opaque to this crate.
         body: Bytes,
     },
-    /// Nothing but the time.
+    /// Only advances the log time.
     Time,
-    /// This life of a node is over: its session ends, and nothing that it still sends is carried out.
+    /// Closes the session of a node's boot. Later commands from that boot are not executed.
     EndLife {
         /// The node.
         node: NodeName,
-        /// Which life, and all before it.
+        /// The boot ID. Earlier boots are closed too.
         boot: u64,
     },
 }
 
-/// Names a command for ever, whichever group it is sent to.
+/// Identifies a command uniquely across all groups and restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommandId {
     /// The coordinator's node.
     pub node: NodeName,
-    /// Which life of it. A later life has a higher number.
+    /// The node's boot ID. A later boot has a higher one.
     pub boot: u64,
-    /// The command's number in that life, over all groups.
+    /// The command's sequence number within that boot, shared by all groups.
     pub number: u64,
-    /// The lowest number whose answer the coordinator still waits for.
+    /// The lowest sequence number for which the coordinator still awaits a reply.
     pub lowest_open: u64,
 }
 
-/// Why an entry cannot be read.
+/// The reason why an entry cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
-    /// A later program wrote it.
-    #[error("entry of version {version} and kind {kind}, which this program does not know")]
+    /// A newer release wrote the entry.
+    #[error("entry of version {version} and kind {kind}, which this release does not support")]
     Unknown {
-        /// Its version.
+        /// The format version.
         version: u8,
-        /// Its kind.
+        /// The entry kind.
         kind: u8,
     },
-    /// It is damaged.
-    #[error("damaged entry")]
+    /// The entry is corrupt.
+    #[error("corrupt entry")]
     Damaged,
 }
 
 impl Entry {
-    /// The entry as bytes.
+    /// Encodes the entry.
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::with_capacity(HEAD_BYTES + self.content.most_bytes());
+        let mut out = BytesMut::with_capacity(HEADER_BYTES + self.content.size_hint());
         out.put_u8(VERSION);
         out.put_u8(self.content.kind());
         out.put_u64(self.term);
@@ -111,30 +112,31 @@ impl Entry {
         match &self.content {
             Content::Begin | Content::Proposal(Proposal::Time) => {}
             Content::Members(members) => {
-                let members = rmp_serde::to_vec_named(members).expect("a plain structure");
+                let members =
+                    rmp_serde::to_vec_named(members).expect("a configuration is serializable");
                 out.put_slice(&members);
             }
             Content::Proposal(Proposal::Command { id, body }) => {
                 if let Some(id) = id {
-                    put_life(&mut out, &id.node, id.boot);
+                    put_boot(&mut out, &id.node, id.boot);
                     out.put_u64(id.number);
                     out.put_u64(id.lowest_open);
                 }
                 out.put_slice(body);
             }
-            Content::Proposal(Proposal::EndLife { node, boot }) => put_life(&mut out, node, *boot),
+            Content::Proposal(Proposal::EndLife { node, boot }) => put_boot(&mut out, node, *boot),
         }
         out.freeze()
     }
 
-    /// Reads an entry; bodies are slices of `bytes`.
+    /// Decodes an entry. A command's body is a slice of `bytes`.
     pub fn decode(bytes: &Bytes) -> Result<Entry, EntryError> {
-        let head = Head::read(bytes)?;
-        let rest = bytes.slice(HEAD_BYTES..);
+        let header = Header::read(bytes)?;
+        let rest = bytes.slice(HEADER_BYTES..);
         Ok(Entry {
-            term: head.term,
-            time_ms: head.time_ms,
-            content: read_content(head.kind, rest).ok_or(EntryError::Damaged)?,
+            term: header.term,
+            time_ms: header.time_ms,
+            content: read_content(header.kind, rest).ok_or(EntryError::Damaged)?,
         })
     }
 }
@@ -145,13 +147,13 @@ impl Content {
             Content::Begin => BEGIN,
             Content::Members(_) => MEMBERS,
             Content::Proposal(Proposal::Command { id: None, .. }) => COMMAND,
-            Content::Proposal(Proposal::Command { id: Some(_), .. }) => ONCE,
+            Content::Proposal(Proposal::Command { id: Some(_), .. }) => COMMAND_WITH_ID,
             Content::Proposal(Proposal::Time) => TIME,
-            Content::Proposal(Proposal::EndLife { .. }) => END_LIFE,
+            Content::Proposal(Proposal::EndLife { .. }) => END_SESSION,
         }
     }
 
-    fn most_bytes(&self) -> usize {
+    fn size_hint(&self) -> usize {
         match self {
             Content::Proposal(Proposal::Command { id, body }) => {
                 body.len() + id.as_ref().map_or(0, |id| id.node.as_str().len() + 26)
@@ -161,26 +163,26 @@ impl Content {
     }
 }
 
-/// The part that all entries have in common.
+/// The fixed header of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Head {
+pub(crate) struct Header {
     kind: u8,
     pub(crate) term: u64,
     pub(crate) time_ms: u64,
 }
 
-impl Head {
-    /// Reads the head, and refuses what this program does not know.
-    pub(crate) fn read(bytes: &[u8]) -> Result<Head, EntryError> {
+impl Header {
+    /// Decodes the header. Fails if it is truncated or has an unknown version or kind.
+    pub(crate) fn read(bytes: &[u8]) -> Result<Header, EntryError> {
         let (version, kind) = match bytes {
             [version, kind, ..] => (*version, *kind),
             _ => return Err(EntryError::Damaged),
         };
-        if version != VERSION || kind > END_LIFE {
+        if version != VERSION || kind > END_SESSION {
             return Err(EntryError::Unknown { version, kind });
         }
         let mut rest = &bytes[2..];
-        Ok(Head {
+        Ok(Header {
             kind,
             term: take_u64(&mut rest).ok_or(EntryError::Damaged)?,
             time_ms: take_u64(&mut rest).ok_or(EntryError::Damaged)?,
@@ -205,8 +207,8 @@ fn read_content(kind: u8, rest: Bytes) -> Option<Content> {
             id: None,
             body: rest,
         }),
-        ONCE => {
-            let (node, boot) = take_life(&mut left)?;
+        COMMAND_WITH_ID => {
+            let (node, boot) = take_boot(&mut left)?;
             let id = CommandId {
                 node,
                 boot,
@@ -218,20 +220,20 @@ fn read_content(kind: u8, rest: Bytes) -> Option<Content> {
         }
         TIME => Content::Proposal(Proposal::Time),
         _ => {
-            let (node, boot) = take_life(&mut left)?;
+            let (node, boot) = take_boot(&mut left)?;
             Content::Proposal(Proposal::EndLife { node, boot })
         }
     })
 }
 
-fn put_life(out: &mut BytesMut, node: &NodeName, boot: u64) {
+fn put_boot(out: &mut BytesMut, node: &NodeName, boot: u64) {
     let name = node.as_str().as_bytes();
-    out.put_u16(u16::try_from(name.len()).expect("names of nodes are short"));
+    out.put_u16(u16::try_from(name.len()).expect("node names are short"));
     out.put_slice(name);
     out.put_u64(boot);
 }
 
-fn take_life(bytes: &mut &[u8]) -> Option<(NodeName, u64)> {
+fn take_boot(bytes: &mut &[u8]) -> Option<(NodeName, u64)> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (name, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))?;
     *bytes = rest;
@@ -273,9 +275,8 @@ mod tests {
         ]
     }
 
-    /// Lost without it: a log that was written cannot be read after a restart.
     #[test]
-    fn every_entry_is_read_as_it_was_written() {
+    fn every_entry_kind_round_trips() {
         for content in all() {
             let entry = Entry {
                 term: 3,
@@ -284,16 +285,15 @@ mod tests {
             };
             let bytes = entry.encode();
             assert_eq!(Entry::decode(&bytes), Ok(entry));
-            for cut in 0..HEAD_BYTES {
+            for cut in 0..HEADER_BYTES {
                 assert!(Entry::decode(&bytes.slice(..cut)).is_err());
             }
         }
     }
 
-    /// Lost without it: an older program skips what a newer one wrote, and its state differs from then on.
     #[test]
-    fn an_unknown_kind_is_told_from_a_damaged_entry() {
-        for (version, kind) in [(VERSION + 1, BEGIN), (VERSION, END_LIFE + 1)] {
+    fn unknown_version_or_kind_is_not_reported_as_corruption() {
+        for (version, kind) in [(VERSION + 1, BEGIN), (VERSION, END_SESSION + 1)] {
             let bytes = Bytes::from(vec![version, kind, 0, 0]);
             let unknown = EntryError::Unknown { version, kind };
             assert_eq!(Entry::decode(&bytes), Err(unknown));

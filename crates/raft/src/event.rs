@@ -9,193 +9,204 @@ use crate::members::Members;
 use crate::message::Message;
 use crate::record::{Base, Record};
 
-/// All that can happen to a replica.
+/// An input to a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// [`crate::Group::due`] has come.
+    /// The time returned by [`crate::Group::due`] has been reached.
     Tick,
     /// A message for this replica arrived.
     Heard {
-        /// Who sent it.
+        /// The sender.
         from: ReplicaId,
-        /// What it said.
+        /// The message.
         message: Message,
     },
-    /// This write, and all before it, are on disk; those that asked for it survive a power cut. When a write fails, drop the
-    /// replica and open it again from what is on disk.
+    /// This write and all earlier ones have completed, and those that requested a sync are durable.
+    /// If a write fails, drop the replica and reopen it from disk.
     Landed {
-        /// The number of [`Effect::Write`].
+        /// The sequence number from [`Effect::Write`].
         write: u64,
     },
-    /// Somebody wants this in the log. Ends with [`Effect::Apply`] that names the request, or with [`Effect::Refused`].
+    /// Proposes a log entry. Results in an [`Effect::Apply`] with this request ID, or in
+    /// [`Effect::Refused`].
     Propose {
-        /// Names it.
+        /// The request ID.
         request: RequestId,
-        /// What.
+        /// The proposal.
         proposal: Proposal,
     },
-    /// Somebody wants to read what is true now. Ends with [`Effect::ReadAt`] or [`Effect::Refused`].
+    /// Requests a linearizable read. Results in [`Effect::ReadAt`] or [`Effect::Refused`].
     Read {
-        /// Names it.
+        /// The request ID.
         request: RequestId,
     },
-    /// The ring wants the group on these sites, the most preferred first. Tell every replica, at opening and whenever it
-    /// changes; the leader goes there one safe step at a time.
+    /// The stores to which the ring assigns the group, most preferred first. Pass this to every
+    /// replica when it opens and on every change. The leader reconfigures the group one safe step
+    /// at a time.
     Target(Vec<Site>),
-    /// Hand leadership over to this member.
+    /// Transfers leadership to a voter.
     Transfer {
-        /// Whom.
+        /// The new leader.
         to: ReplicaId,
     },
-    /// A node went down or came up. A restart that nobody saw is both.
+    /// A node went down or came up. Report a restart that went unnoticed as both.
     Peer {
-        /// Which.
+        /// The node.
         node: NodeName,
-        /// What it is.
+        /// Whether it is up.
         is_up: bool,
     },
-    /// What the wall clock shows; none while it is too far from its peers' to be trusted. Tell it once before a group is founded,
-    /// whatever the peers say: the group's time begins there, and a late correction would end every key that has a deadline.
+    /// A wall clock reading, or `None` while the clock is too far from its peers' to be trusted.
+    ///
+    /// Pass one reading before bootstrapping a group, trusted or not. The log time starts from it,
+    /// and a late correction would expire every key that has a TTL.
     Clock {
-        /// Unix milliseconds.
+        /// Unix time in milliseconds.
         unix_ms: Option<u64>,
     },
-    /// The replica's state, applied up to here, survives a power cut: the log up to here may go.
+    /// The applied state is durable up to this index, so the log can be compacted up to it.
     Synced {
         /// The applied index of that state.
         index: u64,
     },
-    /// The group begins with these voters and an empty state. Every founder is told the same; who already has more than that
-    /// ignores it. Not for who has a [`crate::Stone`].
+    /// Bootstraps the group with these voters and an empty state. All initial members must get the
+    /// same configuration. A replica with a non-empty log ignores this. Do not pass it to a replica
+    /// that has a tombstone ([`crate::Stone`]).
     Found(Members),
-    /// The state that [`Effect::SendSnapshot`] had sent here is complete and on disk, beside the old one. Ends with
-    /// [`Record::Install`] or with [`Effect::Discard`].
+    /// A snapshot from [`Effect::SendSnapshot`] is completely on disk, next to the old state.
+    /// Results in [`Record::Install`] or [`Effect::Discard`].
     Received(Base),
-    /// The sending of a snapshot is over, however it went.
+    /// A snapshot transfer has finished, successfully or not.
     SnapshotEnded {
-        /// Who was to get it.
+        /// The recipient.
         to: ReplicaId,
     },
 }
 
-/// All that a replica may wish for. To be carried out in order.
+/// An action that a replica asks its driver to perform. Effects must be executed in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// Write these in one batch and in this order; answer with [`Event::Landed`]. Several may be under way, but they must land
-    /// in order.
+    /// Write these records atomically and in order, then report [`Event::Landed`]. Several writes
+    /// may be in flight, but they must complete in order.
     Write {
-        /// Names it; rises.
+        /// The write's sequence number, which increases.
         write: u64,
-        /// What.
+        /// The records.
         records: Vec<Record>,
-        /// Whether it must survive a power cut before it counts as landed.
+        /// Whether the write must be synced before it is reported as complete.
         sync: bool,
     },
-    /// Send this, as soon as possible and at most once.
+    /// Send this message as soon as possible and at most once.
     Send {
-        /// To whom.
+        /// The recipient.
         to: ReplicaId,
-        /// What.
+        /// The message.
         message: Message,
     },
-    /// Send [`Message::Inquire`] from this replica to all nodes that the ring gives the group.
+    /// Send [`Message::Inquire`] from this replica to all nodes that the ring assigns to the group.
     Inquire,
-    /// Apply this entry: it is committed, and on this disk. Each index comes once and in order, those without a command too.
-    /// The state notes the index in the same batch, which need not be synced.
+    /// Apply this entry, which is committed and on the local disk. Every index is emitted once and
+    /// in order, including those without a command. Store the applied index in the same batch as
+    /// the changes; the batch need not be synced.
     Apply {
-        /// Its index.
+        /// The log index.
         index: u64,
-        /// What it says.
+        /// The entry.
         entry: Entry,
-        /// The request that proposed it here, to be answered once it is applied.
+        /// The local request that proposed it, if any. Reply to it once the entry is applied.
         request: Option<RequestId>,
     },
-    /// Answer this read from the state as soon as that is applied up to the index.
+    /// Serve this read as soon as the state is applied up to `index`.
     ReadAt {
-        /// Which.
+        /// The request ID.
         request: RequestId,
-        /// The least applied index that may answer it.
+        /// The read index: the minimum applied index that may serve the read.
         index: u64,
     },
-    /// This request ends here.
+    /// This request has failed.
     Refused {
-        /// Which.
+        /// The request ID.
         request: RequestId,
-        /// Why.
+        /// The reason.
         why: Refusal,
     },
-    /// Send the state to this member, page by page, with [`crate::Group::head`] of the index that it is applied up to. End with
-    /// [`Event::SnapshotEnded`].
+    /// Send a snapshot to this member in chunks, with [`crate::Group::head`] of its applied index.
+    /// Then report [`Event::SnapshotEnded`].
     SendSnapshot {
-        /// To whom.
+        /// The recipient.
         to: ReplicaId,
     },
-    /// Drop the state that was received: it is not wanted any more.
+    /// Delete a received snapshot, which is obsolete.
     Discard {
-        /// The index that it was for.
+        /// The snapshot's index.
         index: u64,
     },
     /// The role of this replica changed.
     Role(Role),
-    /// The group has let this replica go: in one batch drop all that is its own, and note its number on the group's
-    /// [`crate::Stone`]. It takes no more events.
+    /// The replica was removed from the group. In one batch, delete its data and add its number to
+    /// the group's tombstone ([`crate::Stone`]). It ignores further events.
     Leave,
-    /// The log has an entry that this program cannot read. The replica takes no more events until a program opens it that can.
+    /// The log has an entry that this release cannot read. The replica ignores further events until
+    /// it is reopened by a release that can.
     Stopped {
-        /// Where.
+        /// The entry's index.
         index: u64,
-        /// Why.
+        /// The reason.
         error: EntryError,
     },
 }
 
-/// Why a request ended without success.
+/// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Refusal {
-    /// Nothing was appended: ask the leader, if it is known.
+    /// Nothing was appended. Retry at the leader.
     NotLeader {
-        /// Who leads.
+        /// The leader, if known.
         leader: Option<ReplicaId>,
     },
-    /// Nothing was appended: too much is under way. Try again soon.
+    /// Nothing was appended, because too many proposals are pending. Retry soon.
     Busy,
-    /// This replica led, and leads no more: the proposal may still be carried out. Send it again to the next leader, under the
-    /// same command id.
+    /// The replica lost leadership, and the proposal may still commit. Retry at the next leader
+    /// with the same command ID.
     Unsure,
 }
 
-/// What a replica is in its group.
+/// The role of a replica, as its driver sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    /// It follows this leader, or looks for one.
+    /// A follower, a candidate, or a new leader that has not yet committed an entry of its term.
     Follower {
-        /// Who leads, if it is known.
+        /// The leader, if known.
         leader: Option<ReplicaId>,
     },
-    /// It leads, and everything that earlier leaders committed has been given out as [`Effect::Apply`].
+    /// The leader. All entries that earlier leaders committed have been emitted as
+    /// [`Effect::Apply`].
     Leader,
 }
 
-/// Times and sizes. All replicas of a group should have the same times.
+/// Timeouts and size limits. All replicas of a group should use the same timeouts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
-    /// How often a leader shows that it lives. All groups of a node do so at the same moments, so that messages travel together.
+    /// The heartbeat interval. All groups of a node send heartbeats at the same instants, so that
+    /// they can be batched.
     pub heartbeat_ms: u64,
-    /// A follower waits this long for its leader, and up to as much again; a leader for a majority.
+    /// The minimum election timeout; each is randomized up to twice this value. A leader steps down
+    /// after twice this time without contact with a majority.
     pub election_ms: u64,
     /// How long entries may be unacknowledged before the leader checks whether they were lost.
     pub resend_ms: u64,
-    /// A group without work falls asleep after this long.
+    /// How long a group must be idle before it quiesces.
     pub sleep_after_ms: u64,
-    /// How many bytes of entries one message carries; one entry may be larger.
+    /// Maximum bytes of entries per message. A single entry may exceed it.
     pub message_bytes: usize,
-    /// How many bytes may be under way to one follower.
+    /// Maximum bytes in flight to one follower.
     pub window_bytes: usize,
-    /// How many bytes of proposals may wait to be committed.
+    /// Maximum bytes of uncommitted proposals.
     pub pending_bytes: usize,
-    /// How many bytes of log are kept for members that are behind; who lacks more gets a snapshot.
+    /// Maximum bytes of log retained for lagging members. A member that is further behind gets a
+    /// snapshot.
     pub keep_bytes: usize,
-    /// A fault built in on purpose.
+    /// A deliberate bug to inject, for testing.
     pub fault: Fault,
 }
 

@@ -1,30 +1,32 @@
-//! Known faults that a simulator can switch on, to show that its checks catch them.
+//! Deliberate bugs that a simulator can enable to prove that its checks detect them.
 
-/// A fault built in on purpose. Programs run with [`Fault::None`].
+/// A deliberate bug. Production code uses [`Fault::None`]. Some are implemented by the driver
+/// rather than by this crate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Fault {
-    /// As it should be.
+    /// Correct behaviour.
     #[default]
     None,
-    /// A vote counts before it survives a power cut.
+    /// A vote takes effect before it is durable.
     VoteNotSynced,
-    /// Entries count before they survive a power cut.
+    /// Entries are acknowledged before they are durable.
     EntryNotSynced,
-    /// A leader reads without asking whether it still leads.
+    /// A leader serves reads without confirming its leadership.
     ReadWithoutBarrier,
-    /// A replica that leaves is forgotten, and made anew by the next message to it. For the carrier to commit.
+    /// The driver keeps no tombstone of a removed replica, so the next message recreates it.
     NoStones,
-    /// A store that is added again gets the number that it had.
+    /// A store that is added again gets its previous replica number.
     NumberReused,
-    /// A command that was carried out is carried out again when it comes again. For the carrier to commit.
+    /// The driver executes a retried command again.
     SessionForgotten,
-    /// After a split the new group knows nothing of the commands before it. For the carrier to commit.
+    /// The driver does not copy the sessions to the new group in a split.
     SessionNotSplit,
-    /// A founder that has voted already begins without that vote. For the carrier to commit.
+    /// The driver discards a vote that a replica cast before it was bootstrapped.
     VoteOverwritten,
-    /// Who founds a group is taken from the members when a split is applied. For the carrier to commit.
+    /// The driver takes a new group's initial members from the configuration at the time a split is
+    /// applied.
     FoundersAtApply,
-    /// A group that waits to be taken in opens again without asking. For the carrier to commit.
+    /// The driver reopens a group that is sealed for a merge without asking for the outcome.
     SealForgotten,
     /// A blocked request times out without confirming leadership or recording its reply.
     EmptyWaitWithoutBarrier,

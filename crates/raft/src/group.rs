@@ -1,19 +1,35 @@
-//! One replica of one group.
+//! The state machine of one replica of a Raft group.
 //!
-//! [`Group::take`] takes an event in, [`Group::settle`] says what follows from all that was taken in, and [`Group::step`] is both.
-//! A carrier that has many events at hand takes them all and settles once: their entries share a write and a message.
+//! [`Group::take`] processes an event, [`Group::settle`] emits the effects of all events since the
+//! last call, and [`Group::step`] does both. A driver with several events should take them all and
+//! settle once, so that their entries share a write and a message.
 //!
-//! `elections` who leads · `leader` feeds followers · `follower` takes a leader's entries · `reads` barriers · `membership` goes
-//! where the ring wants the group · `disk` what must be written before what is said · `output` what is committed, and what the
-//! log no longer needs · `idle` sleep.
+//! ```text
+//!            leader                                    follower
+//! Propose -> Write, Send(Append)  -------------------> Write
+//! Landed                                               Landed
+//! Heard   <------------------------------------------- Send(Appended)
+//! Apply, once the entry is on the local disk and on a majority
+//! ```
+//!
+//! The submodules:
+//!
+//! - `elections`: timers, pre-votes and votes
+//! - `leader`: replication, heartbeats and leadership transfer
+//! - `follower`: appending entries and installing snapshots
+//! - `reads`: linearizable reads (ReadIndex)
+//! - `membership`: reconfiguration towards the ring's placement
+//! - `disk`: holding back messages until the state that they depend on is durable
+//! - `output`: emitting committed entries and compacting the log
+//! - `quiesce`: suspending idle groups
 
 mod disk;
 mod elections;
 mod follower;
-mod idle;
 mod leader;
 mod membership;
 mod output;
+mod quiesce;
 mod reads;
 
 use std::collections::BTreeSet;
@@ -22,8 +38,8 @@ use bytes::Bytes;
 use rkv_ring::NodeName;
 
 use crate::clock::LogClock;
-use crate::core::{Core, Grown, Mark};
-use crate::entry::{Content, Entry, EntryError, Head, Proposal};
+use crate::core::{Core, CoreEntry, EntryKind};
+use crate::entry::{Content, Entry, EntryError, Header, Proposal};
 use crate::event::{Effect, Event, Options, Refusal, Role};
 use crate::id::{Position, ReplicaId, RequestId, Site};
 use crate::log::Log;
@@ -33,10 +49,10 @@ use crate::record::{Base, Saved, Vote};
 use crate::rng::Rng;
 
 use disk::Disk;
-use elections::Candidacy;
-use leader::Leading;
+use elections::PreVoteRound;
+use leader::LeaderState;
 
-/// One replica of one group.
+/// One replica of a Raft group.
 #[derive(Debug)]
 pub struct Group {
     me: ReplicaId,
@@ -48,77 +64,80 @@ pub struct Group {
     log: Log,
     disk: Disk,
     clock: LogClock,
-    /// Entries up to here were given out to be applied, or are part of the state.
-    given: u64,
-    /// The state up to here survives a power cut.
+    /// The last index that was emitted as [`Effect::Apply`] or is already part of the state.
+    last_applied: u64,
+    /// The applied state is durable up to this index.
     synced: u64,
-    /// All members have the log up to here.
+    /// The highest index that all members have stored.
     everywhere: u64,
     leader: Option<ReplicaId>,
-    /// When the leader was last heard.
-    heard_at: Option<u64>,
-    /// The leader's latest round of reads.
-    heard_round: u64,
-    /// When this follower stands for election, unless it hears a leader before.
-    stands_at: u64,
-    /// When it last asked whether it still belongs to the group, or heard that it does.
+    /// When the last message from the leader arrived.
+    last_contact_at: Option<u64>,
+    /// The latest read round received from the leader.
+    read_round: u64,
+    /// When this follower starts an election, unless it hears from a leader first.
+    election_at: u64,
+    /// When it last asked whether it is still a member, or had that confirmed.
     inquired_at: u64,
-    candidacy: Option<Candidacy>,
-    leading: Option<Leading>,
+    pre_vote: Option<PreVoteRound>,
+    leading: Option<LeaderState>,
     target: Vec<Site>,
     down: BTreeSet<NodeName>,
     is_asleep: bool,
     /// See [`Group::set_store_full`].
     is_store_full: bool,
-    /// It left, or met what it cannot read.
+    /// Whether it was removed, or stopped at an unreadable entry.
     has_ended: bool,
     role: Role,
     out: Vec<Effect>,
 }
 
-/// Why a replica cannot be opened.
+/// The reason why a replica cannot be opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum OpenError {
-    /// An entry cannot be read.
+    /// A log entry cannot be decoded.
     #[error("log entry {index}: {error}")]
     Entry {
-        /// Its index.
+        /// The log index.
         index: u64,
-        /// Why.
+        /// The reason.
         error: EntryError,
     },
-    /// The state is ahead of the log: entries are missing.
+    /// The applied state is ahead of the log, so entries are missing.
     #[error("the state is applied up to {applied}, and the log ends at {last}")]
     Missing {
-        /// The state's index.
+        /// The applied index.
         applied: u64,
         /// The log's last index.
         last: u64,
     },
 }
 
-/// What a replica is like, for people and for tests.
+/// A replica's status, for operators and tests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Status {
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// Whether it leads.
+    /// Whether it is the leader.
     pub is_leader: bool,
-    /// Who leads, as far as it knows.
+    /// The leader, if known.
     pub leader: Option<ReplicaId>,
-    /// Committed, and on this disk.
+    /// The highest index that is committed and on the local disk.
     pub commit: u64,
-    /// The last index of its log.
+    /// The last log index.
     pub last: u64,
     /// The latest configuration, committed or not.
     pub members: Members,
-    /// Whether the group sleeps.
+    /// Whether the replica is quiesced.
     pub is_asleep: bool,
 }
 
 impl Group {
-    /// Opens a replica from what is on disk; of a new one that is nothing. `seed` comes from the system's randomness: numbers
-    /// of replicas are drawn from it. `now` is in milliseconds by a clock that does not go back.
+    /// Opens a replica from its persistent state, which is `Saved::default()` for a new one.
+    ///
+    /// `seed` must be truly random, because replica numbers are generated from it. `now` is a
+    /// monotonic time in milliseconds. Fails if an entry cannot be decoded or the applied index is
+    /// beyond the log.
     pub fn open(
         me: ReplicaId,
         saved: Saved,
@@ -132,22 +151,22 @@ impl Group {
             entries,
             applied,
         } = saved;
-        // A founder's first vote may not be on disk yet.
-        let is_founder = vote.term < base.at.term;
-        let vote = match is_founder {
+        // After bootstrapping, the base may be on disk before the first term is.
+        let is_bootstrapped = vote.term < base.at.term;
+        let vote = match is_bootstrapped {
             true => Vote {
                 term: base.at.term,
                 candidate: 0,
             },
             false => vote,
         };
-        let (log, marks) = read_log(base, entries)?;
+        let (log, core_entries) = read_log(base, entries)?;
         let last = log.last();
         if applied > last {
             return Err(OpenError::Missing { applied, last });
         }
-        let core = Core::open(me.number, vote, log.base(), marks);
-        let given = applied.max(log.base().at.index);
+        let core = Core::open(me.number, vote, log.base(), core_entries);
+        let last_applied = applied.max(log.base().at.index);
         let mut group = Group {
             me,
             rng: Rng(seed),
@@ -156,15 +175,15 @@ impl Group {
             disk: Disk::new(last, options.fault),
             options,
             clock: LogClock::default(),
-            given,
-            synced: given,
+            last_applied,
+            synced: last_applied,
             everywhere: 0,
             leader: None,
-            heard_at: None,
-            heard_round: 0,
-            stands_at: 0,
+            last_contact_at: None,
+            read_round: 0,
+            election_at: 0,
             inquired_at: now,
-            candidacy: None,
+            pre_vote: None,
             leading: None,
             target: Vec::new(),
             down: BTreeSet::new(),
@@ -175,28 +194,29 @@ impl Group {
             out: Vec::new(),
             log,
         };
-        group.clock.learn(now, group.log.time_at(last));
-        group.draw_timer();
-        group.forget_own_removal();
+        group.clock.advance_to(now, group.log.time_at(last));
+        group.reset_election_timer();
+        group.discard_own_removal();
         Ok(group)
     }
 
-    /// Takes an event in and says what follows.
+    /// Processes an event and appends the resulting effects.
     pub fn step(&mut self, now: u64, event: Event, effects: &mut Vec<Effect>) {
         self.take(now, event);
         self.settle(now, effects);
     }
 
-    /// When it wants [`Event::Tick`]; `None`: it sleeps until something else happens.
+    /// Returns when the next [`Event::Tick`] is due, or `None` if the replica is quiesced or has
+    /// stopped.
     pub fn due(&self) -> Option<u64> {
         if self.has_ended || self.is_asleep {
             return None;
         }
-        let beats_at = self.leading.as_ref().map(|leading| leading.beats_at);
-        Some(beats_at.unwrap_or(self.stands_at))
+        let heartbeat_at = self.leading.as_ref().map(|leading| leading.heartbeat_at);
+        Some(heartbeat_at.unwrap_or(self.election_at))
     }
 
-    /// Takes an event in; what follows from it is said by [`Group::settle`].
+    /// Processes an event. Its effects are emitted by the next [`Group::settle`].
     pub fn take(&mut self, now: u64, event: Event) {
         if self.has_ended {
             return;
@@ -204,34 +224,34 @@ impl Group {
         self.now = self.now.max(now);
         match event {
             Event::Tick => self.tick(),
-            Event::Heard { from, message } => self.hear(from, message),
-            Event::Landed { write } => self.landed(write),
+            Event::Heard { from, message } => self.handle_message(from, message),
+            Event::Landed { write } => self.handle_write_done(write),
             Event::Propose { request, proposal } => self.propose(request, proposal),
             Event::Read { request } => self.read(request),
-            Event::Target(target) => self.aim(target),
+            Event::Target(target) => self.set_target(target),
             Event::Transfer { to } => self.transfer(to),
-            Event::Peer { node, is_up } => self.hear_of(node, is_up),
+            Event::Peer { node, is_up } => self.handle_liveness(node, is_up),
             Event::Clock { unix_ms } => self.clock.set(self.now, unix_ms),
-            Event::Synced { index } => self.synced = self.synced.max(index.min(self.given)),
-            Event::Found(members) => self.found(members),
+            Event::Synced { index } => self.synced = self.synced.max(index.min(self.last_applied)),
+            Event::Found(members) => self.bootstrap(members),
             Event::Received(base) => self.install(base),
             Event::SnapshotEnded { to } => self.snapshot_ended(&to),
         }
-        self.absorb(Vec::new());
-        self.follow_core();
+        self.append_from_core(Vec::new());
+        self.handle_core_actions();
     }
 
-    /// Says what follows from all that was taken in.
+    /// Appends the effects of all events taken since the last call.
     pub fn settle(&mut self, now: u64, effects: &mut Vec<Effect>) {
         self.now = self.now.max(now);
         if !self.has_ended {
             self.review_members();
-            self.cut_log();
+            self.compact_log();
             self.write();
-            self.give_out();
+            self.emit_committed();
             self.confirm_reads();
-            self.feed_followers();
-            self.tell_role();
+            self.replicate();
+            self.emit_role();
         }
         effects.append(&mut self.out);
     }
@@ -242,33 +262,34 @@ impl Group {
         self.is_store_full = is_full;
     }
 
-    /// The last index of its log: it rises with a proposal that is appended, and not with one that is refused.
+    /// Returns the last log index. An accepted proposal increases it, and a rejected one does not.
     pub fn last(&self) -> u64 {
         self.log.last()
     }
 
-    /// Where its log ends.
+    /// Returns the position of the last log entry.
     pub fn last_position(&self) -> Position {
         self.core.last()
     }
 
-    /// The latest configuration, committed or not.
+    /// Returns the latest configuration, committed or not.
     pub fn members(&self) -> &Members {
         self.log.members()
     }
 
-    /// The time that an entry proposed now will carry: unix milliseconds by the group's clock.
+    /// Returns the log time, in Unix milliseconds, that an entry proposed at `now` will carry.
     pub fn log_time_ms(&self, now: u64) -> u64 {
         self.clock.time_ms(now)
     }
 
-    /// What goes with a snapshot of the state that is applied up to `index`; none if the log has been cut above that.
+    /// Returns the metadata for a snapshot at applied index `index`. Returns `None` if the log is
+    /// compacted past it, or if it has not been emitted for applying yet.
     pub fn head(&self, index: u64) -> Option<Base> {
         let at = self.core.at(index)?;
-        (index <= self.given).then(|| self.log.base_at(at))
+        (index <= self.last_applied).then(|| self.log.base_at(at))
     }
 
-    /// What it is like.
+    /// Returns the replica's status.
     pub fn status(&self) -> Status {
         Status {
             term: self.core.term(),
@@ -283,39 +304,40 @@ impl Group {
 
     fn tick(&mut self) {
         if self.leading.is_some() {
-            self.beat();
-        } else if self.now >= self.stands_at && !self.is_asleep {
+            self.tick_leader();
+        } else if self.now >= self.election_at && !self.is_asleep {
             self.lose_leader();
             self.campaign();
         }
     }
 
-    fn hear(&mut self, from: ReplicaId, message: Message) {
-        // News of a node may come in the wrong order; who speaks is up.
+    fn handle_message(&mut self, from: ReplicaId, message: Message) {
+        // Liveness events may be reordered, but a node that sends a message is up.
         self.down.remove(&from.site.node);
         match message {
-            Message::PreVote { term, last } => self.hear_pre_vote(from, term, last),
-            Message::PreVoted { term } => self.hear_pre_voted(from, term),
-            Message::Vote { term, last } => self.hear_vote(from, term, last),
+            Message::PreVote { term, last } => self.handle_pre_vote_request(from, term, last),
+            Message::PreVoted { term } => self.handle_pre_vote_reply(from, term),
+            Message::Vote { term, last } => self.handle_vote_request(from, term, last),
             Message::Voted { term, is_granted } => {
-                self.core.hear_voted(from.number, term, is_granted);
+                self.core.handle_vote_reply(from.number, term, is_granted);
             }
-            Message::Append(append) => self.hear_append(from, append),
+            Message::Append(append) => self.handle_append(from, append),
             Message::Appended {
                 term,
                 last,
                 round,
                 is_asleep,
                 failed_probe,
-            } => self.hear_appended(&from, term, last, round, is_asleep, failed_probe),
-            Message::Stand { term } => self.hear_stand(term),
+            } => self.handle_append_reply(&from, term, last, round, is_asleep, failed_probe),
+            Message::Stand { term } => self.handle_timeout_now(term),
             Message::Wake => self.wake(),
-            Message::Inquire => self.hear_inquiry(from),
+            Message::Inquire => self.handle_inquiry(from),
             Message::Dismissed => self.leave(),
         }
     }
 
-    /// Why a proposal would be refused now. Who evaluates commands asks before it does.
+    /// Returns why a proposal would be rejected now, or `None` if it would be accepted. A leader
+    /// that evaluates commands before proposing them checks this first.
     pub fn refusal(&self) -> Option<Refusal> {
         let Some(leading) = &self.leading else {
             let leader = self.leader.clone();
@@ -335,27 +357,28 @@ impl Group {
             return self.out.push(Effect::Refused { request, why });
         }
         if let Some(leading) = &mut self.leading {
-            assert!(self.core.propose(), "it leads");
+            assert!(self.core.propose(), "this replica is the leader");
             leading.requests.push_back((self.log.last() + 1, request));
-            self.absorb(vec![Content::Proposal(proposal)]);
+            self.append_from_core(vec![Content::Proposal(proposal)]);
         }
     }
 
-    /// Takes over what the core has appended as a leader. `contents` are what was proposed; the core adds a leader's first entry
-    /// and the end of a joint configuration by itself.
-    fn absorb(&mut self, contents: Vec<Content>) {
-        let Some((first, grown)) = self.core.take_grown() else {
+    /// Copies the entries that the core appended as leader into the log. `contents` holds the
+    /// proposed payloads. The core itself adds the no-op entry of a new term and the configuration
+    /// that ends a joint one.
+    fn append_from_core(&mut self, contents: Vec<Content>) {
+        let Some((first, appended)) = self.core.take_appended() else {
             return;
         };
         assert_eq!(first, self.log.last() + 1, "a leader only appends");
         let mut contents = contents.into_iter();
-        for (term, kind) in grown {
+        for (term, kind) in appended {
             let content = match kind {
-                Grown::Begin => Content::Begin,
-                Grown::Members => contents
+                EntryKind::Begin => Content::Begin,
+                EntryKind::Members => contents
                     .next()
                     .unwrap_or_else(|| Content::Members(self.log.members().completed())),
-                Grown::Other => contents.next().expect("proposed by the caller"),
+                EntryKind::Other => contents.next().expect("proposed by the caller"),
             };
             self.append(term, content);
         }
@@ -363,7 +386,7 @@ impl Group {
 
     fn append(&mut self, term: u64, content: Content) {
         let time_ms = self.clock.time_ms(self.now);
-        self.clock.learn(self.now, time_ms);
+        self.clock.advance_to(self.now, time_ms);
         let entry = Entry {
             term,
             time_ms,
@@ -386,49 +409,49 @@ impl Group {
         self.disk.append(index, bytes.clone(), is_members);
         self.log.push(bytes, members);
         if is_members {
-            self.meet_followers();
+            self.sync_progress();
         }
     }
 
-    /// Stops for good, until a program opens it that knows the entry.
+    /// Stops the replica until it is reopened by a release that can read the entry.
     fn stop(&mut self, index: u64, error: EntryError) {
         self.has_ended = true;
         self.out.push(Effect::Stopped { index, error });
     }
 }
 
-/// The log as it was on disk, and its entries as the core sees them.
-fn read_log(base: Base, entries: Vec<Bytes>) -> Result<(Log, Vec<Mark>), OpenError> {
+/// Builds the in-memory log from the stored entries, and the core's view of them.
+fn read_log(base: Base, entries: Vec<Bytes>) -> Result<(Log, Vec<CoreEntry>), OpenError> {
     let mut log = Log::new(base);
-    let mut marks = Vec::with_capacity(entries.len());
+    let mut core_entries = Vec::with_capacity(entries.len());
     for bytes in entries {
         let index = log.last() + 1;
-        let mark = mark(&bytes).map_err(|error| OpenError::Entry { index, error })?;
-        let members = members_of(&mark);
-        marks.push(mark);
+        let core_entry = core_entry(&bytes).map_err(|error| OpenError::Entry { index, error })?;
+        let members = members_of(&core_entry);
+        core_entries.push(core_entry);
         log.push(bytes, members);
     }
-    Ok((log, marks))
+    Ok((log, core_entries))
 }
 
-/// An entry as the core sees it.
-fn mark(bytes: &Bytes) -> Result<Mark, EntryError> {
-    let head = Head::read(bytes)?;
+/// Decodes the core's view of an entry.
+fn core_entry(bytes: &Bytes) -> Result<CoreEntry, EntryError> {
+    let head = Header::read(bytes)?;
     if head.is_begin() {
-        return Ok(Mark::Begin(head.term));
+        return Ok(CoreEntry::Begin(head.term));
     }
     if !head.is_members() {
-        return Ok(Mark::Other);
+        return Ok(CoreEntry::Other);
     }
     match Entry::decode(bytes)?.content {
-        Content::Members(members) => Ok(Mark::Members(members)),
+        Content::Members(members) => Ok(CoreEntry::Members(members)),
         _ => Err(EntryError::Damaged),
     }
 }
 
-fn members_of(mark: &Mark) -> Option<Members> {
-    match mark {
-        Mark::Members(members) => Some(members.clone()),
+fn members_of(core_entry: &CoreEntry) -> Option<Members> {
+    match core_entry {
+        CoreEntry::Members(members) => Some(members.clone()),
         _ => None,
     }
 }

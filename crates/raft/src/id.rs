@@ -1,27 +1,27 @@
-//! Names of groups, replicas and positions in a log.
+//! Identifiers of groups, stores, replicas and log positions.
 
 use std::fmt;
 
 use rkv_ring::{ClusterId, NodeName};
 use serde::{Deserialize, Serialize};
 
-/// A group of replicas that share one log. Its number is never used again.
+/// Identifies a Raft group. Group numbers are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupId {
-    /// The cluster that founded it.
+    /// The cluster that created the group.
     pub cluster: ClusterId,
-    /// Its number there.
+    /// The group's number in that cluster.
     pub number: u64,
-    /// Raised when the group begins again after it lost a majority for good.
+    /// Incremented by a forced recovery after the permanent loss of a majority.
     pub generation: u32,
 }
 
-/// A store's identity, drawn at random when the store is made and kept inside it.
+/// Identifies a store. Generated at random when the store is created, and kept inside it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct StoreId(pub u64);
 
-/// A place for a replica: the store that a node has in this life of its data folder.
+/// The address of a store: a node, and the store that its data directory currently holds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Site {
     /// The node.
@@ -30,13 +30,14 @@ pub struct Site {
     pub store: StoreId,
 }
 
-/// One replica, and at the same time one voter.
+/// Identifies a replica, which is also its identity as a voter.
 ///
-/// The number is drawn at random each time a store is added to a group. So a store that was emptied, or that left and came
-/// back, is another voter: nobody counts a vote or an entry that it has forgotten.
+/// The number is generated at random each time a store is added to a group. A store that was wiped,
+/// or removed and added again, is therefore a different voter, and its forgotten votes and entries
+/// are never counted.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReplicaId {
-    /// Where it lies.
+    /// The store that holds the replica.
     pub site: Site,
     /// Its number in the group, never 0.
     pub number: u64,
@@ -48,17 +49,18 @@ impl fmt::Display for ReplicaId {
     }
 }
 
-/// The carrier's number for a request; it comes back with the outcome.
+/// The driver's ID for a request, returned with its outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// A place in the log. Of two logs the one with the higher last position is ahead.
+/// The position of a log entry. Of two logs, the one with the greater last position is more up to
+/// date.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
 pub struct Position {
-    /// The term of the leader that wrote the entry.
+    /// The term of the leader that appended the entry.
     pub term: u64,
-    /// Counted from 1; 0 is before everything.
+    /// The log index, starting at 1. Index 0 precedes the first entry.
     pub index: u64,
 }

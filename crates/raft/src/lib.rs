@@ -1,13 +1,23 @@
-//! Strongly consistent groups: one replica of one Raft group as a pure machine. No clock, no randomness, no I/O.
+//! One replica of a Raft group as a pure state machine, without I/O, clocks or system randomness.
 //!
-//! **Invariant:** what a majority has on disk is never lost or changed, and each replica applies it in the same order.
+//! **Invariant:** an entry that is committed on a majority's disks is never lost or changed, and
+//! every replica applies entries in the same order.
 //!
-//! A carrier gives a [`Group`] what happens as [`Event`]s and carries out its [`Effect`]s: it writes [`Record`]s beside other
-//! data, sends [`Message`]s, applies committed entries, and calls again when [`Group::due`] has come.
+//! A driver passes [`Event`]s to a [`Group`] and executes its [`Effect`]s: it persists [`Record`]s,
+//! sends [`Message`]s, applies committed entries, and ticks the group at [`Group::due`]. The
+//! crate's `README.md` lists the guarantees and the driver's obligations.
 //!
-//! In reading order: [`id`] names · [`event`] all that happens and all that is wished for · [`group`] the machine · [`message`]
-//! what replicas say to each other · [`entry`] the log's format · [`record`] what is on disk · [`members`] configurations ·
-//! [`session`] commands are carried out once · [`stone`] replicas that have left. `README.md` in this crate has the promises.
+//! In reading order:
+//!
+//! - [`id`]: identifiers of groups, replicas and log positions
+//! - [`event`]: the inputs and outputs of a replica
+//! - [`group`]: the state machine
+//! - [`message`]: messages between replicas
+//! - [`entry`]: the log format
+//! - [`record`]: persistent state
+//! - [`members`]: voters and learners
+//! - [`session`]: deduplication of retried commands
+//! - [`stone`]: tombstones of removed replicas
 
 mod clock;
 mod core;

@@ -1,21 +1,21 @@
-//! The part of the log that is in memory: encoded entries behind the base, and the configurations among them.
+//! The in-memory log: the encoded entries after the base, and an index of their configurations.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use crate::entry::Head;
+use crate::entry::Header;
 use crate::id::Position;
 use crate::members::Members;
 use crate::record::Base;
 
-/// Entries from the base on.
+/// The entries after the base.
 #[derive(Debug)]
 pub(crate) struct Log {
     base: Base,
     entries: VecDeque<Bytes>,
     bytes: usize,
-    /// Configurations behind the base, by index.
+    /// The configurations after the base, by log index.
     members: BTreeMap<u64, Members>,
 }
 
@@ -42,33 +42,33 @@ impl Log {
     }
 
     pub(crate) fn get(&self, index: u64) -> Option<&Bytes> {
-        let behind = index.checked_sub(self.base.at.index + 1)?;
-        self.entries.get(usize::try_from(behind).ok()?)
+        let offset = index.checked_sub(self.base.at.index + 1)?;
+        self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// The latest configuration, committed or not.
+    /// Returns the latest configuration, committed or not.
     pub(crate) fn members(&self) -> &Members {
         let latest = self.members.last_key_value();
         latest.map_or(&self.base.members, |(_, members)| members)
     }
 
-    /// Where that stands.
+    /// Returns the index of the latest configuration, or of the base if there is none after it.
     pub(crate) fn members_index(&self) -> u64 {
         let latest = self.members.last_key_value();
         latest.map_or(self.base.at.index, |(index, _)| *index)
     }
 
-    /// The configuration as of an index.
+    /// Returns the configuration in effect at `index`.
     pub(crate) fn members_at(&self, index: u64) -> &Members {
         let latest = self.members.range(..=index).next_back();
         latest.map_or(&self.base.members, |(_, members)| members)
     }
 
-    /// The log's time as of an index.
+    /// Returns the log time at `index`.
     pub(crate) fn time_at(&self, index: u64) -> u64 {
-        let head = self.get(index).map(|bytes| Head::read(bytes));
-        match head {
-            Some(Ok(head)) => head.time_ms,
+        let header = self.get(index).map(|bytes| Header::read(bytes));
+        match header {
+            Some(Ok(header)) => header.time_ms,
             _ => self.base.time_ms,
         }
     }
@@ -81,7 +81,7 @@ impl Log {
         }
     }
 
-    /// Drops what is behind `last`.
+    /// Deletes the entries after `last`.
     pub(crate) fn truncate(&mut self, last: u64) {
         while self.last() > last {
             let Some(entry) = self.entries.pop_back() else {
@@ -92,7 +92,7 @@ impl Log {
         self.members.split_off(&(last + 1));
     }
 
-    /// What a log that begins behind `at` has as its base.
+    /// Returns the base that results from compacting up to `at`.
     pub(crate) fn base_at(&self, at: Position) -> Base {
         Base {
             at,
@@ -101,8 +101,8 @@ impl Log {
         }
     }
 
-    /// Drops what is up to `base`.
-    pub(crate) fn cut(&mut self, base: Base) {
+    /// Deletes the entries up to and including `base`.
+    pub(crate) fn compact(&mut self, base: Base) {
         for _ in self.base.at.index..base.at.index {
             self.bytes -= self.entries.pop_front().map_or(0, |entry| entry.len());
         }

@@ -1,4 +1,4 @@
-//! A group's configuration as the log carries it: its voters and learners.
+//! A group's configuration as stored in the log: its voters and learners.
 
 use std::collections::BTreeSet;
 
@@ -6,24 +6,25 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{ReplicaId, Site};
 
-/// The members of a group.
+/// The configuration of a group.
 ///
-/// While `incoming` is not empty the configuration is a joint one: decisions need a majority of `voters` and one of
-/// `incoming`, and the leader follows it up with `incoming` alone.
+/// It is a joint configuration while `incoming` is non-empty. Elections and commits then need a
+/// majority of both `voters` and `incoming`, and the leader next appends a configuration with
+/// `incoming` alone.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Members {
-    /// Those who vote.
+    /// The voters. In a joint configuration, the old voters.
     pub voters: BTreeSet<ReplicaId>,
-    /// Those who shall vote once the change is complete.
+    /// The new voters of a joint configuration.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub incoming: BTreeSet<ReplicaId>,
-    /// Those who receive the log and do not vote.
+    /// The members that receive the log but do not vote.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub learners: BTreeSet<ReplicaId>,
 }
 
 impl Members {
-    /// A group of these voters.
+    /// Creates a configuration with these voters and no learners.
     pub fn of(voters: impl IntoIterator<Item = ReplicaId>) -> Members {
         Members {
             voters: voters.into_iter().collect(),
@@ -31,41 +32,42 @@ impl Members {
         }
     }
 
-    /// Whether a change of voters is under way.
+    /// Returns whether this is a joint configuration.
     pub fn is_joint(&self) -> bool {
         !self.incoming.is_empty()
     }
 
-    /// Whether this replica votes.
+    /// Returns whether `replica` is an old or new voter.
     pub fn is_voter(&self, replica: &ReplicaId) -> bool {
         self.voters.contains(replica) || self.incoming.contains(replica)
     }
 
-    /// Whether this replica belongs to the group in any capacity.
+    /// Returns whether `replica` is a voter or a learner.
     pub fn contains(&self, replica: &ReplicaId) -> bool {
         self.is_voter(replica) || self.learners.contains(replica)
     }
 
-    /// All of them, each once.
+    /// Returns every member once.
     pub fn all(&self) -> impl Iterator<Item = &ReplicaId> {
         let voters = self.voters.union(&self.incoming);
         voters.chain(&self.learners)
     }
 
-    /// The replica on this site.
+    /// Returns the member on the store `site`, if any.
     pub fn at(&self, site: &Site) -> Option<&ReplicaId> {
         self.all().find(|replica| replica.site == *site)
     }
 
-    /// Whether those for whom `has` holds are a majority, in a joint configuration of both halves.
+    /// Returns whether the voters for which `has` is true form a majority. A joint configuration
+    /// needs a majority of both sets.
     pub fn has_majority(&self, has: impl Fn(&ReplicaId) -> bool) -> bool {
-        let is_most = |set: &BTreeSet<ReplicaId>| {
+        let is_majority = |set: &BTreeSet<ReplicaId>| {
             set.iter().filter(|replica| has(replica)).count() > set.len() / 2
         };
-        is_most(&self.voters) && (self.incoming.is_empty() || is_most(&self.incoming))
+        is_majority(&self.voters) && (self.incoming.is_empty() || is_majority(&self.incoming))
     }
 
-    /// What follows a joint configuration.
+    /// Returns the configuration that follows this joint one.
     pub(crate) fn completed(&self) -> Members {
         Members {
             voters: self.incoming.clone(),

@@ -1,8 +1,9 @@
-//! The messages between replicas of one group.
+//! The messages between the replicas of a group.
 //!
-//! Nothing is reliable here: a message may come late, twice, out of order or never. The header of a message goes through
-//! serde; entries travel as raw bytes behind it ([`Message::take_bodies`], [`Message::put_bodies`]), so that one body behind
-//! many headers can serve all groups that two nodes share.
+//! Messages may be delayed, duplicated, reordered or lost. A message's header is encoded with
+//! serde, and its log entries are sent separately as raw bytes ([`Message::take_bodies`],
+//! [`Message::put_bodies`]). One frame can thus carry the messages of all groups that two nodes
+//! share, with a single body.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -27,80 +28,81 @@ pub enum TrafficClass {
     Control,
 }
 
-/// One message.
+/// A message between two replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
-    /// Would you vote for me in this term? Changes nothing, so that who comes back after a cut disturbs nobody.
+    /// A pre-vote request. It changes no term, so a replica that returns from a partition does not
+    /// disrupt the group.
     PreVote {
-        /// The term that it would stand in.
+        /// The term in which the sender would be a candidate.
         term: u64,
-        /// The end of its log.
+        /// The position of the candidate's last log entry.
         last: Position,
     },
-    /// I would.
+    /// Grants a pre-vote.
     PreVoted {
-        /// In this term.
+        /// The term from the request.
         term: u64,
     },
-    /// Vote for me.
+    /// RequestVote.
     Vote {
-        /// In this term.
+        /// The candidate's term.
         term: u64,
-        /// The end of its log.
+        /// The position of the candidate's last log entry.
         last: Position,
     },
-    /// The answer, or to an outdated question the term that it is.
+    /// The reply to RequestVote. Also rejects a pre-vote request with a stale term.
     Voted {
         /// The voter's term.
         term: u64,
-        /// Whether it is a vote.
+        /// Whether the vote is granted.
         is_granted: bool,
     },
-    /// A leader's entries, its commit, and the sign that it lives.
+    /// AppendEntries, which also serves as the heartbeat.
     Append(Append),
-    /// A follower's answer.
+    /// The reply to AppendEntries.
     Appended {
         /// The follower's term.
         term: u64,
-        /// The end of its log, which is on its disk.
+        /// The position of the follower's last entry that is on disk.
         last: Position,
-        /// The read round of the call that is answered.
+        /// The latest read round that the follower has received.
         round: u64,
-        /// It sleeps until it is spoken to.
+        /// Whether the follower has quiesced.
         is_asleep: bool,
         /// The [`Append::loss_probe`] that arrived without the entries before it, or 0. `None`
         /// from releases that do not reply to probes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         failed_probe: Option<u64>,
     },
-    /// The leader hands over: stand for election at once.
+    /// TimeoutNow: tells the target of a leadership transfer to start an election immediately.
     Stand {
         /// The leader's term.
         term: u64,
     },
-    /// Somebody wants something of this group: wake up.
+    /// Wakes a quiesced leader, because a follower received a request.
     Wake,
-    /// I hear no leader: do I still belong to this group? Sent to all nodes that the ring gives the group; each hands it to
-    /// the replica that it has, whatever its number.
+    /// Asks whether the sender, which hears no leader, is still a member. Sent to all nodes that
+    /// the ring assigns to the group. Each delivers it to its replica, whatever its number.
     Inquire,
-    /// You do not belong to the group any more.
+    /// Tells the recipient that it was removed from the group.
     Dismissed,
 }
 
-/// What a leader says to one follower.
+/// The arguments of AppendEntries.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Append {
     /// The leader's term.
     pub term: u64,
-    /// The position before the first entry.
+    /// The position preceding the first entry (`prevLogTerm` and `prevLogIndex`).
     pub prev: Position,
-    /// Entries up to here are committed.
+    /// The leader's commit index.
     pub commit: u64,
-    /// All members have the log up to here.
+    /// The highest index that all members have stored.
     pub everywhere: u64,
-    /// Number of the latest round of reads.
+    /// The number of the latest read round.
     pub round: u64,
-    /// Whether the follower may sleep once it has everything.
+    /// Whether the follower may quiesce once it is up to date.
     pub may_sleep: bool,
     /// Asks the follower to report if it lacks `prev`. The value is the leader's time of sending.
     /// Sent only to followers that set `failed_probe` in their replies.
@@ -109,15 +111,15 @@ pub struct Append {
     /// Whether the class is [`TrafficClass::Bulk`]. Not transmitted.
     #[serde(skip)]
     pub is_bulk: bool,
-    /// How long each entry is.
+    /// The length of each entry in bytes.
     pub lengths: Vec<u32>,
-    /// The entries, see [`crate::Entry::decode`].
+    /// The encoded entries. See [`crate::Entry::decode`].
     #[serde(skip)]
     pub entries: Vec<Bytes>,
 }
 
 impl Message {
-    /// Takes out what travels behind the header.
+    /// Removes and returns the encoded entries, which are sent after the header.
     pub fn take_bodies(&mut self) -> Vec<Bytes> {
         match self {
             Message::Append(append) => std::mem::take(&mut append.entries),
@@ -125,7 +127,8 @@ impl Message {
         }
     }
 
-    /// Puts back what [`Message::take_bodies`] took out, from the front of `body`. False: it is too short.
+    /// Restores the entries that [`Message::take_bodies`] removed, consuming them from the front of
+    /// `body`. Returns `false` if `body` is too short.
     #[must_use]
     pub fn put_bodies(&mut self, body: &mut Bytes) -> bool {
         let Message::Append(append) = self else {
@@ -152,7 +155,7 @@ impl Message {
         }
     }
 
-    /// Returns the number of bytes behind the header.
+    /// Returns the total size of the entries in bytes.
     pub fn body_bytes(&self) -> usize {
         match self {
             Message::Append(append) => append.entries.iter().map(Bytes::len).sum(),
@@ -165,9 +168,8 @@ impl Message {
 mod tests {
     use super::*;
 
-    /// Lost without it: entries of one group are read as those of another that shares the frame.
     #[test]
-    fn bodies_travel_behind_the_header() {
+    fn entries_round_trip_separately_from_the_header() {
         let entries = vec![Bytes::from_static(b"one"), Bytes::from_static(b"three")];
         let sent = Message::Append(Append {
             term: 4,
@@ -178,9 +180,9 @@ mod tests {
         let mut header = sent.clone();
         let mut body = Bytes::from(header.take_bodies().concat());
         let header = rmp_serde::to_vec_named(&header).unwrap();
-        let mut heard: Message = rmp_serde::from_slice(&header).unwrap();
-        assert!(!heard.clone().put_bodies(&mut body.slice(1..)));
-        assert!(heard.put_bodies(&mut body));
-        assert_eq!((heard, body.len()), (sent, 0));
+        let mut received: Message = rmp_serde::from_slice(&header).unwrap();
+        assert!(!received.clone().put_bodies(&mut body.slice(1..)));
+        assert!(received.put_bodies(&mut body));
+        assert_eq!((received, body.len()), (sent, 0));
     }
 }

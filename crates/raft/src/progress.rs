@@ -20,25 +20,25 @@ struct InFlight {
     bytes: usize,
 }
 
-/// How the follower is fed.
+/// The replication state of a follower.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Feeding {
-    /// Where its log agrees is not known: one message at a time.
+pub(crate) enum ProgressState {
+    /// The match index is unknown, so only one append is in flight at a time.
     Probe,
-    /// Entries follow each other without waiting for answers.
-    Stream,
-    /// A snapshot is on its way; the log from `keep` on is kept for afterwards.
+    /// Appends are pipelined.
+    Replicate,
+    /// A snapshot is being sent. The log after `keep` is retained for catching up afterwards.
     Snapshot { keep: u64, has_ended: bool },
 }
 
-/// One follower.
+/// The leader's view of one follower.
 #[derive(Debug)]
 pub(crate) struct Progress {
-    pub(crate) feeding: Feeding,
-    /// The first entry that was not sent.
+    pub(crate) state: ProgressState,
+    /// The index of the next entry to send.
     pub(crate) next: u64,
-    open: VecDeque<InFlight>,
-    open_bytes: usize,
+    in_flight: VecDeque<InFlight>,
+    in_flight_bytes: usize,
     /// Whether the appends in flight use the bulk connection.
     pub(crate) is_bulk: bool,
     /// The next append needs the bulk connection, and waits until none is in flight on the other.
@@ -48,13 +48,13 @@ pub(crate) struct Progress {
     /// Whether the follower replies to loss probes. Older releases do not.
     pub(crate) answers_loss_probes: bool,
     pub(crate) is_loss_probe_due: bool,
-    /// When the oldest of that was sent, or something was last answered for.
+    /// When the first append in flight was sent, or an append was last acknowledged.
     since: u64,
-    /// When it last said anything.
-    pub(crate) heard_at: u64,
-    /// The latest round of reads that it has answered.
+    /// When the last reply arrived.
+    pub(crate) last_contact_at: u64,
+    /// The latest read round that the follower has acknowledged.
     pub(crate) round: u64,
-    /// It is to hear something, be it without entries.
+    /// Whether an append must be sent, even an empty one.
     pub(crate) is_due: bool,
     pub(crate) is_asleep: bool,
 }
@@ -62,35 +62,35 @@ pub(crate) struct Progress {
 impl Progress {
     pub(crate) fn new(now: u64, next: u64) -> Progress {
         Progress {
-            feeding: Feeding::Probe,
+            state: ProgressState::Probe,
             next,
-            open: VecDeque::new(),
-            open_bytes: 0,
+            in_flight: VecDeque::new(),
+            in_flight_bytes: 0,
             is_bulk: false,
             awaits_drain: false,
             rewound_at: now,
             answers_loss_probes: false,
             is_loss_probe_due: false,
             since: now,
-            heard_at: now,
+            last_contact_at: now,
             round: 0,
             is_due: true,
             is_asleep: false,
         }
     }
 
-    /// Whether more entries may follow now.
-    pub(crate) fn has_room(&self, window_bytes: usize) -> bool {
-        match self.feeding {
-            Feeding::Probe => self.open.is_empty(),
-            Feeding::Stream if self.awaits_drain => self.open.is_empty(),
-            Feeding::Stream => self.open_bytes < window_bytes,
-            Feeding::Snapshot { .. } => false,
+    /// Returns whether another append may be sent now.
+    pub(crate) fn can_send(&self, window_bytes: usize) -> bool {
+        match self.state {
+            ProgressState::Probe => self.in_flight.is_empty(),
+            ProgressState::Replicate if self.awaits_drain => self.in_flight.is_empty(),
+            ProgressState::Replicate => self.in_flight_bytes < window_bytes,
+            ProgressState::Snapshot { .. } => false,
         }
     }
 
     pub(crate) fn has_entries_in_flight(&self) -> bool {
-        !self.open.is_empty()
+        !self.in_flight.is_empty()
     }
 
     /// Records an append with the entries from `next` to `last`, and selects its connection.
@@ -99,7 +99,7 @@ impl Progress {
     #[must_use]
     pub(crate) fn try_send(&mut self, now: u64, last: u64, bytes: usize) -> bool {
         let is_large = bytes > BULK_BYTES;
-        if self.open.is_empty() {
+        if self.in_flight.is_empty() {
             self.since = now;
             self.is_bulk = is_large;
         }
@@ -108,47 +108,52 @@ impl Progress {
             return false;
         }
         let first = self.next;
-        self.open.push_back(InFlight { first, last, bytes });
-        self.open_bytes += bytes;
+        self.in_flight.push_back(InFlight { first, last, bytes });
+        self.in_flight_bytes += bytes;
         self.next = last + 1;
         true
     }
 
-    /// It has everything up to `matched`, and its log agrees there.
-    pub(crate) fn agrees(&mut self, now: u64, matched: u64) {
-        while let Some(acknowledged) = self.open.front().filter(|it| it.last <= matched) {
-            self.open_bytes -= acknowledged.bytes;
-            self.open.pop_front();
+    /// Records that the follower's log matches up to `matched`.
+    pub(crate) fn on_match(&mut self, now: u64, matched: u64) {
+        while let Some(acknowledged) = self.in_flight.front().filter(|it| it.last <= matched) {
+            self.in_flight_bytes -= acknowledged.bytes;
+            self.in_flight.pop_front();
             self.since = now;
         }
-        if self.feeding != Feeding::Stream {
+        if self.state != ProgressState::Replicate {
             // An append in flight that continues the follower's log will be accepted.
-            if self.open.front().is_none_or(|it| it.first > matched + 1) {
+            if self
+                .in_flight
+                .front()
+                .is_none_or(|it| it.first > matched + 1)
+            {
                 self.rewind(now, matched + 1);
             }
-            self.feeding = Feeding::Stream;
+            self.state = ProgressState::Replicate;
         }
         self.next = self.next.max(matched + 1);
     }
 
-    /// Its log may agree with the leader's just before `next`.
+    /// Probes whether the follower's log matches at the entry before `next`.
     pub(crate) fn probe(&mut self, now: u64, next: u64) {
         // Replies to heartbeats repeat the mismatch until the append in flight has arrived.
-        let is_in_flight = self.open.front().is_some_and(|it| it.first == next);
-        if self.feeding == Feeding::Probe && is_in_flight {
+        let is_in_flight = self.in_flight.front().is_some_and(|it| it.first == next);
+        if self.state == ProgressState::Probe && is_in_flight {
             return;
         }
         self.rewind(now, next);
-        self.feeding = Feeding::Probe;
+        self.state = ProgressState::Probe;
         self.is_due = true;
     }
 
-    /// Its log has nothing in common with the leader's any more: whether a snapshot is to begin. The log behind `applied` is kept
-    /// until it has answered afterwards.
+    /// Handles a follower that needs compacted entries. Returns whether to start a snapshot, which
+    /// is `false` if one is in progress. The log after `applied` is retained until the follower
+    /// replies after the snapshot.
     pub(crate) fn needs_snapshot(&mut self, now: u64, applied: u64) -> bool {
         if matches!(
-            self.feeding,
-            Feeding::Snapshot {
+            self.state,
+            ProgressState::Snapshot {
                 has_ended: false,
                 ..
             }
@@ -156,7 +161,7 @@ impl Progress {
             return false;
         }
         self.rewind(now, self.next);
-        self.feeding = Feeding::Snapshot {
+        self.state = ProgressState::Snapshot {
             keep: applied,
             has_ended: false,
         };
@@ -166,7 +171,7 @@ impl Progress {
     /// Schedules a loss probe if no append was acknowledged for `resend_ms`. For a follower that
     /// does not reply to probes, retransmits once a slow link would have delivered the oldest.
     pub(crate) fn check_overdue(&mut self, now: u64, resend_ms: u64, matched: u64) {
-        let Some(oldest) = self.open.front() else {
+        let Some(oldest) = self.in_flight.front() else {
             return;
         };
         let overdue_at = self.since + resend_ms;
@@ -186,16 +191,16 @@ impl Progress {
     }
 
     fn retransmit(&mut self, now: u64, matched: u64) {
-        match (self.feeding, self.open.front()) {
+        match (self.state, self.in_flight.front()) {
             (_, None) => {}
-            (Feeding::Stream, _) => self.rewind(now, matched + 1),
+            (ProgressState::Replicate, _) => self.rewind(now, matched + 1),
             (_, Some(oldest)) => self.rewind(now, oldest.first),
         }
     }
 
     fn rewind(&mut self, now: u64, next: u64) {
-        self.open.clear();
-        self.open_bytes = 0;
+        self.in_flight.clear();
+        self.in_flight_bytes = 0;
         self.since = now;
         self.rewound_at = now;
         self.is_loss_probe_due = false;

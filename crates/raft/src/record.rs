@@ -1,79 +1,82 @@
-//! A replica's durable state: the changes it writes, and what it reads when it opens.
+//! A replica's persistent state: the records that it writes, and what it loads on opening.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{Content, Entry, EntryError, Head};
+use crate::entry::{Content, Entry, EntryError, Header};
 use crate::id::{Position, ReplicaId};
 use crate::members::Members;
 
-/// The term, and whom this replica voted for in it.
+/// The current term and the vote cast in it (`currentTerm` and `votedFor`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Vote {
-    /// The latest term that it has heard of.
+    /// The latest term that the replica has seen.
     pub term: u64,
-    /// The candidate's replica number; 0: nobody.
+    /// The candidate's replica number, or 0 if no vote was cast.
     pub candidate: u64,
 }
 
-/// Where the log begins: everything up to here is part of the applied state.
+/// The start of the log, and the metadata of a snapshot. All entries up to it are part of the
+/// applied state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Base {
-    /// The last position that the log no longer has.
+    /// The position of the last compacted entry.
     pub at: Position,
-    /// The log's time there.
+    /// The log time at that position.
     pub time_ms: u64,
-    /// The configuration there.
+    /// The configuration at that position.
     pub members: Members,
 }
 
-/// One change of what is on disk.
+/// A change to the persistent state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
-    /// Takes the place of the vote.
+    /// Replaces the term and vote.
     Vote(Vote),
-    /// Takes the place of the base.
+    /// Replaces the base.
     Base(Base),
-    /// Takes the place of whatever is held at this index.
+    /// Stores an entry, replacing any at the same index.
     Entry {
-        /// Its index.
+        /// The log index.
         index: u64,
-        /// See [`crate::Entry`].
+        /// The encoded [`crate::Entry`].
         bytes: Bytes,
     },
-    /// These entries go, both ends included.
+    /// Deletes an inclusive range of entries.
     Drop {
-        /// The first.
+        /// The first index.
         first: u64,
-        /// The last.
+        /// The last index.
         last: u64,
     },
-    /// The state that was received for this index takes the place of the replica's state, sessions included.
+    /// Replaces the replica's state, including its sessions, with the snapshot received for this
+    /// index.
     Install {
-        /// The applied index from now on.
+        /// The new applied index.
         index: u64,
     },
 }
 
-/// What was found on disk. A new replica has nothing.
+/// The persistent state from which a replica is opened. The default is that of a new replica.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Saved {
-    /// As last written.
+    /// The last term and vote written.
     pub vote: Vote,
-    /// As last written.
+    /// The last base written.
     pub base: Base,
-    /// All entries from the base on, in order.
+    /// All entries after the base, in order.
     pub entries: Vec<Bytes>,
-    /// The applied index that the replica's state says of itself.
+    /// The applied index stored with the state.
     pub applied: u64,
 }
 
 impl Saved {
-    /// What the next generation of the group begins with where it goes on from this replica alone, after most of the others were
-    /// lost: all that is here, committed or not, and `me` as the only member.
+    /// Returns the initial state of the group's next generation, for a forced recovery from this
+    /// replica alone. It keeps all entries, committed or not, and makes `me` the only member. Fails
+    /// if the last entry cannot be decoded.
     pub fn succeeded_by(mut self, me: ReplicaId) -> Result<Saved, EntryError> {
         let (term, time_ms) = match self.entries.last() {
-            Some(bytes) => Head::read(bytes).map(|head| (head.term, head.time_ms))?,
+            Some(bytes) => Header::read(bytes).map(|header| (header.term, header.time_ms))?,
             None => (self.base.at.term, self.base.time_ms),
         };
         let members = Entry {

@@ -1,4 +1,4 @@
-//! Seeded randomness: election timers and numbers of replicas.
+//! A seeded random number generator for election timeouts and replica numbers.
 
 /// SplitMix64.
 #[derive(Debug, Clone)]

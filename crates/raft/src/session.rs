@@ -1,11 +1,13 @@
-//! Each command is carried out once, however often it is sent.
+//! Client sessions, which make a retried command execute at most once.
 //!
-//! A coordinator numbers its commands over all groups and sends one again, under its number, until it hears an answer. A group
-//! keeps the answers that a coordinator may still ask for; what is below its lowest open number, or from an earlier life of its
-//! node, is never carried out. Nothing ends by a clock, or because there are too many.
+//! A coordinator numbers its commands across all groups, and retries each under the same number
+//! until it gets a reply. A group caches the replies that the coordinator may still request. It
+//! never executes a command below the coordinator's lowest open number, or from an earlier boot of
+//! its node. Sessions are not evicted by age or count.
 //!
-//! Sessions are part of the replicated state: every replica changes them with the same entries. They are kept as rows, written
-//! in the batch that applies the entry, so that they survive crashes and travel in snapshots like everything else.
+//! Sessions are part of the replicated state, so every replica updates them from the same entries.
+//! They are stored as key-value rows, written in the batch that applies the entry. They therefore
+//! survive crashes and are included in snapshots.
 
 use std::collections::BTreeMap;
 
@@ -14,10 +16,10 @@ use rkv_ring::NodeName;
 
 use crate::entry::CommandId;
 
-/// What a group remembers of each coordinator.
+/// A group's deduplication state, with one session per coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sessions {
-    of: BTreeMap<NodeName, Session>,
+    by_node: BTreeMap<NodeName, Session>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -27,30 +29,31 @@ struct Session {
     replies: BTreeMap<u64, Bytes>,
 }
 
-/// What is to be done with a command.
+/// The result of checking a command for duplicates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Standing {
-    /// Carry it out, then call [`Sessions::note`].
+    /// The command is new. Execute it, then call [`Sessions::note`].
     Open,
-    /// It was carried out, with this reply.
+    /// The command was already executed, with this reply.
     Done(Bytes),
-    /// Nobody waits for it any more. It may have been carried out; it is not carried out now.
+    /// The coordinator no longer waits for the command. It may have been executed before, and must
+    /// not be executed now.
     Closed,
 }
 
-/// A row of the state that changed; none: it goes.
+/// A change to a stored session row.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Its key, unique among the rows of sessions.
+    /// The row's key, unique among session rows.
     pub key: Bytes,
-    /// Its value.
+    /// The new value, or `None` to delete the row.
     pub value: Option<Bytes>,
 }
 
 impl Sessions {
-    /// What is to be done with a command that comes from the log, or that a leader is about to evaluate.
+    /// Checks a command for duplicates, before it is applied from the log or evaluated by a leader.
     pub fn look(&self, id: &CommandId) -> Standing {
-        let Some(session) = self.of.get(&id.node) else {
+        let Some(session) = self.by_node.get(&id.node) else {
             return Standing::Open;
         };
         if id.boot > session.boot {
@@ -63,14 +66,16 @@ impl Sessions {
         reply.map_or(Standing::Open, |reply| Standing::Done(reply.clone()))
     }
 
-    /// The command was carried out: keeps its reply, and forgets those that the coordinator no longer waits for. Returns the rows
-    /// to write with the command's own changes, in this order.
+    /// Records the reply of an executed command, and drops the replies that the coordinator no
+    /// longer waits for. Returns the rows to write, in order, together with the command's own
+    /// changes.
     ///
-    /// A leader judges a command by what is applied, so one that nobody waits for any more can stand in the log behind what has ended it.
-    /// One of an earlier life must not bring that back: what the later one had done would be done again.
+    /// A closed command is ignored. It can follow the entry that closed it in the log, because a
+    /// leader checks commands only against the applied state. Recording it could restore an earlier
+    /// boot's session, and commands of the later boot would then execute twice.
     pub fn note(&mut self, id: &CommandId, reply: Bytes) -> Vec<Change> {
-        let is_new = !self.of.contains_key(&id.node);
-        let session = self.of.entry(id.node.clone()).or_default();
+        let is_new = !self.by_node.contains_key(&id.node);
+        let session = self.by_node.entry(id.node.clone()).or_default();
         let mut changes = Vec::new();
         if (id.boot, id.number) < (session.boot, session.lowest_open) {
             return changes;
@@ -92,21 +97,23 @@ impl Sessions {
         changes
     }
 
-    /// This life of a node is over. What is left is one short row, which says that its commands are not carried out; and one for
-    /// each of the sessions beside its first ([`NodeName`]`~1`, and so on), which it has for commands that may wait for long.
+    /// Closes the sessions of a node up to and including `boot`, and returns the rows to write.
+    ///
+    /// This includes the node's auxiliary sessions for blocking commands ([`NodeName`]`~1` and so
+    /// on). One short row remains per session, so that late commands are not executed.
     pub fn end_life(&mut self, node: &NodeName, boot: u64) -> Vec<Change> {
-        let beside = format!("{node}~");
+        let auxiliary_prefix = format!("{node}~");
         let names = self
-            .of
+            .by_node
             .keys()
-            .filter(|name| name.as_str().starts_with(&beside));
+            .filter(|name| name.as_str().starts_with(&auxiliary_prefix));
         let names: Vec<NodeName> = names.cloned().chain([node.clone()]).collect();
         let ended = names.iter().flat_map(|name| self.end_one(name, boot));
         ended.collect()
     }
 
     fn end_one(&mut self, node: &NodeName, boot: u64) -> Vec<Change> {
-        let session = self.of.entry(node.clone()).or_default();
+        let session = self.by_node.entry(node.clone()).or_default();
         if boot < session.boot {
             return Vec::new();
         }
@@ -116,12 +123,13 @@ impl Sessions {
         changes
     }
 
-    /// Takes in what another group remembers, whose keys come here. Of each coordinator the later life counts, and within one what
-    /// either of them knows to be over.
+    /// Merges the sessions of a group whose keys move into this one, and returns the rows to write.
+    /// For each coordinator, the later boot wins; within the same boot, the higher lowest open
+    /// number does.
     pub fn take_in(&mut self, other: Sessions) -> Vec<Change> {
         let mut changes = Vec::new();
-        for (node, theirs) in other.of {
-            let ours = self.of.entry(node.clone()).or_default();
+        for (node, theirs) in other.by_node {
+            let ours = self.by_node.entry(node.clone()).or_default();
             if theirs.boot < ours.boot {
                 continue;
             }
@@ -149,13 +157,13 @@ impl Sessions {
         changes
     }
 
-    /// Reads a row, of the disk or of a snapshot. False: it is damaged.
+    /// Loads a row from disk or from a snapshot. Returns `false` if it is corrupt.
     #[must_use]
     pub fn load(&mut self, key: &[u8], value: Bytes) -> bool {
         let Some((node, number)) = read_key(key) else {
             return false;
         };
-        let session = self.of.entry(node).or_default();
+        let session = self.by_node.entry(node).or_default();
         if let Some(number) = number {
             session.replies.insert(number, value);
             return true;
@@ -170,9 +178,9 @@ impl Sessions {
         numbers.is_some()
     }
 
-    /// All rows.
+    /// Returns all rows.
     pub fn rows(&self) -> impl Iterator<Item = (Bytes, Bytes)> {
-        self.of.iter().flat_map(|(node, session)| {
+        self.by_node.iter().flat_map(|(node, session)| {
             let replies = session.replies.iter();
             let replies = replies.map(|(number, reply)| (key(node, Some(*number)), reply.clone()));
             let row = (key(node, None), session.value());
@@ -182,7 +190,7 @@ impl Sessions {
 }
 
 impl Session {
-    /// Forgets the replies below `lowest`.
+    /// Drops the replies below `lowest`, and returns the deletions of their rows.
     fn close(&mut self, node: &NodeName, lowest: u64) -> Vec<Change> {
         let open = self.replies.split_off(&lowest);
         let closed = std::mem::replace(&mut self.replies, open);
@@ -206,11 +214,11 @@ impl Session {
     }
 }
 
-/// The node's name, and behind it the number of a reply.
+/// Encodes a row key: the node's name, followed by the command number for a reply row.
 fn key(node: &NodeName, number: Option<u64>) -> Bytes {
     let name = node.as_str().as_bytes();
     let mut key = BytesMut::with_capacity(name.len() + 10);
-    key.put_u16(u16::try_from(name.len()).expect("names of nodes are short"));
+    key.put_u16(u16::try_from(name.len()).expect("node names are short"));
     key.put_slice(name);
     if let Some(number) = number {
         key.put_u64(number);
@@ -246,9 +254,8 @@ mod tests {
         Bytes::from_static(text.as_bytes())
     }
 
-    /// Lost without it: a late copy of a command that was answered is carried out once more.
     #[test]
-    fn a_command_is_carried_out_once() {
+    fn retried_command_executes_once() {
         let mut sessions = Sessions::default();
         assert_eq!(sessions.look(&id(1, 7, 7)), Standing::Open);
         sessions.note(&id(1, 7, 7), reply("seven"));
@@ -263,9 +270,8 @@ mod tests {
         assert_eq!(sessions.look(&id(3, 1, 1)), Standing::Open);
     }
 
-    /// Lost without it: an INCR counts twice when its node was restarted just before, and an earlier command of that node was late.
     #[test]
-    fn an_earlier_life_does_not_come_back() {
+    fn late_command_does_not_restore_an_earlier_boot() {
         let mut sessions = Sessions::default();
         sessions.note(&id(1, 3, 3), reply("three"));
         sessions.note(&id(2, 2, 1), reply("two"));
@@ -274,9 +280,8 @@ mod tests {
         assert_eq!(sessions.look(&id(1, 14, 10)), Standing::Closed);
     }
 
-    /// Lost without it: a command that one of two groups has carried out is carried out again once they are one.
     #[test]
-    fn two_groups_remember_together() {
+    fn merged_sessions_deduplicate_commands_of_both_groups() {
         let note = |ids: &[CommandId]| {
             let mut sessions = Sessions::default();
             ids.iter()
@@ -307,9 +312,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: after a crash or a snapshot a replica has other sessions than its peers.
     #[test]
-    fn written_rows_are_the_sessions() {
+    fn stored_rows_reproduce_the_sessions() {
         let mut sessions = Sessions::default();
         let mut disk = BTreeMap::new();
         for command in [

@@ -1,7 +1,8 @@
-//! The marker that a store keeps of a removed replica, so that it never votes again.
+//! The tombstone that a store keeps for removed replicas.
 //!
-//! A replica that has left its group must not come back from nothing: asked for its vote once more, it would have forgotten whom
-//! it voted for. So its number stays on a stone, and what is addressed to that is dropped for ever.
+//! A removed replica must not be recreated with empty state, because it could then vote twice in
+//! one term. The store keeps its number in a tombstone and discards all later messages addressed to
+//! that number.
 
 use std::collections::BTreeSet;
 
@@ -9,32 +10,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::ReplicaId;
 
-/// What is left of a group on one store.
+/// The tombstone of one group on one store.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stone {
-    /// Numbers of the replicas that were here and have left.
+    /// The numbers of the replicas that were removed from this store.
     pub left: BTreeSet<u64>,
-    /// Whether the whole group is over.
+    /// Whether the whole group has been deleted.
     #[serde(default)]
     pub is_over: bool,
 }
 
-/// What becomes of a message.
+/// What to do with an incoming message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Delivery {
-    /// The replica that is here takes it.
+    /// Deliver it to the existing replica.
     Deliver,
-    /// Open an empty replica of the number that it is addressed to, which takes it.
+    /// Create an empty replica with the addressed number, and deliver it there.
     Create,
-    /// Nobody takes it.
+    /// Discard it.
     Drop,
 }
 
 impl Stone {
-    /// What becomes of a message for the replica of number `to`, where the group has this stone, if any, and this replica.
+    /// Decides what to do with a message for replica number `to`, given the group's tombstone and
+    /// local replica, if any.
     ///
-    /// Only for messages to this very store. What is addressed to an earlier store of the node goes to nobody: this one knows
-    /// nothing of what its predecessor promised.
+    /// Call this only for messages addressed to this store. Discard those for an earlier store of
+    /// the node, because this one does not have its votes and entries.
     pub fn receive(stone: Option<&Stone>, here: Option<&ReplicaId>, to: u64) -> Delivery {
         if stone.is_some_and(|stone| stone.is_over || stone.left.contains(&to)) {
             return Delivery::Drop;
@@ -54,9 +56,8 @@ mod tests {
     use super::*;
     use crate::id::{Site, StoreId};
 
-    /// Lost without it: a replica that has left votes once more in a term in which it has voted.
     #[test]
-    fn who_has_left_is_not_brought_back() {
+    fn removed_replica_is_not_recreated() {
         let node = NodeName::from("a");
         let store = StoreId(1);
         let site = Site { node, store };

@@ -1,4 +1,5 @@
-//! Holds back messages until what they rely on is on disk.
+//! Batches a replica's writes, and holds back messages until the state that they depend on is
+//! durable.
 
 use std::collections::VecDeque;
 
@@ -11,30 +12,30 @@ use crate::id::ReplicaId;
 use crate::message::Message;
 use crate::record::{Record, Vote};
 
-/// Writes that are collected and that are under way.
+/// The next write batch, and the writes in flight.
 #[derive(Debug)]
 pub(super) struct Disk {
     fault: Fault,
     vote: Option<Vote>,
     records: Vec<Record>,
-    /// The lowest index among the collected entries.
+    /// The lowest entry index in the next batch.
     first: u64,
-    is_grave: bool,
-    /// Whether what is collected must survive a power cut before anything follows from it.
+    blocks_messages: bool,
+    /// Whether the next batch must be synced.
     must_sync: bool,
     /// The highest index that an entry on disk may have.
     last: u64,
     number: u64,
-    under_way: VecDeque<Flight>,
-    /// Messages that leave once this write has landed.
+    in_flight: VecDeque<InFlightWrite>,
+    /// Messages that are held back, each with the number of the write that it waits for.
     held: VecDeque<(u64, ReplicaId, Message)>,
 }
 
 #[derive(Debug)]
-struct Flight {
+struct InFlightWrite {
     number: u64,
     first: u64,
-    is_grave: bool,
+    blocks_messages: bool,
     since: u64,
 }
 
@@ -45,11 +46,11 @@ impl Disk {
             vote: None,
             records: Vec::new(),
             first: u64::MAX,
-            is_grave: false,
+            blocks_messages: false,
             must_sync: false,
             last,
             number: 0,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             held: VecDeque::new(),
         }
     }
@@ -58,20 +59,20 @@ impl Disk {
         self.records.push(Record::Entry { index, bytes });
         self.first = self.first.min(index);
         self.last = self.last.max(index);
-        self.is_grave |= is_members;
+        self.blocks_messages |= is_members;
         self.must_sync |= self.fault != Fault::EntryNotSynced;
     }
 
     pub(super) fn vote(&mut self, vote: Vote) {
         self.vote = Some(vote);
-        self.is_grave = true;
+        self.blocks_messages = true;
         self.must_sync |= self.fault != Fault::VoteNotSynced;
     }
 
-    /// The state takes another's place: nothing counts before that is on disk.
+    /// Queues a snapshot installation, which must be durable before any message is sent.
     pub(super) fn install(&mut self, record: Record) {
         self.records.push(record);
-        self.is_grave = true;
+        self.blocks_messages = true;
         self.must_sync = true;
     }
 
@@ -79,7 +80,7 @@ impl Disk {
         self.records.push(record);
     }
 
-    /// The log in memory ends at `last`: what the disk has behind that goes.
+    /// Queues the deletion of stored entries after `last`, the end of the in-memory log.
     pub(super) fn end_at(&mut self, last: u64) {
         if self.last > last {
             let first = last + 1;
@@ -97,34 +98,36 @@ impl Disk {
         self.vote.is_some() || !self.records.is_empty()
     }
 
-    /// Whether a vote or a configuration is under way: nothing leaves before it has landed.
-    pub(super) fn is_grave(&self) -> bool {
-        self.is_grave || self.under_way.iter().any(|flight| flight.is_grave)
+    /// Returns whether a vote, configuration or snapshot installation is not yet durable. Messages
+    /// that depend on it must wait.
+    pub(super) fn blocks_messages(&self) -> bool {
+        self.blocks_messages || self.in_flight.iter().any(|flight| flight.blocks_messages)
     }
 
-    /// How long the oldest write has been under way.
-    pub(super) fn waits_ms(&self, now: u64) -> u64 {
-        let oldest = self.under_way.front();
+    /// Returns how long the oldest write has been in flight.
+    pub(super) fn oldest_write_age_ms(&self, now: u64) -> u64 {
+        let oldest = self.in_flight.front();
         oldest.map_or(0, |flight| now.saturating_sub(flight.since))
     }
 
-    /// Entries from here on are not on disk yet.
-    fn first_open(&self) -> u64 {
-        let flights = self.under_way.iter().map(|flight| flight.first);
+    /// Returns the lowest entry index that is not on disk yet, or `u64::MAX` if there is none.
+    fn first_unwritten(&self) -> u64 {
+        let flights = self.in_flight.iter().map(|flight| flight.first);
         flights.chain([self.first]).min().unwrap_or(u64::MAX)
     }
 }
 
 impl Group {
-    /// The last index that is on this disk.
-    pub(super) fn landed_index(&self) -> u64 {
-        let open = self.disk.first_open();
-        self.log.last().min(open.saturating_sub(1))
+    /// Returns the last index that is on the local disk.
+    pub(super) fn written_index(&self) -> u64 {
+        let unwritten = self.disk.first_unwritten();
+        self.log.last().min(unwritten.saturating_sub(1))
     }
 
-    /// Committed, and on this disk. The core counts a leader's own entries before they are.
+    /// Returns the highest index that is committed and on the local disk. The core counts a
+    /// leader's own entries before they are written.
     pub(super) fn commit(&self) -> u64 {
-        self.core.commit().min(self.landed_index())
+        self.core.commit().min(self.written_index())
     }
 
     pub(super) fn write(&mut self) {
@@ -133,14 +136,14 @@ impl Group {
             return;
         }
         let disk = &mut self.disk;
-        // Before the entries of that term.
+        // The term must be written before the entries of that term.
         let vote = disk.vote.take().map(Record::Vote);
         let records = vote.into_iter().chain(disk.records.drain(..)).collect();
         disk.number += 1;
-        disk.under_way.push_back(Flight {
+        disk.in_flight.push_back(InFlightWrite {
             number: disk.number,
             first: std::mem::replace(&mut disk.first, u64::MAX),
-            is_grave: std::mem::take(&mut disk.is_grave),
+            blocks_messages: std::mem::take(&mut disk.blocks_messages),
             since: self.now,
         });
         self.out.push(Effect::Write {
@@ -150,27 +153,28 @@ impl Group {
         });
     }
 
-    pub(super) fn landed(&mut self, write: u64) {
-        let before = self.landed_index();
-        let is_landed = |flight: &Flight| flight.number <= write;
-        while self.disk.under_way.front().is_some_and(is_landed) {
-            self.disk.under_way.pop_front();
+    pub(super) fn handle_write_done(&mut self, write: u64) {
+        let before = self.written_index();
+        let is_complete = |flight: &InFlightWrite| flight.number <= write;
+        while self.disk.in_flight.front().is_some_and(is_complete) {
+            self.disk.in_flight.pop_front();
         }
         while self.disk.held.front().is_some_and(|held| held.0 <= write) {
-            let (_, to, message) = self.disk.held.pop_front().expect("looked at");
+            let (_, to, message) = self.disk.held.pop_front().expect("checked above");
             self.out.push(Effect::Send { to, message });
         }
-        if self.landed_index() > before {
-            self.answer_for_landed();
+        if self.written_index() > before {
+            self.acknowledge_written();
         }
     }
 
-    /// Sends a message that speaks of the term or of a vote, once those are on disk.
-    pub(super) fn say(&mut self, to: ReplicaId, message: Message) {
-        if self.disk.is_grave() {
+    /// Sends a message that depends on the term or vote, as soon as those are durable.
+    pub(super) fn send_when_durable(&mut self, to: ReplicaId, message: Message) {
+        if self.disk.blocks_messages() {
             let next = u64::from(self.disk.has_records());
             let write = self.disk.number + next;
-            // While a disk hangs, only the latest of each kind waits.
+            // Keep only the latest message of each kind per recipient, so that a stalled disk
+            // cannot grow the queue.
             let kind = std::mem::discriminant(&message);
             let is_same = |(_, other, held): &(u64, ReplicaId, Message)| {
                 *other == to && std::mem::discriminant(held) == kind

@@ -1,4 +1,5 @@
-//! Elects leaders: timers, pre-votes, votes, and the successor of a leader that is known to be dead.
+//! Leader election: timers, pre-votes, votes, and fast failover when the leader is known to be
+//! down.
 
 use std::collections::BTreeSet;
 
@@ -9,63 +10,64 @@ use crate::event::{Effect, Role};
 use crate::id::{Position, ReplicaId};
 use crate::message::Message;
 
-/// Asks who would vote for this replica, before any term is begun.
+/// A pre-vote round, which collects support before the term is incremented.
 #[derive(Debug)]
-pub(super) struct Candidacy {
+pub(super) struct PreVoteRound {
     term: u64,
     granted: BTreeSet<ReplicaId>,
 }
 
 impl Group {
-    pub(super) fn draw_timer(&mut self) {
+    pub(super) fn reset_election_timer(&mut self) {
         let election_ms = self.options.election_ms;
-        self.stands_at = self.now + election_ms + self.rng.below(election_ms);
+        self.election_at = self.now + election_ms + self.rng.below(election_ms);
     }
 
     pub(super) fn lose_leader(&mut self) {
         self.leader = None;
-        self.heard_at = None;
+        self.last_contact_at = None;
     }
 
-    /// Takes over what the core's last event has changed: term and vote, who leads, and whom to ask or answer.
-    pub(super) fn follow_core(&mut self) -> Option<bool> {
-        let wishes = self.core.take_wishes();
-        if wishes.vote {
+    /// Handles the core's pending actions: persists the term and vote, changes role, resets the
+    /// timer and requests votes. Returns the reply to a vote request, if there is one.
+    pub(super) fn handle_core_actions(&mut self) -> Option<bool> {
+        let actions = self.core.take_actions();
+        if actions.save_vote {
             self.disk.vote(self.core.vote());
-            self.heard_round = 0;
+            self.read_round = 0;
         }
         match (self.core.is_leader(), self.leading.is_some()) {
-            (true, false) => self.begin_leading(),
-            (false, true) => self.cease_leading(),
+            (true, false) => self.become_leader(),
+            (false, true) => self.step_down(),
             _ => {}
         }
-        if wishes.timer && self.leading.is_none() {
-            self.draw_timer();
+        if actions.reset_timer && self.leading.is_none() {
+            self.reset_election_timer();
         }
-        if wishes.stands {
+        if actions.request_votes {
             let (term, last) = (self.core.term(), self.core.last());
             for to in self.other_voters() {
-                self.say(to, Message::Vote { term, last });
+                self.send_when_durable(to, Message::Vote { term, last });
             }
         }
-        wishes.voted
+        actions.voted
     }
 
-    /// Asks for pre-votes, and stands at once where nobody else votes.
+    /// Starts a pre-vote round, or an election if this replica is a majority by itself.
     pub(super) fn campaign(&mut self) {
-        self.draw_timer();
-        self.inquire_sometimes();
+        self.reset_election_timer();
+        self.inquire_if_due();
         let (me, members) = (&self.me, self.log.members());
         if !members.is_voter(me) {
             return;
         }
         if members.has_majority(|replica| replica == me) {
-            self.core.stand();
+            self.core.start_election();
             return;
         }
         let (term, last) = (self.core.term() + 1, self.core.last());
         let granted = BTreeSet::from([me.clone()]);
-        self.candidacy = Some(Candidacy { term, granted });
+        self.pre_vote = Some(PreVoteRound { term, granted });
         for to in self.other_voters() {
             let message = Message::PreVote { term, last };
             self.out.push(Effect::Send { to, message });
@@ -78,74 +80,76 @@ impl Group {
         voters.filter(|voter| **voter != self.me).cloned().collect()
     }
 
-    pub(super) fn hear_pre_vote(&mut self, from: ReplicaId, term: u64, last: Position) {
+    pub(super) fn handle_pre_vote_request(&mut self, from: ReplicaId, term: u64, last: Position) {
         self.wake();
         if term <= self.core.term() {
             let term = self.core.term();
             let is_granted = false;
-            self.say(from, Message::Voted { term, is_granted });
+            self.send_when_durable(from, Message::Voted { term, is_granted });
             return;
         }
         if self.leader.as_ref() == Some(&from) {
-            // It led, and was restarted.
+            // The leader is campaigning, so it must have restarted.
             self.lose_leader();
         }
-        let hears = |at| self.now < at + self.options.election_ms;
-        if self.leading.is_some() || self.heard_at.is_some_and(hears) {
-            // Whoever asks was cut off, or is about to hear the leader.
+        let is_recent = |at| self.now < at + self.options.election_ms;
+        if self.leading.is_some() || self.last_contact_at.is_some_and(is_recent) {
+            // There is a live leader. The sender was partitioned or will hear from it soon.
         } else if last >= self.core.last() {
             let message = Message::PreVoted { term };
             self.out.push(Effect::Send { to: from, message });
         } else {
-            // It cannot win against this log: this replica stands instead, soon.
+            // The sender's log is behind this one, so this replica campaigns soon instead.
             let soon = self.now + self.rng.below(self.options.heartbeat_ms);
-            self.stands_at = self.stands_at.min(soon);
+            self.election_at = self.election_at.min(soon);
         }
     }
 
-    pub(super) fn hear_pre_voted(&mut self, from: ReplicaId, term: u64) {
+    pub(super) fn handle_pre_vote_reply(&mut self, from: ReplicaId, term: u64) {
         let next = self.core.term() + 1;
-        let Some(candidacy) = &mut self.candidacy else {
+        let Some(pre_vote) = &mut self.pre_vote else {
             return;
         };
-        if term != next || candidacy.term != next || self.leading.is_some() {
+        if term != next || pre_vote.term != next || self.leading.is_some() {
             return;
         }
-        candidacy.granted.insert(from);
-        let granted = &candidacy.granted;
+        pre_vote.granted.insert(from);
+        let granted = &pre_vote.granted;
         if self.log.members().has_majority(|id| granted.contains(id)) {
-            self.candidacy = None;
-            self.core.stand();
+            self.pre_vote = None;
+            self.core.start_election();
         }
     }
 
-    pub(super) fn hear_vote(&mut self, from: ReplicaId, term: u64, last: Position) {
+    pub(super) fn handle_vote_request(&mut self, from: ReplicaId, term: u64, last: Position) {
         self.wake();
-        self.core.hear_vote(from.number, term, last);
-        if let Some(is_granted) = self.follow_core() {
+        self.core.handle_vote_request(from.number, term, last);
+        if let Some(is_granted) = self.handle_core_actions() {
             let term = self.core.term();
-            self.say(from, Message::Voted { term, is_granted });
+            self.send_when_durable(from, Message::Voted { term, is_granted });
         }
     }
 
-    /// Who is first in line does not wait for its timer where nobody can lead: at the beginning, and after a restart.
-    pub(super) fn stand_soon(&mut self) {
-        let knows_nobody = self.leader.is_none() && self.leading.is_none();
-        if knows_nobody && self.is_next_in_line() {
-            self.stands_at = self.stands_at.min(self.now + 1);
+    /// Makes the preferred voter campaign without waiting for its timer if no leader is known, as
+    /// after bootstrap or a restart.
+    pub(super) fn campaign_if_preferred(&mut self) {
+        let is_leaderless = self.leader.is_none() && self.leading.is_none();
+        if is_leaderless && self.is_preferred_candidate() {
+            self.election_at = self.election_at.min(self.now + 1);
         }
     }
 
-    /// The leader hands over to this replica.
-    pub(super) fn hear_stand(&mut self, term: u64) {
+    /// Handles TimeoutNow: the leader is transferring leadership to this replica.
+    pub(super) fn handle_timeout_now(&mut self, term: u64) {
         if term == self.core.term() && self.log.members().is_voter(&self.me) {
-            self.core.stand();
+            self.core.start_election();
         }
     }
 
-    /// A node went down or came up. If the leader was there, the next in line stands at once: otherwise the survivors would wait
-    /// for their timers, and then perhaps split the votes.
-    pub(super) fn hear_of(&mut self, node: NodeName, is_up: bool) {
+    /// Handles a node going down or coming up. If the leader's node is down, the preferred live
+    /// voter campaigns immediately. Otherwise the survivors would wait for their timers and might
+    /// split the vote.
+    pub(super) fn handle_liveness(&mut self, node: NodeName, is_up: bool) {
         if is_up {
             self.down.remove(&node);
             return;
@@ -157,41 +161,43 @@ impl Group {
         } else if had_leader {
             self.wake();
             self.lose_leader();
-            if self.is_next_in_line() {
+            if self.is_preferred_candidate() {
                 self.campaign();
-                // The others may hear of the death a little later.
-                self.stands_at = self.now + self.options.heartbeat_ms;
+                // Retry soon, because the other voters may learn of the failure slightly later.
+                self.election_at = self.now + self.options.heartbeat_ms;
             }
         }
     }
 
-    fn is_next_in_line(&self) -> bool {
+    fn is_preferred_candidate(&self) -> bool {
         let rank = |id: &&ReplicaId| {
-            let place = self.target.iter().position(|site| *site == id.site);
-            (place.unwrap_or(usize::MAX), id.number)
+            let preference = self.target.iter().position(|site| *site == id.site);
+            (preference.unwrap_or(usize::MAX), id.number)
         };
         let voters = self.log.members().voters.iter();
         let alive = voters.filter(|id| !self.down.contains(&id.site.node));
         alive.min_by_key(rank) == Some(&self.me)
     }
 
-    /// A configuration that is not committed yet keeps nobody from standing.
+    /// Discards an uncommitted configuration that removes this replica, so that it can still
+    /// campaign.
     ///
-    /// A leader that wrote the configuration which removes it, and then fell, may have the longest log of all: it would vote for
-    /// nobody, and could not stand itself. What it wrote from there on was never counted with its own copy, so it may forget it.
-    pub(super) fn forget_own_removal(&mut self) {
+    /// A leader that appended its own removal and then crashed may have the longest log. It would
+    /// vote for no other replica and could not campaign itself. Its own copy of the entries from
+    /// that configuration onwards never counted towards a majority, so discarding them is safe.
+    pub(super) fn discard_own_removal(&mut self) {
         let index = self.log.members_index();
-        let is_settled = index <= self.given.max(self.core.commit());
+        let is_settled = index <= self.last_applied.max(self.core.commit());
         if is_settled || self.log.members().is_voter(&self.me) {
             return;
         }
         if self.log.members_at(index - 1).is_voter(&self.me) {
-            self.core.forget_from(index);
+            self.core.truncate_from(index);
             self.log.truncate(index - 1);
         }
     }
 
-    pub(super) fn tell_role(&mut self) {
+    pub(super) fn emit_role(&mut self) {
         let role = match &self.leading {
             Some(leading) if leading.is_ready => Role::Leader,
             Some(_) => Role::Follower { leader: None },

@@ -1,9 +1,9 @@
-//! A follower takes its leader's entries, and answers for what is on its disk.
+//! The follower role: appends the leader's entries and acknowledges them once they are on disk.
 
 use bytes::Bytes;
 
-use super::{Group, mark, members_of};
-use crate::core::Grown;
+use super::{Group, core_entry, members_of};
+use crate::core::EntryKind;
 use crate::entry::EntryError;
 use crate::event::Effect;
 use crate::id::{Position, ReplicaId};
@@ -12,16 +12,16 @@ use crate::message::{Append, Message};
 use crate::record::{Base, Record};
 
 impl Group {
-    pub(super) fn hear_append(&mut self, from: ReplicaId, append: Append) {
+    pub(super) fn handle_append(&mut self, from: ReplicaId, append: Append) {
         if append.term < self.core.term() {
-            // A leader of the past learns so of the later term.
-            return self.answer(from);
+            // The reply tells a stale leader the newer term.
+            return self.acknowledge(from);
         }
         let first = append.prev.index + 1;
-        let mut marks = Vec::with_capacity(append.entries.len());
+        let mut core_entries = Vec::with_capacity(append.entries.len());
         for (index, bytes) in (first..).zip(&append.entries) {
-            match mark(bytes) {
-                Ok(mark) => marks.push(mark),
+            match core_entry(bytes) {
+                Ok(core_entry) => core_entries.push(core_entry),
                 Err(EntryError::Damaged) => return,
                 Err(error) => return self.stop(index, error),
             }
@@ -29,26 +29,26 @@ impl Group {
         let Append {
             term, commit, prev, ..
         } = append;
-        let agrees = self
+        let is_consistent = self
             .core
-            .hear_append(from.number, term, commit, prev, marks);
-        if !agrees {
+            .handle_append(from.number, term, commit, prev, core_entries);
+        if !is_consistent {
             return self.stop(prev.index, EntryError::Damaged);
         }
-        let has_grown = self.take_over(first, &append.entries);
-        self.follow_core();
+        let has_appended = self.mirror_core_log(first, &append.entries);
+        self.handle_core_actions();
         self.follow(&from);
         self.everywhere = self.everywhere.max(append.everywhere);
-        self.is_asleep = append.may_sleep && self.has_all(append.commit);
-        let is_asked = append.round > self.heard_round;
-        self.heard_round = self.heard_round.max(append.round);
+        self.is_asleep = append.may_sleep && self.is_up_to_date(append.commit);
+        let has_new_round = append.round > self.read_round;
+        self.read_round = self.read_round.max(append.round);
         // Received entries count even if they are not durable yet: a slow disk is not a loss.
         if let Some(probe) = append.loss_probe.filter(|_| !self.core.contains(prev)) {
-            return self.answer_with(from, probe);
+            return self.acknowledge_with(from, probe);
         }
-        // For entries it answers once they have landed.
-        if !has_grown || is_asked {
-            self.answer(from);
+        // New entries are acknowledged once they are on disk.
+        if !has_appended || has_new_round {
+            self.acknowledge(from);
         }
     }
 
@@ -56,58 +56,59 @@ impl Group {
         if self.leader.as_ref() != Some(leader) {
             self.leader = Some(leader.clone());
         }
-        self.candidacy = None;
-        self.heard_at = Some(self.now);
+        self.pre_vote = None;
+        self.last_contact_at = Some(self.now);
         self.inquired_at = self.now;
     }
 
-    /// Takes over what the core has appended, and what it has cut off.
-    fn take_over(&mut self, first: u64, entries: &[Bytes]) -> bool {
-        let Some((index, grown)) = self.core.take_grown() else {
+    /// Mirrors the core's appends and truncations in the log. Returns whether entries were
+    /// appended.
+    fn mirror_core_log(&mut self, first: u64, entries: &[Bytes]) -> bool {
+        let Some((index, appended)) = self.core.take_appended() else {
             self.log.truncate(self.core.last().index);
             return false;
         };
         self.log.truncate(index - 1);
-        let skipped = usize::try_from(index - first).expect("a part of one message");
-        for (bytes, (_, kind)) in entries[skipped..].iter().zip(&grown) {
+        let skipped = usize::try_from(index - first).expect("an offset within one message");
+        for (bytes, (_, kind)) in entries[skipped..].iter().zip(&appended) {
             let members = match kind {
-                Grown::Members => mark(bytes).ok().as_ref().and_then(members_of),
+                EntryKind::Members => core_entry(bytes).ok().as_ref().and_then(members_of),
                 _ => None,
             };
             self.push(bytes.clone(), members);
         }
         let time_ms = self.log.time_at(self.log.last());
-        self.clock.learn(self.now, time_ms);
-        !grown.is_empty()
+        self.clock.advance_to(self.now, time_ms);
+        !appended.is_empty()
     }
 
-    /// Tells a leader what is on this disk.
-    fn answer(&mut self, to: ReplicaId) {
-        self.answer_with(to, 0);
+    /// Replies to a leader with the last position that is on disk.
+    fn acknowledge(&mut self, to: ReplicaId) {
+        self.acknowledge_with(to, 0);
     }
 
-    fn answer_with(&mut self, to: ReplicaId, failed_probe: u64) {
-        let last = self.core.at(self.landed_index());
+    fn acknowledge_with(&mut self, to: ReplicaId, failed_probe: u64) {
+        let last = self.core.at(self.written_index());
         let message = Message::Appended {
             term: self.core.term(),
             last: last.unwrap_or_default(),
-            round: self.heard_round,
+            round: self.read_round,
             is_asleep: self.is_asleep,
             failed_probe: Some(failed_probe),
         };
-        self.say(to, message);
+        self.send_when_durable(to, message);
     }
 
-    pub(super) fn answer_for_landed(&mut self) {
+    pub(super) fn acknowledge_written(&mut self) {
         if self.leading.is_none()
             && let Some(leader) = self.leader.clone()
         {
-            self.answer(leader);
+            self.acknowledge(leader);
         }
     }
 
-    /// Begins the group, unless something of it is here.
-    pub(super) fn found(&mut self, members: Members) {
+    /// Bootstraps the group, unless the log is non-empty.
+    pub(super) fn bootstrap(&mut self, members: Members) {
         if self.core.last() == Position::default() {
             let at = Position { term: 1, index: 1 };
             let base = Base {
@@ -116,40 +117,41 @@ impl Group {
                 members,
             };
             let is_installed = self.core.install(&base);
-            assert!(is_installed, "an empty log takes any beginning");
-            self.begin_at(base);
-            self.follow_core();
-            self.stand_soon();
+            assert!(is_installed, "an empty log accepts any base");
+            self.reset_base(base);
+            self.handle_core_actions();
+            self.campaign_if_preferred();
         }
     }
 
-    /// The state of `base` is here: it takes the place of this replica's, unless that is further on.
+    /// Replaces the state with the received snapshot at `base`, or discards the snapshot if it is
+    /// obsolete.
     pub(super) fn install(&mut self, base: Base) {
         let index = base.at.index;
-        let is_old = self.leading.is_some() || index <= self.given;
+        let is_old = self.leading.is_some() || index <= self.last_applied;
         if is_old || !self.core.install(&base) {
             self.out.push(Effect::Discard { index });
             return;
         }
-        self.follow_core();
-        self.begin_at(base);
+        self.handle_core_actions();
+        self.reset_base(base);
         self.disk.install(Record::Install { index });
         if let Some(leader) = self.leader.clone() {
-            self.answer(leader);
+            self.acknowledge(leader);
         }
     }
 
-    /// The log begins behind `base`. Entries behind that stay if they follow from it.
-    fn begin_at(&mut self, base: Base) {
-        self.given = base.at.index;
+    /// Makes `base` the start of the log. Later entries are kept if they are consistent with it.
+    fn reset_base(&mut self, base: Base) {
+        self.last_applied = base.at.index;
         self.synced = base.at.index;
         let first = self.log.base().at.index + 1;
         if self.core.last().index == base.at.index {
             self.disk.end_at(first - 1);
             self.log.truncate(first - 1);
         }
-        self.cut_at(base);
+        self.compact_to(base);
         self.clock
-            .learn(self.now, self.log.time_at(self.log.last()));
+            .advance_to(self.now, self.log.time_at(self.log.last()));
     }
 }

@@ -1,4 +1,4 @@
-//! A leader feeds its followers, and notices when a majority no longer hears it.
+//! The leader role: replication, heartbeats, the quorum check and leadership transfer.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,43 +7,44 @@ use super::reads::Reads;
 use crate::event::{Effect, Refusal};
 use crate::id::{Position, ReplicaId, RequestId};
 use crate::message::{Append, Message};
-use crate::progress::{Feeding, Progress};
+use crate::progress::{Progress, ProgressState};
 
-/// What only a leader has.
+/// The volatile state of a leader.
 #[derive(Debug)]
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     pub(super) followers: BTreeMap<ReplicaId, Progress>,
-    /// When it shows next that it lives.
-    pub(super) beats_at: u64,
-    /// An entry of this term was given out, so all of earlier terms were.
+    /// When the next heartbeat is due.
+    pub(super) heartbeat_at: u64,
+    /// Whether an entry of this term has been emitted for applying, and hence all entries of
+    /// earlier terms.
     pub(super) is_ready: bool,
-    /// Proposals that wait to be applied: index and request.
+    /// The log index and request ID of each proposal that is not applied yet.
     pub(super) requests: VecDeque<(u64, RequestId)>,
     pub(super) pending_bytes: usize,
     pub(super) reads: Reads,
     pub(super) transfer: Option<Transfer>,
     /// When the group last had work to do.
     pub(super) busy_at: u64,
-    /// Whether the members are to be compared with the target.
+    /// Whether the configuration needs to be compared with the target placement.
     pub(super) must_review: bool,
 }
 
-/// Leadership on its way to another member.
+/// A leadership transfer in progress.
 #[derive(Debug)]
 pub(super) struct Transfer {
     pub(super) to: ReplicaId,
     until: u64,
-    /// When it is asked to stand, or to do so again.
-    asks_at: u64,
+    /// When to send or resend [`Message::Stand`].
+    send_at: u64,
 }
 
 impl Group {
-    pub(super) fn begin_leading(&mut self) {
+    pub(super) fn become_leader(&mut self) {
         self.leader = Some(self.me.clone());
-        self.candidacy = None;
-        self.leading = Some(Leading {
+        self.pre_vote = None;
+        self.leading = Some(LeaderState {
             followers: BTreeMap::new(),
-            beats_at: self.next_beat(),
+            heartbeat_at: self.next_heartbeat(),
             is_ready: false,
             requests: VecDeque::new(),
             pending_bytes: 0,
@@ -52,11 +53,11 @@ impl Group {
             busy_at: self.now,
             must_review: true,
         });
-        self.meet_followers();
+        self.sync_progress();
     }
 
-    pub(super) fn cease_leading(&mut self) {
-        let leading = self.leading.take().expect("it led");
+    pub(super) fn step_down(&mut self) {
+        let leading = self.leading.take().expect("this replica was the leader");
         self.lose_leader();
         self.is_asleep = false;
         self.inquired_at = self.now;
@@ -68,12 +69,12 @@ impl Group {
             let why = Refusal::NotLeader { leader: None };
             self.out.push(Effect::Refused { request, why });
         }
-        self.forget_own_removal();
-        self.draw_timer();
+        self.discard_own_removal();
+        self.reset_election_timer();
     }
 
-    /// Keeps a [`Progress`] for each member but this one.
-    pub(super) fn meet_followers(&mut self) {
+    /// Updates the [`Progress`] map to have one entry for each other member.
+    pub(super) fn sync_progress(&mut self) {
         let Some(leading) = &mut self.leading else {
             return;
         };
@@ -87,19 +88,20 @@ impl Group {
         }
     }
 
-    /// All groups of a node beat at the same moments, so that their messages travel together.
-    fn next_beat(&self) -> u64 {
+    /// Returns the time of the next heartbeat. It is aligned across all groups of a node, so that
+    /// their messages can be batched.
+    fn next_heartbeat(&self) -> u64 {
         let beat = self.options.heartbeat_ms.max(1);
         (self.now / beat + 1) * beat
     }
 
-    /// Shows the followers that it lives. A leader that hears no majority steps down, and so does one whose disk hangs: others may
-    /// be able to go on.
-    pub(super) fn beat(&mut self) {
-        let (now, beats_at) = (self.now, self.next_beat());
-        let patience = 2 * self.options.election_ms;
-        let leading = self.leading.as_mut().expect("it leads");
-        leading.beats_at = beats_at;
+    /// Schedules heartbeats and checks the quorum. A leader steps down if it has lost contact with
+    /// a majority or its disk is stalled, so that another replica can take over.
+    pub(super) fn tick_leader(&mut self) {
+        let (now, heartbeat_at) = (self.now, self.next_heartbeat());
+        let timeout = 2 * self.options.election_ms;
+        let leading = self.leading.as_mut().expect("this replica is the leader");
+        leading.heartbeat_at = heartbeat_at;
         leading.must_review = true;
         leading.transfer.take_if(|transfer| now >= transfer.until);
         for (id, progress) in &mut leading.followers {
@@ -107,21 +109,21 @@ impl Group {
             progress.check_overdue(now, self.options.resend_ms, self.core.matched(id.number));
         }
         let followers = &leading.followers;
-        let hears = |id: &ReplicaId| {
+        let is_active = |id: &ReplicaId| {
             followers
                 .get(id)
-                .is_some_and(|f| now < f.heard_at + patience)
+                .is_some_and(|f| now < f.last_contact_at + timeout)
         };
-        let is_heard = self
+        let has_quorum = self
             .log
             .members()
-            .has_majority(|id| *id == self.me || hears(id));
-        if !is_heard || self.disk.waits_ms(now) > patience {
-            self.core.learn(self.core.term() + 1);
+            .has_majority(|id| *id == self.me || is_active(id));
+        if !has_quorum || self.disk.oldest_write_age_ms(now) > timeout {
+            self.core.observe_term(self.core.term() + 1);
         }
     }
 
-    pub(super) fn hear_appended(
+    pub(super) fn handle_append_reply(
         &mut self,
         from: &ReplicaId,
         term: u64,
@@ -130,24 +132,24 @@ impl Group {
         is_asleep: bool,
         failed_probe: Option<u64>,
     ) {
-        let (now, given) = (self.now, self.given);
-        self.core.hear_appended(from.number, term, last);
+        let (now, last_applied) = (self.now, self.last_applied);
+        self.core.handle_append_reply(from.number, term, last);
         let leading = self.leading.as_mut().filter(|_| self.core.is_leader());
         let progress = leading.and_then(|leading| leading.followers.get_mut(from));
         let Some(progress) = progress.filter(|_| term == self.core.term()) else {
             return;
         };
-        progress.heard_at = now;
+        progress.last_contact_at = now;
         progress.round = progress.round.max(round);
         progress.is_asleep = is_asleep;
         let matched = self.core.matched(from.number);
         if last.index < matched {
-            // outdated
+            // A stale reply.
         } else if self.core.contains(last) {
-            progress.agrees(now, matched);
+            progress.on_match(now, matched);
         } else if let Some(common) = self.core.common(last) {
             progress.probe(now, common.index + 1);
-        } else if progress.needs_snapshot(now, given) {
+        } else if progress.needs_snapshot(now, last_applied) {
             self.out.push(Effect::SendSnapshot { to: from.clone() });
         }
         progress.on_probe_reply(now, failed_probe, matched);
@@ -161,25 +163,26 @@ impl Group {
             .as_ref()
             .and_then(|it| it.followers.get(follower));
         let timeout = 2 * self.options.election_ms;
-        progress.is_some_and(|it| it.answers_loss_probes && now < it.heard_at + timeout)
+        progress.is_some_and(|it| it.answers_loss_probes && now < it.last_contact_at + timeout)
     }
 
     pub(super) fn snapshot_ended(&mut self, to: &ReplicaId) {
         let leading = self.leading.as_mut();
         let progress = leading.and_then(|leading| leading.followers.get_mut(to));
         if let Some(progress) = progress
-            && let Feeding::Snapshot { has_ended, .. } = &mut progress.feeding
+            && let ProgressState::Snapshot { has_ended, .. } = &mut progress.state
         {
             *has_ended = true;
             progress.is_due = true;
         }
     }
 
-    /// Sends each follower what it lacks, as far as there is room, and whoever is due at least a sign of life.
+    /// Sends each follower its missing entries within its window, and a heartbeat if one is due.
     ///
-    /// Entries leave while this leader's own disk still writes them; the commit that is told does not run ahead of the disk.
-    pub(super) fn feed_followers(&mut self) {
-        if self.disk.is_grave() {
+    /// Entries are sent in parallel with the leader's own disk write. The advertised commit index
+    /// never exceeds the leader's durable log.
+    pub(super) fn replicate(&mut self) {
+        if self.disk.blocks_messages() {
             return;
         }
         let Some(mut leading) = self.leading.take() else {
@@ -189,9 +192,9 @@ impl Group {
             .followers
             .keys()
             .map(|id| self.core.matched(id.number));
-        let everywhere = matched.chain([self.landed_index()]).min().unwrap_or(0);
+        let everywhere = matched.chain([self.written_index()]).min().unwrap_or(0);
         self.everywhere = self.everywhere.max(everywhere);
-        let call = Append {
+        let template = Append {
             term: self.core.term(),
             commit: self.commit(),
             everywhere: self.everywhere,
@@ -200,25 +203,25 @@ impl Group {
             ..Append::default()
         };
         for (id, progress) in &mut leading.followers {
-            self.feed(id, progress, &call);
+            self.replicate_to(id, progress, &template);
         }
-        self.fall_asleep(&leading);
-        self.hand_over(&mut leading);
+        self.try_quiesce(&leading);
+        self.advance_transfer(&mut leading);
         self.leading = Some(leading);
     }
 
-    fn feed(&mut self, to: &ReplicaId, progress: &mut Progress, call: &Append) {
+    fn replicate_to(&mut self, to: &ReplicaId, progress: &mut Progress, template: &Append) {
         let last = self.log.last();
-        // What it lacks has left the log: its answer shows whether it needs a snapshot.
-        let is_cut = progress.next <= self.log.base().at.index;
-        if is_cut && !matches!(progress.feeding, Feeding::Snapshot { .. }) {
+        // The next entry is compacted. The follower's reply will show whether it needs a snapshot.
+        let is_compacted = progress.next <= self.log.base().at.index;
+        if is_compacted && !matches!(progress.state, ProgressState::Snapshot { .. }) {
             progress.probe(self.now, last + 1);
         }
-        // To who does not answer only signs of life are sent.
-        let is_there = self.now < progress.heard_at + self.options.election_ms;
+        // An unresponsive follower gets only heartbeats.
+        let is_responsive = self.now < progress.last_contact_at + self.options.election_ms;
         let window = self.options.window_bytes;
-        while is_there && progress.next <= last && progress.has_room(window) {
-            let mut append = self.entries_from(progress.next, call);
+        while is_responsive && progress.next <= last && progress.can_send(window) {
+            let mut append = self.entries_from(progress.next, template);
             let bytes = append.entries.iter().map(|entry| entry.len()).sum();
             let end = append.prev.index + append.entries.len() as u64;
             let was_idle = !progress.has_entries_in_flight();
@@ -231,24 +234,24 @@ impl Group {
             self.send_append(to, append);
         }
         if std::mem::take(&mut progress.is_due) {
-            self.send_append(to, self.heartbeat(progress, call));
+            self.send_append(to, self.heartbeat(progress, template));
         }
         if std::mem::take(&mut progress.is_loss_probe_due) && progress.has_entries_in_flight() {
             let probe = Append {
                 loss_probe: Some(self.now),
                 is_bulk: progress.is_bulk,
-                ..self.heartbeat(progress, call)
+                ..self.heartbeat(progress, template)
             };
             self.send_append(to, probe);
         }
     }
 
     /// Returns an empty append that follows the last entry sent.
-    fn heartbeat(&self, progress: &Progress, call: &Append) -> Append {
+    fn heartbeat(&self, progress: &Progress, template: &Append) -> Append {
         let prev = self.core.at(progress.next - 1);
         Append {
             prev: prev.unwrap_or_else(|| self.core.last()),
-            ..call.clone()
+            ..template.clone()
         }
     }
 
@@ -259,10 +262,13 @@ impl Group {
         });
     }
 
-    fn entries_from(&self, first: u64, call: &Append) -> Append {
+    fn entries_from(&self, first: u64, template: &Append) -> Append {
         let mut append = Append {
-            prev: self.core.at(first - 1).expect("the log begins before it"),
-            ..call.clone()
+            prev: self
+                .core
+                .at(first - 1)
+                .expect("the previous entry is not compacted"),
+            ..template.clone()
         };
         let mut bytes = 0;
         let mut index = first;
@@ -271,7 +277,7 @@ impl Group {
             if index > first && bytes > self.options.message_bytes {
                 break;
             }
-            let length = u32::try_from(entry.len()).expect("entries are bounded far below this");
+            let length = u32::try_from(entry.len()).expect("entries are far smaller than 4 GiB");
             append.lengths.push(length);
             append.entries.push(entry.clone());
             index += 1;
@@ -279,25 +285,26 @@ impl Group {
         append
     }
 
-    /// Asks another member to take over; until it does, nothing is proposed here.
+    /// Starts a leadership transfer to a voter. Proposals are rejected until it completes or times
+    /// out.
     pub(super) fn transfer(&mut self, to: ReplicaId) {
         let until = self.now + self.options.election_ms;
         let is_voter = self.log.members().is_voter(&to) && to != self.me;
         if let Some(leading) = self.leading.as_mut().filter(|_| is_voter) {
-            let asks_at = self.now;
-            leading.transfer = Some(Transfer { to, until, asks_at });
+            let send_at = self.now;
+            leading.transfer = Some(Transfer { to, until, send_at });
             self.wake();
         }
     }
 
-    /// The successor stands as soon as it has the whole log.
-    fn hand_over(&mut self, leading: &mut Leading) {
+    /// Tells the transfer target to start an election once it has the whole log.
+    fn advance_transfer(&mut self, leading: &mut LeaderState) {
         let Some(transfer) = &mut leading.transfer else {
             return;
         };
         let has_all = self.core.matched(transfer.to.number) == self.log.last();
-        if has_all && self.now >= transfer.asks_at {
-            transfer.asks_at = self.now + self.options.heartbeat_ms;
+        if has_all && self.now >= transfer.send_at {
+            transfer.send_at = self.now + self.options.heartbeat_ms;
             let (to, term) = (transfer.to.clone(), self.core.term());
             let message = Message::Stand { term };
             self.out.push(Effect::Send { to, message });

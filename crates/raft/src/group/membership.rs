@@ -1,4 +1,4 @@
-//! Changes a group's members to those that the ring wants, one safe step at a time.
+//! Reconfigures a group towards the placement that the ring assigns, one safe step at a time.
 
 use std::collections::BTreeSet;
 
@@ -9,70 +9,73 @@ use crate::fault::Fault;
 use crate::id::{ReplicaId, Site};
 use crate::members::Members;
 
-/// A learner that lacks no more entries than this has caught up.
-const NEAR: u64 = 256;
+/// Maximum number of entries by which a member may lag and still count as caught up.
+const MAX_CAUGHT_UP_LAG: u64 = 256;
 
-/// What comes next.
+/// The next step of a reconfiguration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
-    /// These sites get the log; other learners go.
-    Learn(BTreeSet<Site>),
-    /// These vote from now on.
-    Vote(BTreeSet<ReplicaId>),
-    /// Somebody who stays leads from now on.
-    HandOver(ReplicaId),
+    /// Make exactly these stores the learners.
+    SetLearners(BTreeSet<Site>),
+    /// Make exactly these replicas the voters.
+    SetVoters(BTreeSet<ReplicaId>),
+    /// Transfer leadership to a voter that remains in the group.
+    TransferLeadership(ReplicaId),
 }
 
-/// The next step from `members`, in which no change is under way, to `target`. `has_all` says who has caught up and answers.
+/// Returns the next step from `members`, which must not be joint, towards `target`. `is_caught_up`
+/// reports whether a member is responsive and up to date.
 ///
-/// Learners come first, so that nobody votes who lacks the log. Then each that has caught up takes the place of one who is to go,
-/// first of those who do not answer. Nobody takes itself out: a leader that is to go hands over first. Nobody goes without whom
-/// there would be no majority.
+/// 1. New members join as learners, so that no replica votes without the log.
+/// 2. Each learner that has caught up replaces a departing voter, unresponsive ones first.
+/// 3. A departing leader transfers leadership rather than removing itself.
+/// 4. The voters change only if a majority of the new set is caught up.
 fn next_step(
     members: &Members,
     target: &[Site],
     leader: &ReplicaId,
-    has_all: impl Fn(&ReplicaId) -> bool,
+    is_caught_up: impl Fn(&ReplicaId) -> bool,
 ) -> Option<Step> {
     let is_wanted = |id: &ReplicaId| target.contains(&id.site);
     let votes = |site: &&Site| members.voters.iter().any(|id| id.site == **site);
     let missing: BTreeSet<Site> = target.iter().filter(|site| !votes(site)).cloned().collect();
     let learning: BTreeSet<Site> = members.learners.iter().map(|id| id.site.clone()).collect();
     if missing != learning {
-        return Some(Step::Learn(missing));
+        return Some(Step::SetLearners(missing));
     }
     let stay = members.voters.iter().filter(|id| is_wanted(id));
-    let ready = members.learners.iter().filter(|id| has_all(id));
+    let ready = members.learners.iter().filter(|id| is_caught_up(id));
     let mut voters: BTreeSet<ReplicaId> = stay.chain(ready).cloned().collect();
     let mut leaving: Vec<&ReplicaId> = members.voters.iter().filter(|id| !is_wanted(id)).collect();
-    leaving.sort_by_key(|id| (*id != leader, !has_all(id)));
-    let places = target.len().saturating_sub(voters.len());
-    voters.extend(leaving.into_iter().take(places).cloned());
+    leaving.sort_by_key(|id| (*id != leader, !is_caught_up(id)));
+    let vacancies = target.len().saturating_sub(voters.len());
+    voters.extend(leaving.into_iter().take(vacancies).cloned());
     if !voters.contains(leader) {
-        let heir = |id: &&ReplicaId| members.voters.contains(id) && is_wanted(id) && has_all(id);
-        if let Some(heir) = voters.iter().find(heir) {
-            return Some(Step::HandOver(heir.clone()));
+        let successor =
+            |id: &&ReplicaId| members.voters.contains(id) && is_wanted(id) && is_caught_up(id);
+        if let Some(successor) = voters.iter().find(successor) {
+            return Some(Step::TransferLeadership(successor.clone()));
         }
         voters.insert(leader.clone());
     }
-    let answering = voters.iter().filter(|id| has_all(id)).count();
-    let can_decide = answering > voters.len() / 2;
-    (can_decide && voters != members.voters).then_some(Step::Vote(voters))
+    let caught_up = voters.iter().filter(|id| is_caught_up(id)).count();
+    let has_quorum = caught_up > voters.len() / 2;
+    (has_quorum && voters != members.voters).then_some(Step::SetVoters(voters))
 }
 
 impl Group {
-    /// Whether the latest configuration is committed, and no change of voters is under way.
+    /// Returns whether the latest configuration is committed and not joint.
     pub fn is_settled(&self) -> bool {
-        self.log.members_index() <= self.given && !self.log.members().is_joint()
+        self.log.members_index() <= self.last_applied && !self.log.members().is_joint()
     }
 
-    pub(super) fn aim(&mut self, target: Vec<Site>) {
+    pub(super) fn set_target(&mut self, target: Vec<Site>) {
         if self.target != target {
             let is_first = self.target.is_empty();
             self.target = target;
             self.wake();
             if is_first {
-                self.stand_soon();
+                self.campaign_if_preferred();
             }
             if let Some(leading) = &mut self.leading {
                 leading.must_review = true;
@@ -80,7 +83,7 @@ impl Group {
         }
     }
 
-    /// Takes the next step, if the last one is committed.
+    /// Takes the next reconfiguration step, once the previous one is committed.
     pub(super) fn review_members(&mut self) {
         let is_settled = self.is_settled();
         let Some(leading) = &mut self.leading else {
@@ -90,38 +93,41 @@ impl Group {
             return;
         }
         leading.must_review = false;
-        let has_all = |id: &ReplicaId| self.has_caught_up(id);
-        match next_step(self.log.members(), &self.target, &self.me, has_all) {
+        let is_caught_up = |id: &ReplicaId| self.has_caught_up(id);
+        match next_step(self.log.members(), &self.target, &self.me, is_caught_up) {
             None => {}
-            Some(Step::HandOver(to)) => self.transfer(to),
-            Some(Step::Learn(sites)) => self.learn(sites),
-            Some(Step::Vote(voters)) => {
+            Some(Step::TransferLeadership(to)) => self.transfer(to),
+            Some(Step::SetLearners(sites)) => self.set_learners(sites),
+            Some(Step::SetVoters(voters)) => {
                 let mut members = self.log.members().clone();
                 members.learners.retain(|id| !voters.contains(id));
                 members.incoming = voters;
-                self.change(members);
+                self.propose_configuration(members);
             }
         }
     }
 
-    /// Whether a member answers this leader and lacks next to nothing. Nobody does where this replica does not lead.
+    /// Returns whether a member is responsive and nearly up to date. Always `false` if this replica
+    /// is not the leader.
     pub fn has_caught_up(&self, id: &ReplicaId) -> bool {
         let Some(leading) = &self.leading else {
             return false;
         };
-        // Whoever has the entry that added it is there, under its number: where an earlier replica lies that does not know yet
-        // that it was let go, none is made.
-        let enough = self.log.last().saturating_sub(NEAR);
-        let enough = enough.max(self.log.members_index());
-        let patience = self.options.election_ms;
-        let answers = |heard_at| self.is_asleep || self.now < heard_at + patience;
+        // A member that has the latest configuration entry is known to exist under its number. It
+        // would not be created on a store that still holds an earlier replica which has not learned
+        // of its removal.
+        let min_index = self.log.last().saturating_sub(MAX_CAUGHT_UP_LAG);
+        let min_index = min_index.max(self.log.members_index());
+        let timeout = self.options.election_ms;
+        let is_responsive =
+            |last_contact_at| self.is_asleep || self.now < last_contact_at + timeout;
         let progress = leading.followers.get(id);
         *id == self.me
-            || progress.is_some_and(|it| answers(it.heard_at))
-                && self.core.matched(id.number) >= enough
+            || progress.is_some_and(|it| is_responsive(it.last_contact_at))
+                && self.core.matched(id.number) >= min_index
     }
 
-    /// Whether this replica leads, and the group lies where the ring wants it.
+    /// Returns whether this replica is the leader and the group matches the ring's placement.
     pub fn is_placed(&self) -> bool {
         let members = self.log.members();
         let is_settled = self.is_settled() && members.learners.is_empty();
@@ -129,8 +135,9 @@ impl Group {
         self.leading.is_some() && is_settled && sites == self.target.iter().collect()
     }
 
-    /// Each site that is added gets a number of its own, whoever was there before.
-    fn learn(&mut self, sites: BTreeSet<Site>) {
+    /// Proposes `sites` as the learners. Each new learner gets a fresh replica number, even if its
+    /// store was a member before.
+    fn set_learners(&mut self, sites: BTreeSet<Site>) {
         let mut members = self.log.members().clone();
         members.learners.retain(|id| sites.contains(&id.site));
         for site in sites {
@@ -142,18 +149,18 @@ impl Group {
                 members.learners.insert(ReplicaId { site, number });
             }
         }
-        self.change(members);
+        self.propose_configuration(members);
     }
 
-    fn change(&mut self, members: Members) {
+    fn propose_configuration(&mut self, members: Members) {
         if self.core.propose_members(&members) {
-            self.absorb(vec![Content::Members(members)]);
-            self.follow_core();
+            self.append_from_core(vec![Content::Members(members)]);
+            self.handle_core_actions();
             self.wake();
         }
     }
 
-    /// The group has let this replica go.
+    /// Handles the notice that this replica was removed from the group.
     pub(super) fn leave(&mut self) {
         if self.leading.is_none() {
             self.has_ended = true;
@@ -161,8 +168,8 @@ impl Group {
         }
     }
 
-    /// Asks whether it still belongs to the group, if it has heard no leader for long.
-    pub(super) fn inquire_sometimes(&mut self) {
+    /// Asks whether this replica is still a member, after three election timeouts without a leader.
+    pub(super) fn inquire_if_due(&mut self) {
         if self.now >= self.inquired_at + 3 * self.options.election_ms {
             self.inquired_at = self.now;
             self.out.push(Effect::Inquire);

@@ -1,36 +1,39 @@
-//! Hands out committed entries, and cuts the log below what anybody needs.
+//! Emits committed entries and compacts the log.
 
 use super::Group;
 use crate::entry::{Content, Entry};
 use crate::event::Effect;
 use crate::id::RequestId;
 use crate::members::Members;
-use crate::progress::Feeding;
+use crate::progress::ProgressState;
 use crate::record::{Base, Record};
 
-/// The log is cut once it holds this part of what may be kept, since each cut is a write.
-const CUT_PART: usize = 16;
+/// Each compaction costs a write, so it waits until the log reaches `keep_bytes` divided by this.
+const COMPACTION_DIVISOR: usize = 16;
 
-/// While a member receives a snapshot, the log behind that may grow to so many times what is kept otherwise. Beyond that the
-/// member needs another snapshot.
-const SNAPSHOT_TIMES: usize = 16;
+/// While a member receives a snapshot, the log may grow to this multiple of `keep_bytes`. Beyond
+/// that it is compacted, and the member needs another snapshot.
+const SNAPSHOT_RETENTION_FACTOR: usize = 16;
 
 impl Group {
-    /// Gives out what is committed and on this disk.
-    pub(super) fn give_out(&mut self) {
+    /// Emits [`Effect::Apply`] for the entries that are committed and on the local disk.
+    pub(super) fn emit_committed(&mut self) {
         let commit = self.commit();
-        while self.given < commit {
-            let index = self.given + 1;
-            let bytes = self.log.get(index).expect("committed entries are here");
+        while self.last_applied < commit {
+            let index = self.last_applied + 1;
+            let bytes = self
+                .log
+                .get(index)
+                .expect("committed entries are in the log");
             let length = bytes.len();
             let entry = match Entry::decode(bytes) {
                 Ok(entry) => entry,
                 Err(error) => return self.stop(index, error),
             };
-            self.given = index;
-            let request = self.settle_request(index, length, entry.term);
+            self.last_applied = index;
+            let request = self.complete_request(index, length, entry.term);
             if let Content::Members(members) = &entry.content {
-                self.let_go(index, members.clone());
+                self.dismiss_removed(index, members.clone());
             }
             self.out.push(Effect::Apply {
                 index,
@@ -40,7 +43,7 @@ impl Group {
         }
     }
 
-    fn settle_request(&mut self, index: u64, length: usize, term: u64) -> Option<RequestId> {
+    fn complete_request(&mut self, index: u64, length: usize, term: u64) -> Option<RequestId> {
         let is_current = term == self.core.term();
         let leading = self.leading.as_mut().filter(|_| is_current)?;
         leading.is_ready = true;
@@ -53,37 +56,38 @@ impl Group {
         request
     }
 
-    /// Tells those whom a committed configuration leaves out.
-    fn let_go(&mut self, index: u64, members: Members) {
+    /// Notifies the members that a committed configuration removes.
+    fn dismiss_removed(&mut self, index: u64, members: Members) {
         if let Some(leading) = &mut self.leading {
             leading.must_review = true;
             let before = self.log.members_at(index - 1).clone();
-            for gone in before.all().filter(|id| !members.contains(id)) {
-                self.dismiss(gone.clone());
+            for removed in before.all().filter(|id| !members.contains(id)) {
+                self.dismiss(removed.clone());
             }
         }
     }
 
-    /// The log may go up to what the state has on disk. It is kept for members that lack it, but not without end.
-    pub(super) fn cut_log(&mut self) {
+    /// Compacts the log, at most up to the durable applied index. Entries that a member lacks are
+    /// retained, within the size limits.
+    pub(super) fn compact_log(&mut self) {
         let base = self.log.base().at.index;
         let mut upto = self.synced.min(self.everywhere);
         let keep_bytes = self.options.keep_bytes;
-        if self.log.bytes() > SNAPSHOT_TIMES * keep_bytes {
+        if self.log.bytes() > SNAPSHOT_RETENTION_FACTOR * keep_bytes {
             upto = self.synced;
         } else if self.log.bytes() > keep_bytes {
             upto = self.synced.min(self.kept_for_snapshots());
         } else if self.is_store_full && self.has_member_down() {
             upto = self.synced.min(self.kept_for_live_followers());
         }
-        let enough = self.log.bytes() >= keep_bytes / CUT_PART;
-        // After a restart the core learns only by and by what is committed.
+        let is_worthwhile = self.log.bytes() >= keep_bytes / COMPACTION_DIVISOR;
+        // After a restart, the core relearns the commit index only gradually.
         let upto = upto.min(self.core.commit());
-        if upto > base && (enough || self.is_asleep) {
-            let at = self.core.at(upto).expect("applied entries are here");
+        if upto > base && (is_worthwhile || self.is_asleep) {
+            let at = self.core.at(upto).expect("applied entries are in the log");
             let base = self.log.base_at(at);
-            self.core.cut(upto);
-            self.cut_at(base);
+            self.core.compact(upto);
+            self.compact_to(base);
         }
     }
 
@@ -100,26 +104,27 @@ impl Group {
         matched.min().unwrap_or(u64::MAX)
     }
 
-    /// Who receives a snapshot needs the log behind it afterwards.
+    /// Returns the highest compaction index that keeps the entries which snapshot recipients need
+    /// next.
     fn kept_for_snapshots(&self) -> u64 {
         let followers = self
             .leading
             .iter()
             .flat_map(|leading| leading.followers.values());
-        let kept = followers.filter_map(|progress| match progress.feeding {
-            Feeding::Snapshot { keep, .. } => Some(keep),
+        let kept = followers.filter_map(|progress| match progress.state {
+            ProgressState::Snapshot { keep, .. } => Some(keep),
             _ => None,
         });
         kept.min().unwrap_or(u64::MAX)
     }
 
-    pub(super) fn cut_at(&mut self, base: Base) {
+    pub(super) fn compact_to(&mut self, base: Base) {
         let first = self.log.base().at.index + 1;
         let last = base.at.index.min(self.log.last());
         if first <= last {
             self.disk.note(Record::Drop { first, last });
         }
         self.disk.note(Record::Base(base.clone()));
-        self.log.cut(base);
+        self.log.compact(base);
     }
 }

@@ -1,32 +1,35 @@
-//! A group without work falls asleep: no messages, no timers. It wakes with a request, a message, or the news that a node is down.
+//! Quiescence: an idle group stops its heartbeats and timers. A request, a message or a node
+//! failure wakes it.
 
 use super::Group;
-use super::leader::Leading;
+use super::leader::LeaderState;
 use crate::event::Effect;
 use crate::id::ReplicaId;
 use crate::message::Message;
 
 impl Group {
-    /// Whether a follower has everything up to the leader's commit, and nothing else.
-    pub(super) fn has_all(&self, commit: u64) -> bool {
+    /// Returns whether this follower's log ends at the leader's commit index, and is committed and
+    /// on disk.
+    pub(super) fn is_up_to_date(&self, commit: u64) -> bool {
         commit == self.log.last() && self.commit() == commit
     }
 
-    /// Whether a leader lets its followers sleep: there was no work for a while, and all of them are up and have everything.
-    pub(super) fn may_sleep(&self, leading: &Leading) -> bool {
+    /// Returns whether the leader may let its followers quiesce: the group has been idle long
+    /// enough, and all followers are up and fully replicated.
+    pub(super) fn may_sleep(&self, leading: &LeaderState) -> bool {
         let last = self.log.last();
         let has_everything = |id: &ReplicaId| {
             self.core.matched(id.number) == last && !self.down.contains(&id.site.node)
         };
         self.now >= leading.busy_at + self.options.sleep_after_ms
-            && self.given == last
+            && self.last_applied == last
             && leading.reads.is_idle()
             && leading.transfer.is_none()
             && leading.followers.keys().all(has_everything)
     }
 
-    /// A leader sleeps once all its followers do.
-    pub(super) fn fall_asleep(&mut self, leading: &Leading) {
+    /// Quiesces the leader once all its followers have quiesced.
+    pub(super) fn try_quiesce(&mut self, leading: &LeaderState) {
         let mut followers = leading.followers.values();
         self.is_asleep = self.may_sleep(leading) && followers.all(|progress| progress.is_asleep);
     }
@@ -39,26 +42,27 @@ impl Group {
             match &mut self.leading {
                 Some(leading) => {
                     for progress in leading.followers.values_mut() {
-                        progress.heard_at = self.now;
+                        progress.last_contact_at = self.now;
                         progress.is_asleep = false;
                         progress.is_due = true;
                     }
-                    leading.beats_at = self.now;
+                    leading.heartbeat_at = self.now;
                 }
                 None => {
-                    self.heard_at = Some(self.now);
+                    self.last_contact_at = Some(self.now);
                     self.inquired_at = self.now;
-                    self.draw_timer();
+                    self.reset_election_timer();
                 }
             }
         }
     }
 
-    /// A request came. A sleeping follower cannot serve it, but makes sure that there is a leader who can.
+    /// Wakes the replica for a request. A quiesced follower cannot serve it, but wakes the leader,
+    /// and holds an election if that does not respond.
     pub(super) fn wake_for_request(&mut self) {
-        let slept = self.is_asleep;
+        let was_quiesced = self.is_asleep;
         self.wake();
-        if slept
+        if was_quiesced
             && self.leading.is_none()
             && let Some(to) = self.leader.clone()
         {

@@ -1,4 +1,5 @@
-//! Linearizable reads: one round of messages confirms the leader for all reads that wait.
+//! Linearizable reads by ReadIndex. One round of heartbeats confirms leadership for all pending
+//! reads.
 
 use super::Group;
 use crate::event::{Effect, Refusal};
@@ -6,21 +7,22 @@ use crate::fault::Fault;
 use crate::id::{ReplicaId, RequestId};
 use crate::message::Message;
 
-/// Who waits to know that this leader still leads.
+/// An operation that waits for leadership to be confirmed.
 #[derive(Debug)]
 enum Reader {
     Request(RequestId),
-    /// Somebody who asks whether it still belongs to the group.
+    /// A replica that asks whether it is still a member.
     Inquiry(ReplicaId),
 }
 
-/// A leader's reads.
+/// A leader's pending reads.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     waiting: Vec<Reader>,
-    /// Number of the latest round. A leader has one term, and answers name the term, so numbers begin anew with each.
+    /// The number of the latest round. Numbers restart with each term, which is safe because
+    /// replies carry the term.
     latest: u64,
-    /// The commit when that began, and whom it serves.
+    /// The round in progress: the commit index at its start, and its readers.
     round: Option<(u64, Vec<Reader>)>,
 }
 
@@ -34,8 +36,8 @@ impl Reads {
     }
 
     pub(super) fn requests(self) -> impl Iterator<Item = RequestId> {
-        let asked = self.round.into_iter().flat_map(|(_, readers)| readers);
-        let readers = asked.chain(self.waiting);
+        let in_round = self.round.into_iter().flat_map(|(_, readers)| readers);
+        let readers = in_round.chain(self.waiting);
         readers.filter_map(|reader| match reader {
             Reader::Request(request) => Some(request),
             Reader::Inquiry(_) => None,
@@ -56,33 +58,34 @@ impl Group {
         }
     }
 
-    pub(super) fn hear_inquiry(&mut self, from: ReplicaId) {
+    pub(super) fn handle_inquiry(&mut self, from: ReplicaId) {
         self.wake();
         if let Some(leading) = &mut self.leading {
             leading.reads.waiting.push(Reader::Inquiry(from));
         }
     }
 
-    /// Ends the round if a majority has answered it, and begins the next if anybody waits.
+    /// Completes the current round if a majority has acknowledged it, and starts the next if reads
+    /// are waiting.
     pub(super) fn confirm_reads(&mut self) {
-        let is_hasty = self.options.fault == Fault::ReadWithoutBarrier;
+        let skips_barrier = self.options.fault == Fault::ReadWithoutBarrier;
         while let Some(leading) = &mut self.leading {
             let (followers, reads) = (&leading.followers, &mut leading.reads);
             if reads.round.is_some() {
-                let answered = |id: &ReplicaId| {
+                let has_acknowledged = |id: &ReplicaId| {
                     let round = followers.get(id).map(|progress| progress.round);
-                    *id == self.me || round >= Some(reads.latest) || is_hasty
+                    *id == self.me || round >= Some(reads.latest) || skips_barrier
                 };
-                if !self.log.members().has_majority(answered) {
+                if !self.log.members().has_majority(has_acknowledged) {
                     return;
                 }
-                let (index, readers) = reads.round.take().expect("looked at");
+                let (index, readers) = reads.round.take().expect("checked above");
                 self.serve(index, readers);
             } else if reads.waiting.is_empty() || !leading.is_ready {
                 return;
             } else {
                 reads.latest += 1;
-                let index = self.core.commit().min(self.given);
+                let index = self.core.commit().min(self.last_applied);
                 reads.round = Some((index, std::mem::take(&mut reads.waiting)));
                 let followers = leading.followers.values_mut();
                 followers.for_each(|progress| progress.is_due = true);

@@ -1,6 +1,6 @@
 //! Tests Raft groups with scripted message exchanges and in a seeded simulator.
 
-mod conversations;
+mod scenarios;
 mod sim;
 mod simulation;
 mod slow_link;

@@ -1,4 +1,4 @@
-//! Short conversations between replicas whose messages and writes arrive at once.
+//! Scripted scenarios in which messages and writes complete instantly.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -17,35 +17,35 @@ fn replica(name: &str, number: u64) -> ReplicaId {
     ReplicaId { site, number }
 }
 
-/// Replicas without a network or disks between them.
+/// A set of replicas without a simulated network or disks.
 #[derive(Default)]
-struct Room {
+struct Cluster {
     now: u64,
     groups: BTreeMap<ReplicaId, Group>,
     applied: BTreeMap<ReplicaId, Vec<Bytes>>,
-    answered: Vec<RequestId>,
+    completed: Vec<RequestId>,
     refused: Vec<(RequestId, Refusal)>,
     leaders: Vec<ReplicaId>,
     stopped: Vec<ReplicaId>,
     options: Options,
-    /// The last entry that each has applied.
+    /// The applied index of each replica.
     at: BTreeMap<ReplicaId, u64>,
 }
 
-impl Room {
-    /// A group of three that was just founded.
-    fn of_three() -> Room {
-        Room::of(&[replica("a", 1), replica("b", 2), replica("c", 3)])
+impl Cluster {
+    /// Returns a newly bootstrapped group of three.
+    fn of_three() -> Cluster {
+        Cluster::of(&[replica("a", 1), replica("b", 2), replica("c", 3)])
     }
 
-    fn of(founders: &[ReplicaId]) -> Room {
-        let mut room = Room::default();
-        for founder in founders {
-            room.open(founder, Saved::default());
-            let members = Members::of(founders.iter().cloned());
-            room.step(founder, Event::Found(members));
+    fn of(voters: &[ReplicaId]) -> Cluster {
+        let mut cluster = Cluster::default();
+        for voter in voters {
+            cluster.open(voter, Saved::default());
+            let members = Members::of(voters.iter().cloned());
+            cluster.step(voter, Event::Found(members));
         }
-        room
+        cluster
     }
 
     fn open(&mut self, id: &ReplicaId, saved: Saved) {
@@ -54,7 +54,7 @@ impl Room {
         self.groups.insert(id.clone(), group.unwrap());
     }
 
-    /// Gives a replica an event, and everybody what follows from it.
+    /// Passes an event to a replica, and processes all resulting events.
     fn step(&mut self, to: &ReplicaId, event: Event) {
         let mut events = VecDeque::from([(to.clone(), event)]);
         while let Some((id, event)) = events.pop_front() {
@@ -64,19 +64,19 @@ impl Room {
             };
             group.step(self.now, event, &mut effects);
             for effect in effects {
-                events.extend(self.carry_out(&id, effect));
+                events.extend(self.execute(&id, effect));
             }
         }
     }
 
-    fn carry_out(&mut self, id: &ReplicaId, effect: Effect) -> Vec<(ReplicaId, Event)> {
+    fn execute(&mut self, id: &ReplicaId, effect: Effect) -> Vec<(ReplicaId, Event)> {
         match effect {
             Effect::Write { write, .. } => return vec![(id.clone(), Event::Landed { write })],
             Effect::Send { to, message } => {
                 let from = id.clone();
                 return vec![(to, Event::Heard { from, message })];
             }
-            Effect::SendSnapshot { to } => return self.copy(id, to),
+            Effect::SendSnapshot { to } => return self.send_snapshot(id, to),
             Effect::Apply {
                 index,
                 entry,
@@ -85,7 +85,7 @@ impl Room {
                 self.at.insert(id.clone(), index);
                 self.apply(id, entry, request);
             }
-            Effect::ReadAt { request, .. } => self.answered.push(request),
+            Effect::ReadAt { request, .. } => self.completed.push(request),
             Effect::Refused { request, why } => self.refused.push((request, why)),
             Effect::Role(Role::Leader) => self.leaders.push(id.clone()),
             Effect::Stopped { .. } => self.stopped.push(id.clone()),
@@ -94,8 +94,8 @@ impl Room {
         Vec::new()
     }
 
-    /// A replica gets another's state, if it is there.
-    fn copy(&mut self, from: &ReplicaId, to: ReplicaId) -> Vec<(ReplicaId, Event)> {
+    /// Transfers a snapshot, if the recipient exists.
+    fn send_snapshot(&mut self, from: &ReplicaId, to: ReplicaId) -> Vec<(ReplicaId, Event)> {
         let ended = (from.clone(), Event::SnapshotEnded { to: to.clone() });
         let base = self.groups[from].head(self.at[from]);
         let Some(base) = base.filter(|_| self.groups.contains_key(&to)) else {
@@ -108,15 +108,15 @@ impl Room {
     fn apply(&mut self, id: &ReplicaId, entry: Entry, request: Option<RequestId>) {
         if let Content::Proposal(Proposal::Command { body, .. }) = entry.content {
             self.applied.entry(id.clone()).or_default().push(body);
-            self.answered.extend(request);
+            self.completed.extend(request);
         }
     }
 
-    /// Lets time pass until `ready` holds; panics after a minute.
-    fn wait(&mut self, ready: impl Fn(&Room) -> bool) {
+    /// Advances time until `ready` holds. Panics after one simulated minute.
+    fn wait(&mut self, ready: impl Fn(&Cluster) -> bool) {
         let end = self.now + 60_000;
         while !ready(self) {
-            assert!(self.now < end, "nothing more happens");
+            assert!(self.now < end, "timed out waiting for the condition");
             let due = |group: &Group| group.due();
             let next = self.groups.values().filter_map(due).min();
             self.now = next.unwrap_or(end).max(self.now + 1).min(end);
@@ -130,7 +130,7 @@ impl Room {
     }
 
     fn leader(&mut self) -> ReplicaId {
-        self.wait(|room| !room.leaders.is_empty());
+        self.wait(|cluster| !cluster.leaders.is_empty());
         self.leaders.last().unwrap().clone()
     }
 
@@ -142,16 +142,17 @@ impl Room {
     }
 }
 
-/// Lost without it: nothing at all works.
 #[test]
-fn three_elect_a_leader_and_all_apply_what_it_is_given() {
-    let mut room = Room::of_three();
-    let leader = room.leader();
-    room.propose(&leader, 1, b"one");
-    room.propose(&leader, 2, b"two");
-    assert_eq!(room.answered, [RequestId(1), RequestId(2)]);
-    room.wait(|room| room.applied.len() == 3 && room.applied.values().all(|a| a.len() == 2));
-    for applied in room.applied.values() {
+fn elected_leader_replicates_proposals_to_all() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.propose(&leader, 1, b"one");
+    cluster.propose(&leader, 2, b"two");
+    assert_eq!(cluster.completed, [RequestId(1), RequestId(2)]);
+    cluster.wait(|cluster| {
+        cluster.applied.len() == 3 && cluster.applied.values().all(|a| a.len() == 2)
+    });
+    for applied in cluster.applied.values() {
         assert_eq!(
             applied,
             &[Bytes::from_static(b"one"), Bytes::from_static(b"two")]
@@ -159,126 +160,122 @@ fn three_elect_a_leader_and_all_apply_what_it_is_given() {
     }
 }
 
-/// Lost without it: a client that asks the wrong node does not find the leader.
 #[test]
-fn a_follower_names_the_leader() {
-    let mut room = Room::of_three();
-    let leader = room.leader();
-    let other = room
+fn follower_redirects_to_the_leader() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    let other = cluster
         .groups
         .keys()
         .find(|id| **id != leader)
         .unwrap()
         .clone();
-    room.propose(&other, 1, b"one");
+    cluster.propose(&other, 1, b"one");
     let leader = Some(leader);
     assert_eq!(
-        room.refused,
+        cluster.refused,
         [(RequestId(1), Refusal::NotLeader { leader })]
     );
 }
 
-/// Lost without it: a read at a leader that was replaced shows what is long overwritten.
 #[test]
-fn a_read_waits_for_a_majority() {
-    let mut room = Room::of_three();
-    let leader = room.leader();
-    room.step(
+fn read_waits_for_a_majority() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.step(
         &leader,
         Event::Read {
             request: RequestId(1),
         },
     );
-    assert_eq!(room.answered, [RequestId(1)]);
-    room.groups.retain(|id, _| *id == leader);
-    room.step(
+    assert_eq!(cluster.completed, [RequestId(1)]);
+    cluster.groups.retain(|id, _| *id == leader);
+    cluster.step(
         &leader,
         Event::Read {
             request: RequestId(2),
         },
     );
-    assert_eq!(room.answered, [RequestId(1)]);
-    room.wait(|room| !room.refused.is_empty());
+    assert_eq!(cluster.completed, [RequestId(1)]);
+    cluster.wait(|cluster| !cluster.refused.is_empty());
     let why = Refusal::NotLeader { leader: None };
-    assert_eq!(room.refused, [(RequestId(2), why)]);
+    assert_eq!(cluster.refused, [(RequestId(2), why)]);
 }
 
-/// Lost without it: a thousand idle groups keep a core busy, or a sleeping group never serves again.
 #[test]
-fn an_idle_group_falls_silent_and_wakes_with_a_request() {
-    let mut room = Room::of_three();
-    let leader = room.leader();
-    room.wait(|room| room.groups.values().all(|group| group.due().is_none()));
-    let follower = room
+fn idle_group_quiesces_and_wakes_on_a_request() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.wait(|cluster| cluster.groups.values().all(|group| group.due().is_none()));
+    let follower = cluster
         .groups
         .keys()
         .find(|id| **id != leader)
         .unwrap()
         .clone();
-    room.propose(&leader, 1, b"one");
-    assert_eq!(room.answered, [RequestId(1)]);
-    room.wait(|room| room.groups.values().all(|group| group.due().is_none()));
-    room.groups.remove(&leader);
-    room.leaders.clear();
-    room.propose(&follower, 2, b"two");
-    assert_ne!(room.leader(), leader);
+    cluster.propose(&leader, 1, b"one");
+    assert_eq!(cluster.completed, [RequestId(1)]);
+    cluster.wait(|cluster| cluster.groups.values().all(|group| group.due().is_none()));
+    cluster.groups.remove(&leader);
+    cluster.leaders.clear();
+    cluster.propose(&follower, 2, b"two");
+    assert_ne!(cluster.leader(), leader);
 }
 
-/// Lost without it: a single node refuses its strong keyspaces for a second or two after each start.
 #[test]
-fn a_group_of_one_serves_at_once() {
-    let mut room = Room::of(&[replica("a", 1)]);
-    let leader = room.leader();
-    room.propose(&leader, 1, b"one");
-    assert_eq!(room.answered, [RequestId(1)]);
-    assert!(room.now < 10);
+fn single_voter_serves_without_an_election_timeout() {
+    let mut cluster = Cluster::of(&[replica("a", 1)]);
+    let leader = cluster.leader();
+    cluster.propose(&leader, 1, b"one");
+    assert_eq!(cluster.completed, [RequestId(1)]);
+    assert!(cluster.now < 10);
 }
 
-/// Lost without it: after a node's death its groups stand still until timers end.
 #[test]
-fn a_successor_stands_as_soon_as_the_leader_is_known_to_be_dead() {
-    let mut room = Room::of_three();
-    let leader = room.leader();
-    room.wait(|room| room.groups.values().all(|group| group.due().is_none()));
-    room.groups.remove(&leader);
-    room.leaders.clear();
-    let (began, others) = (room.now, room.groups.keys().cloned().collect::<Vec<_>>());
+fn known_leader_failure_triggers_an_immediate_election() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.wait(|cluster| cluster.groups.values().all(|group| group.due().is_none()));
+    cluster.groups.remove(&leader);
+    cluster.leaders.clear();
+    let (began, others) = (
+        cluster.now,
+        cluster.groups.keys().cloned().collect::<Vec<_>>(),
+    );
     for other in others {
         let node = leader.site.node.clone();
-        room.step(&other, Event::Peer { node, is_up: false });
+        cluster.step(&other, Event::Peer { node, is_up: false });
     }
-    room.leader();
-    assert!(room.now <= began + Options::default().heartbeat_ms);
+    cluster.leader();
+    assert!(cluster.now <= began + Options::default().heartbeat_ms);
 }
 
-/// Lost without it: clients wait for an election when a node is stopped on purpose.
 #[test]
-fn leadership_is_handed_over_without_an_election_timeout() {
-    let mut room = Room::of_three();
-    let leader = room.leader();
-    let began = room.now;
-    let to = room
+fn leadership_transfer_needs_no_election_timeout() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    let began = cluster.now;
+    let to = cluster
         .groups
         .keys()
         .find(|id| **id != leader)
         .unwrap()
         .clone();
-    room.step(&leader, Event::Transfer { to: to.clone() });
-    assert_eq!((room.leader(), room.now), (to, began));
+    cluster.step(&leader, Event::Transfer { to: to.clone() });
+    assert_eq!((cluster.leader(), cluster.now), (to, began));
 }
 
-/// Lost without it: an older program skips what it does not know, and its state differs from then on.
 #[test]
-fn an_entry_of_a_later_program_stops_a_replica() {
-    let mut room = Room::of_three();
-    let leader = room.leader();
-    let other = room
+fn entry_of_a_newer_release_stops_the_replica() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    let other = cluster
         .groups
         .keys()
         .find(|id| **id != leader)
         .unwrap()
         .clone();
-    let status = room.groups[&leader].status();
+    let status = cluster.groups[&leader].status();
     let append = Append {
         term: status.term,
         prev: Position {
@@ -289,15 +286,16 @@ fn an_entry_of_a_later_program_stops_a_replica() {
         ..Append::default()
     };
     let (from, message) = (leader, Message::Append(append));
-    room.step(&other, Event::Heard { from, message });
-    assert_eq!(room.stopped, std::slice::from_ref(&other));
-    assert_eq!(room.groups[&other].due(), None);
+    cluster.step(&other, Event::Heard { from, message });
+    assert_eq!(cluster.stopped, std::slice::from_ref(&other));
+    assert_eq!(cluster.groups[&other].due(), None);
 }
 
-/// Lost without it: a group stands for good after one loss that it should bear. The leader c was to go, wrote the configuration
-/// without itself, and fell before anybody had that; then b is lost. The log of c is the longest, so c votes for nobody.
+/// Leader c appended the configuration that removes it and crashed before replicating it. Then b is
+/// lost. Because c has the longest log it votes for no other replica, so it must be able to
+/// campaign itself.
 #[test]
-fn a_leader_that_removed_itself_and_fell_can_stand_again() {
+fn leader_with_uncommitted_self_removal_can_campaign() {
     let [a, b, c, d] = [("a", 1), ("b", 2), ("c", 3), ("d", 4)].map(|(name, n)| replica(name, n));
     let old = Members::of([a.clone(), b.clone(), c.clone()]);
     let new = Members::of([a.clone(), b, d.clone()]);
@@ -316,7 +314,7 @@ fn a_leader_that_removed_itself_and_fell_can_stand_again() {
         Content::Members(new),
     ];
     let entries: Vec<Bytes> = contents.map(|content| entry(content).encode()).into();
-    let mut room = Room::default();
+    let mut cluster = Cluster::default();
     for (id, has) in [(&a, 2), (&c, 3), (&d, 2)] {
         let saved = Saved {
             vote: Vote {
@@ -331,15 +329,14 @@ fn a_leader_that_removed_itself_and_fell_can_stand_again() {
             entries: entries[..has].to_vec(),
             applied: 1,
         };
-        room.open(id, saved);
+        cluster.open(id, saved);
     }
-    room.leader();
-    room.wait(|room| room.groups[&a].status().members.voters.contains(&d));
+    cluster.leader();
+    cluster.wait(|cluster| cluster.groups[&a].status().members.voters.contains(&d));
 }
 
-/// Lost without it: a group that has lost most of its replicas for good is lost as a whole, though one has everything.
 #[test]
-fn a_survivor_goes_on_alone_with_all_that_it_has() {
+fn forced_recovery_keeps_the_survivors_whole_log() {
     let [a, b, c] = [("a", 1), ("b", 2), ("c", 3)].map(|(name, n)| replica(name, n));
     let body = Bytes::from_static(b"acknowledged");
     let command = Proposal::Command {
@@ -378,74 +375,84 @@ fn a_survivor_goes_on_alone_with_all_that_it_has() {
         entries: entries.into(),
         applied: 1,
     };
-    let heir = replica("a", 9);
-    let mut room = Room::default();
-    room.open(&heir, saved.succeeded_by(heir.clone()).unwrap());
-    assert_eq!(room.leader(), heir);
-    assert_eq!(room.applied[&heir], [body]);
-    assert_eq!(room.groups[&heir].status().members, Members::of([heir]));
+    let survivor = replica("a", 9);
+    let mut cluster = Cluster::default();
+    cluster.open(&survivor, saved.succeeded_by(survivor.clone()).unwrap());
+    assert_eq!(cluster.leader(), survivor);
+    assert_eq!(cluster.applied[&survivor], [body]);
+    assert_eq!(
+        cluster.groups[&survivor].status().members,
+        Members::of([survivor])
+    );
 }
 
-/// Lost without it: of three one is dead and another leaves, and with it goes the majority that would have let it go.
+/// With one of three voters dead, removing a live one would leave no majority.
 #[test]
-fn nobody_goes_without_whom_there_is_no_majority() {
-    let mut room = Room::of_three();
-    let leader = room.leader();
-    let all: Vec<ReplicaId> = room.groups.keys().cloned().collect();
+fn voter_needed_for_a_majority_is_not_removed() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    let all: Vec<ReplicaId> = cluster.groups.keys().cloned().collect();
     let mut others = all.iter().filter(|id| **id != leader);
     let (dead, leaving) = (others.next().unwrap(), others.next().unwrap());
-    room.groups.remove(dead);
-    let end = room.now + 3_000;
-    room.wait(|room| room.now >= end);
+    cluster.groups.remove(dead);
+    let end = cluster.now + 3_000;
+    cluster.wait(|cluster| cluster.now >= end);
     let target = vec![leader.site.clone(), dead.site.clone()];
-    room.step(&leader, Event::Target(target));
-    let end = room.now + 3_000;
-    room.wait(|room| room.now >= end);
-    room.propose(&leader, 1, b"one");
-    assert_eq!(room.answered, [RequestId(1)], "without {leaving}");
+    cluster.step(&leader, Event::Target(target));
+    let end = cluster.now + 3_000;
+    cluster.wait(|cluster| cluster.now >= end);
+    cluster.propose(&leader, 1, b"one");
+    assert_eq!(cluster.completed, [RequestId(1)], "without {leaving}");
 }
 
-/// Lost without it: a member votes that lacks what was acknowledged, and most of those who decide know nothing of it.
 #[test]
-fn who_lacks_the_log_does_not_vote() {
-    let mut room = Room::of_three();
-    let leader = room.leader();
-    room.propose(&leader, 1, b"one");
-    let gone = room.groups.keys().find(|id| **id != leader).unwrap();
-    let stay = room.groups.keys().filter(|id| *id != gone);
+fn learner_is_promoted_only_after_catching_up() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.propose(&leader, 1, b"one");
+    let gone = cluster.groups.keys().find(|id| **id != leader).unwrap();
+    let stay = cluster.groups.keys().filter(|id| *id != gone);
     let mut target: Vec<Site> = stay.map(|id| id.site.clone()).collect();
     target.push(replica("d", 4).site);
-    let before = room.groups[&leader].status().members.voters;
-    room.step(&leader, Event::Target(target));
-    let end = room.now + 3_000;
-    room.wait(|room| room.now >= end);
+    let before = cluster.groups[&leader].status().members.voters;
+    cluster.step(&leader, Event::Target(target));
+    let end = cluster.now + 3_000;
+    cluster.wait(|cluster| cluster.now >= end);
 
-    let members = room.groups[&leader].status().members;
-    assert_eq!(members.voters, before, "the new one does not answer");
+    let members = cluster.groups[&leader].status().members;
+    assert_eq!(
+        members.voters, before,
+        "the unresponsive learner is not promoted"
+    );
     let new = members.learners.first().unwrap().clone();
-    room.open(&new, Saved::default());
-    // The group sleeps while there is nothing to do.
-    room.propose(&leader, 2, b"two");
-    room.wait(|room| room.groups[&leader].status().members.voters.contains(&new));
-    assert_eq!(room.applied[&new], ["one", "two"].map(Bytes::from));
+    cluster.open(&new, Saved::default());
+    // Wake the quiesced group.
+    cluster.propose(&leader, 2, b"two");
+    cluster.wait(|cluster| {
+        cluster.groups[&leader]
+            .status()
+            .members
+            .voters
+            .contains(&new)
+    });
+    assert_eq!(cluster.applied[&new], ["one", "two"].map(Bytes::from));
 }
 
-/// Lost without it: a leader without a majority keeps all that it is asked for, until its memory is full.
 #[test]
-fn what_waits_for_a_majority_is_bounded() {
-    let mut room = Room::default();
-    room.options.pending_bytes = 1_000;
+fn uncommitted_proposals_are_bounded() {
+    let mut cluster = Cluster::default();
+    cluster.options.pending_bytes = 1_000;
     let all = [replica("a", 1), replica("b", 2), replica("c", 3)];
     for id in &all {
-        room.open(id, Saved::default());
-        room.step(id, Event::Found(Members::of(all.iter().cloned())));
+        cluster.open(id, Saved::default());
+        cluster.step(id, Event::Found(Members::of(all.iter().cloned())));
     }
-    let leader = room.leader();
-    room.groups.retain(|id, _| *id == leader);
+    let leader = cluster.leader();
+    cluster.groups.retain(|id, _| *id == leader);
     for number in 1..=100 {
-        room.propose(&leader, number, &[0; 100]);
+        cluster.propose(&leader, number, &[0; 100]);
     }
-    let refused = room.refused.iter();
+    let refused = cluster.refused.iter();
     let busy = refused.filter(|(_, why)| *why == Refusal::Busy).count();
-    assert!((85..100).contains(&busy), "{busy} of 100 are refused");
+    assert!((85..100).contains(&busy), "{busy} of 100 were rejected");
 }

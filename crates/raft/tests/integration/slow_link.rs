@@ -182,7 +182,8 @@ impl Cluster {
         self.propose(self.leader, 10);
     }
 
-    /// Asserts that `bytes` are sent once, at the speed of the link, and without delaying heartbeats.
+    /// Asserts that `bytes` are sent once, at the speed of the link, and without delaying
+    /// heartbeats.
     fn assert_sent_once(&mut self, bytes: usize) {
         let ms = self.run_until_committed();
         let report = format!("{} bytes in {ms} ms", self.sent_bytes);

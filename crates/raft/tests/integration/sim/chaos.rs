@@ -1,12 +1,12 @@
-//! What goes wrong, and how it ends.
+//! Injects faults, and heals them at the end.
 
 use rkv_raft::{Event, Message, ReplicaId, Site};
 
 use super::checks::Verdict;
 use super::store::{Op, Store};
-use super::{Fault, MS, NODES, What, World, site};
+use super::{Fault, MS, NODES, SimEvent, World, site};
 
-/// What a life has most of.
+/// The kind of fault that dominates a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Storm {
     Mixed,
@@ -33,17 +33,17 @@ impl Storm {
 
 impl World {
     pub(crate) fn chaos(&mut self) -> Verdict {
-        if self.is_calm {
+        if self.is_healed {
             return Ok(());
         }
-        self.soon(self.storm.within_ms() * MS, What::Chaos);
+        self.soon(self.storm.within_ms() * MS, SimEvent::Chaos);
         let (node, other) = (self.any_node(), self.any_node());
-        let mishap = match self.storm {
+        let action = match self.storm {
             Storm::Elections if self.rng.chance(700) => *self.rng.pick(&[7, 15]),
             Storm::Members if self.rng.chance(700) => *self.rng.pick(&[2, 4, 7, 11]),
             _ => self.rng.below(16),
         };
-        match mishap {
+        match action {
             0..=2 => self.crash(node, 1_000 * MS),
             3 => (0..NODES).for_each(|node| self.crash(node, 1_000 * MS)),
             4 | 5 => {
@@ -59,7 +59,7 @@ impl World {
             }
             7 | 8 => self.cut = Default::default(),
             9 => self.loss_per_mille = self.rng.below(100),
-            10 => self.set_aside(node),
+            10 => self.lose_store(node),
             11 | 12 => self.change_target(),
             13 => {
                 let replica = self.stores[other].replica.as_ref();
@@ -72,8 +72,8 @@ impl World {
         Ok(())
     }
 
-    /// Wishes of a leader to hand over, first to one and then to another, arrive together. Both stand in the same term, and do
-    /// not hear each other.
+    /// Sends TimeoutNow to all other replicas and partitions them from each other, so that they
+    /// campaign in the same term.
     fn transfer_twice(&mut self) {
         let replicas = self
             .stores
@@ -97,7 +97,7 @@ impl World {
                 self.cut[node][other] = true;
             }
             let (from, message) = (from.clone(), Message::Stand { term });
-            self.soon(3 * MS, What::Hear { from, to, message });
+            self.soon(3 * MS, SimEvent::Deliver { from, to, message });
         }
     }
 
@@ -105,29 +105,30 @@ impl World {
         self.rng.below(NODES as u64) as usize
     }
 
-    /// Of what was on its way to the disk a beginning may have arrived.
+    /// Crashes a node. A random prefix of its pending writes reaches the disk.
     pub(crate) fn crash(&mut self, node: usize, back_within: u64) {
         let store = &mut self.stores[node];
-        if !store.is_up || self.is_calm {
+        if !store.is_up || self.is_healed {
             return;
         }
         self.counts.crashes += 1;
         let landed = self.rng.below(store.queue.len() as u64 + 1) as usize;
         let queue: Vec<Op> = store.queue.drain(..).collect();
         for op in queue.into_iter().take(landed) {
-            store.disk.land(op);
+            store.disk.persist(op);
         }
         (store.is_up, store.is_syncing, store.replica) = (false, false, None);
         store.boot += 1;
-        self.tell(node, false);
-        self.soon(back_within, What::Up { node });
+        self.notify_liveness(node, false);
+        self.soon(back_within, SimEvent::Up { node });
     }
 
-    /// Gossip tells the others, mostly.
-    fn tell(&mut self, of: usize, is_up: bool) {
+    /// Notifies the other nodes of a liveness change, as gossip would. Some failure notices are
+    /// lost.
+    fn notify_liveness(&mut self, of: usize, is_up: bool) {
         for to in (0..NODES).filter(|to| *to != of) {
             if is_up || self.rng.chance(700) {
-                self.soon(300 * MS, What::News { of, to, is_up });
+                self.soon(300 * MS, SimEvent::Liveness { of, to, is_up });
             }
         }
     }
@@ -139,23 +140,23 @@ impl World {
         }
         store.is_up = true;
         store.stone.left = store.disk.stone.clone();
-        self.tell(node, true);
+        self.notify_liveness(node, true);
         let Some(disk) = &mut self.stores[node].disk.replica else {
             return Ok(());
         };
-        self.lives += 1;
-        disk.life = self.lives;
+        self.instances += 1;
+        disk.instance = self.instances;
         if self.fault == Some(Fault::VoteNotSynced) {
             disk.vote.candidate = 0;
             disk.vote.term = disk.last_term();
         }
-        let (id, life, saved) = (disk.id.clone(), disk.life, disk.saved());
+        let (id, instance, saved) = (disk.id.clone(), disk.instance, disk.saved());
         let state = disk.state.reopened();
-        self.open(node, id, life, saved, state)
+        self.open(node, id, instance, saved, state)
     }
 
-    /// A store is lost for good and the node begins with an empty one: only when the group can bear it.
-    fn set_aside(&mut self, node: usize) {
+    /// Replaces a node's store with an empty one, but only if the group can tolerate the loss.
+    fn lose_store(&mut self, node: usize) {
         let replicas = self.stores.iter().map(|store| store.replica.as_ref());
         let members = replicas
             .flatten()
@@ -163,15 +164,15 @@ impl World {
         let members: Vec<_> = members.collect();
         let all_up = self.stores.iter().all(|store| store.is_up);
         let sites: Vec<&Site> = self.stores.iter().map(|store| &store.site).collect();
-        let is_whole = members.len() >= 3
+        let is_healthy = members.len() >= 3
             && members.iter().all(|each| *each == members[0])
             && members[0].voters.len() == 3
             && !members[0].is_joint()
             && members[0].all().all(|id| sites.contains(&&id.site));
-        if !all_up || !is_whole {
+        if !all_up || !is_healthy {
             return;
         }
-        self.counts.set_aside += 1;
+        self.counts.lost_stores += 1;
         let old = self.stores[node].site.clone();
         let new = site(node, old.store.0 + 100);
         let boot = self.stores[node].boot + 1;
@@ -185,7 +186,7 @@ impl World {
         self.targets.push(target);
     }
 
-    /// The ring wants another three.
+    /// Assigns the group to a random three of the four nodes.
     fn change_target(&mut self) {
         let mut sites: Vec<Site> = self.stores.iter().map(|store| store.site.clone()).collect();
         sites.remove(self.any_node());
@@ -195,7 +196,7 @@ impl World {
     }
 
     pub(crate) fn heal(&mut self) -> Verdict {
-        self.is_calm = true;
+        self.is_healed = true;
         self.healed_at = self.now;
         self.loss_per_mille = 0;
         self.cut = Default::default();

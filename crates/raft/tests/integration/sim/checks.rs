@@ -1,4 +1,4 @@
-//! What must hold at every step of a life.
+//! The invariants that are checked at every step of a run.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,24 +6,24 @@ use rkv_raft::{Content, Entry, Proposal, ReplicaId};
 
 use super::state::{State, read_command};
 
-/// Why a life is bad.
+/// The result of a check, with a description of the violation.
 pub(crate) type Verdict = Result<(), String>;
 
-/// What was seen so far, by somebody who sees everything.
+/// The global history of a run.
 #[derive(Default)]
 pub(crate) struct Checks {
     leaders: BTreeMap<u64, ReplicaId>,
-    /// For whom somebody voted in a term.
+    /// The candidate that each replica voted for in each term.
     votes: BTreeMap<(ReplicaId, u64), ReplicaId>,
     committed: BTreeMap<u64, (Entry, u64)>,
-    carried_out: BTreeMap<u8, BTreeSet<u64>>,
-    /// How much of each list somebody has been shown.
-    shown: BTreeMap<u8, u64>,
+    executed: BTreeMap<u8, BTreeSet<u64>>,
+    /// The greatest length of each list that a client has observed.
+    observed: BTreeMap<u8, u64>,
     acknowledged: BTreeSet<(u8, u64)>,
 }
 
 impl Checks {
-    /// One leader a term.
+    /// Checks that each term has at most one leader.
     pub(crate) fn leads(&mut self, replica: &ReplicaId, term: u64) -> Verdict {
         let leader = self.leaders.entry(term).or_insert_with(|| replica.clone());
         match leader == replica {
@@ -32,8 +32,9 @@ impl Checks {
         }
     }
 
-    /// One vote a term. Who hears from the term's leader notes that as its vote, and answers a late request of it accordingly:
-    /// by then it has won without.
+    /// Checks that a replica votes once per term. Votes for the established leader are exempt: a
+    /// follower records that leader as its vote, and grants its late request after it has already
+    /// won.
     pub(crate) fn votes(&mut self, voter: &ReplicaId, term: u64, to: &ReplicaId) -> Verdict {
         if self.leaders.get(&term) == Some(to) {
             return Ok(());
@@ -48,7 +49,8 @@ impl Checks {
         }
     }
 
-    /// A committed entry never changes, and replicas are equal at an equal index.
+    /// Checks that committed entries never change, that log time never decreases, and that replicas
+    /// have equal state at equal indexes.
     pub(crate) fn applies(&mut self, replica: &ReplicaId, entry: &Entry, state: &State) -> Verdict {
         let index = state.applied;
         let seen = self.committed.get(&index);
@@ -71,35 +73,36 @@ impl Checks {
         }
     }
 
-    /// A command is carried out once.
+    /// Checks that no command executes twice.
     fn appends_once(&mut self, entry: &Entry, state: &State) -> Verdict {
         let Content::Proposal(Proposal::Command { body, .. }) = &entry.content else {
             return Ok(());
         };
         let (list, number) = read_command(body);
         let length = state.lists.get(&list).map_or(0, Vec::len);
-        let carried_out = self.carried_out.entry(list).or_default();
-        if length > carried_out.len() && !carried_out.insert(number) {
-            return Err(format!("command {number} was carried out twice"));
+        let executed = self.executed.entry(list).or_default();
+        if length > executed.len() && !executed.insert(number) {
+            return Err(format!("command {number} was executed twice"));
         }
         Ok(())
     }
 
-    /// How much an operation on this list that begins now must see.
+    /// Returns the minimum length of `list` that an operation starting now must observe.
     pub(crate) fn begin(&self, list: u8) -> u64 {
-        self.shown.get(&list).copied().unwrap_or(0)
+        self.observed.get(&list).copied().unwrap_or(0)
     }
 
-    /// An operation ended that saw so much of the list. All see beginnings of one list, so histories are linearizable if each
-    /// sees at least what was shown before it began.
+    /// Checks the list length that a completed operation observed. All operations see prefixes of
+    /// one list, so the history is linearizable if each sees at least what was observed before it
+    /// started.
     pub(crate) fn shows(&mut self, list: u8, floor: u64, length: u64) -> Verdict {
         if length < floor {
             return Err(format!(
-                "a client sees {length} of list {list}, of which {floor} were shown"
+                "a client sees {length} of list {list}, of which {floor} were already observed"
             ));
         }
-        let shown = self.shown.entry(list).or_default();
-        *shown = (*shown).max(length);
+        let observed = self.observed.entry(list).or_default();
+        *observed = (*observed).max(length);
         Ok(())
     }
 
@@ -107,14 +110,14 @@ impl Checks {
         self.acknowledged.insert((list, number));
     }
 
-    /// What was acknowledged is there in the end.
+    /// Checks that the final state has every acknowledged write.
     pub(crate) fn ends(&self, state: &State) -> Verdict {
         for (list, number) in &self.acknowledged {
-            let is_there = state
+            let is_present = state
                 .lists
                 .get(list)
                 .is_some_and(|list| list.contains(number));
-            if !is_there {
+            if !is_present {
                 return Err(format!("command {number} was acknowledged and is lost"));
             }
         }

@@ -1,28 +1,29 @@
-//! Clients append numbers to lists and read them, and send a command again under its number until somebody answers.
+//! Simulated clients that append numbers to lists and read them. They retry a command with the same
+//! ID until it gets a reply.
 
 use rkv_raft::{CommandId, Event, Proposal, RequestId};
 use rkv_ring::NodeName;
 
 use super::checks::Verdict;
 use super::state::command;
-use super::{Fault, MS, What, World};
+use super::{Fault, MS, SimEvent, World};
 
 const LISTS: u64 = 3;
 
-/// One client, and what it does at the moment.
+/// A client and its current operation.
 #[derive(Debug)]
 pub(crate) struct Client {
     node: NodeName,
     boot: u64,
-    /// Its command's number.
+    /// The sequence number of its current command.
     number: u64,
     list: u8,
     is_append: bool,
-    /// What it must see.
+    /// The minimum list length that the operation must observe.
     floor: u64,
     since: u64,
     attempt: u64,
-    /// When it was last answered.
+    /// When it last got a reply.
     pub served_at: u64,
 }
 
@@ -41,7 +42,7 @@ impl Client {
         }
     }
 
-    /// Unique over all clients.
+    /// Returns the value to append, which is unique across all clients.
     fn value(&self) -> u64 {
         let client: u64 = self.node.as_str()[1..].parse().unwrap();
         client << 48 | self.boot << 32 | self.number
@@ -49,7 +50,7 @@ impl Client {
 }
 
 impl World {
-    /// Begins the next operation.
+    /// Starts the client's next operation.
     pub(crate) fn begin(&mut self, client: usize) -> Verdict {
         if self.is_over {
             return Ok(());
@@ -88,21 +89,21 @@ impl World {
             }
         };
         self.requests.insert(request.0, (client, attempt));
-        self.at(150 * MS, What::Retry { client, attempt });
-        if of_append(&event) && !self.is_calm && self.rng.chance(60) {
+        self.at(150 * MS, SimEvent::Retry { client, attempt });
+        if is_proposal(&event) && !self.is_healed && self.rng.chance(60) {
             let event = event.clone();
-            self.soon(3_000 * MS, What::Late { event });
+            self.soon(3_000 * MS, SimEvent::Late { event });
         }
         let node = self.choose_node();
         let is_leader = |replica: &super::store::Replica| replica.group.status().is_leader;
         let leads = self.stores[node].replica.as_ref().is_some_and(is_leader);
-        if self.fault == Some(Fault::ReadWithoutBarrier) && leads && !of_append(&event) {
+        if self.fault == Some(Fault::ReadWithoutBarrier) && leads && !is_proposal(&event) {
             return self.answer_read(node, request);
         }
         self.feed(node, event)
     }
 
-    /// Mostly somebody who leads.
+    /// Picks a node, usually a leader.
     fn choose_node(&mut self) -> usize {
         let leads = |node: &usize| {
             let replica = self.stores[*node].replica.as_ref();
@@ -115,7 +116,7 @@ impl World {
         leaders[self.rng.below(leaders.len() as u64) as usize]
     }
 
-    /// Nobody has answered in time, or somebody refused.
+    /// Retries after a timeout or a rejection.
     pub(crate) fn retry(&mut self, client: usize, attempt: u64) -> Verdict {
         let of = &self.clients[client];
         if of.attempt != attempt || self.is_over {
@@ -127,7 +128,7 @@ impl World {
         self.attempt(client)
     }
 
-    /// A copy of a command turns up when nobody waits for it any more.
+    /// Delivers a delayed duplicate of a command.
     pub(crate) fn late(&mut self, event: Event) -> Verdict {
         let node = self.choose_node();
         self.feed(node, event)
@@ -135,7 +136,7 @@ impl World {
 
     pub(crate) fn refuse(&mut self, request: RequestId) {
         if let Some((client, attempt)) = self.requests.remove(&request.0) {
-            self.soon(20 * MS, What::Retry { client, attempt });
+            self.soon(20 * MS, SimEvent::Retry { client, attempt });
         }
     }
 
@@ -144,7 +145,10 @@ impl World {
             return Ok(());
         };
         let list = self.clients[*client].list;
-        let replica = self.stores[node].replica.as_ref().expect("it answers");
+        let replica = self.stores[node]
+            .replica
+            .as_ref()
+            .expect("the replica that serves the read exists");
         let length = replica.state.lists.get(&list).map_or(0, Vec::len);
         self.answer(request, length as u64)
     }
@@ -163,17 +167,17 @@ impl World {
         if of.is_append {
             self.counts.appends += 1;
             self.checks.acknowledges(list, of.value());
-            // It sees itself too.
+            // An append also observes itself.
             self.checks.shows(list, floor + 1, length)?;
         } else {
             self.counts.reads += 1;
             self.checks.shows(list, floor, length)?;
         }
-        self.soon(20 * MS, What::Begin { client });
+        self.soon(20 * MS, SimEvent::Begin { client });
         Ok(())
     }
 }
 
-fn of_append(event: &Event) -> bool {
+fn is_proposal(event: &Event) -> bool {
     matches!(event, Event::Propose { .. })
 }

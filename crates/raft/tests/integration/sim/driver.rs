@@ -1,4 +1,4 @@
-//! Gives replicas what happens, and carries out what they wish for.
+//! The simulated driver: passes events to replicas and executes their effects.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -9,10 +9,10 @@ use rkv_raft::{
 use super::checks::Verdict;
 use super::state::State;
 use super::store::{Landed, Op, Replica};
-use super::{Fault, MS, NODES, What, World, founders};
+use super::{Fault, MS, NODES, SimEvent, World, initial_members};
 
 impl World {
-    /// Gives the replica of a node an event.
+    /// Passes an event to the replica on `node`, if there is one.
     pub(crate) fn feed(&mut self, node: usize, event: Event) -> Verdict {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
@@ -23,7 +23,7 @@ impl World {
             let mut effects = Vec::new();
             replica.group.step(now, event, &mut effects);
             for effect in effects {
-                events.extend(self.carry_out(node, effect)?);
+                events.extend(self.execute(node, effect)?);
             }
         }
         self.plan_tick(node);
@@ -39,16 +39,16 @@ impl World {
             && due < replica.ticks_at
         {
             replica.ticks_at = due;
-            let life = replica.life;
+            let instance = replica.instance;
             let after = (due * MS).saturating_sub(self.now);
-            self.at(after, What::Tick { node, life });
+            self.at(after, SimEvent::Tick { node, instance });
         }
     }
 
-    pub(crate) fn tick(&mut self, node: usize, life: u64) -> Verdict {
+    pub(crate) fn tick(&mut self, node: usize, instance: u64) -> Verdict {
         let now = self.now / MS;
         let replica = self.stores[node].replica.as_mut();
-        let Some(replica) = replica.filter(|replica| replica.life == life) else {
+        let Some(replica) = replica.filter(|replica| replica.instance == instance) else {
             return Ok(());
         };
         if replica.ticks_at <= now {
@@ -63,12 +63,12 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, node: usize, effect: Effect) -> Result<Option<Event>, String> {
+    fn execute(&mut self, node: usize, effect: Effect) -> Result<Option<Event>, String> {
         let replica = self.stores[node]
             .replica
             .as_mut()
-            .expect("it has just spoken");
-        let (id, life) = (replica.id.clone(), replica.life);
+            .expect("the replica that emitted the effect exists");
+        let (id, instance) = (replica.id.clone(), replica.instance);
         match effect {
             Effect::Write { write, records, .. } => {
                 for record in &records {
@@ -76,15 +76,15 @@ impl World {
                 }
                 self.stores[node]
                     .queue
-                    .push_back(Op::Raft(life, write, records));
-                let is_hasty = self.fault == Some(Fault::AckBeforeSync);
-                return Ok(is_hasty.then_some(Event::Landed { write }));
+                    .push_back(Op::Raft(instance, write, records));
+                let acks_early = self.fault == Some(Fault::AckBeforeSync);
+                return Ok(acks_early.then_some(Event::Landed { write }));
             }
             Effect::Send { to, message } => self.send(id, to, message)?,
             Effect::Inquire => {
                 for to in (0..NODES).filter(|to| *to != node) {
                     let from = id.clone();
-                    self.soon(3 * MS, What::Inquiry { from, to });
+                    self.soon(3 * MS, SimEvent::Inquiry { from, to });
                 }
             }
             Effect::Apply {
@@ -96,7 +96,7 @@ impl World {
                 self.checks.applies(&id, &entry, &replica.state)?;
                 self.stores[node]
                     .queue
-                    .push_back(Op::Apply(life, index, entry));
+                    .push_back(Op::Apply(instance, index, entry));
                 if let (Some(request), Some(reply)) = (request, reply) {
                     self.answer(request, reply)?;
                 }
@@ -104,19 +104,22 @@ impl World {
             Effect::ReadAt { request, index } => {
                 assert!(
                     replica.state.applied >= index,
-                    "reads come behind what they must see"
+                    "the read index is applied before the read"
                 );
                 self.answer_read(node, request)?;
             }
             Effect::Refused { request, .. } => self.refuse(request),
             Effect::SendSnapshot { to } => {
                 let state = replica.state.clone();
-                let base = replica.group.head(state.applied).expect("its own state");
+                let base = replica
+                    .group
+                    .head(state.applied)
+                    .expect("the applied index is in the log");
                 let state = Box::new(state);
                 let from = id;
                 self.soon(
                     100 * MS,
-                    What::Snapshot {
+                    SimEvent::Snapshot {
                         from,
                         to,
                         base,
@@ -126,7 +129,7 @@ impl World {
             }
             Effect::Discard { index } => drop(replica.staged.remove(&index)),
             Effect::Role(_) => {}
-            Effect::Leave => self.leave(node, &id, life),
+            Effect::Leave => self.leave(node, &id, instance),
             Effect::Stopped { index, error } => {
                 return Err(format!("{id} stops at {index}: {error}"));
             }
@@ -134,16 +137,16 @@ impl World {
         Ok(None)
     }
 
-    fn leave(&mut self, node: usize, id: &ReplicaId, life: u64) {
+    fn leave(&mut self, node: usize, id: &ReplicaId, instance: u64) {
         self.counts.departures += 1;
         let store = &mut self.stores[node];
         store.replica = None;
         let number = match self.fault {
-            Some(Fault::NoStones) => 0,
+            Some(Fault::NoTombstones) => 0,
             _ => id.number,
         };
         store.stone.left.insert(number);
-        store.queue.push_back(Op::Leave(life, number));
+        store.queue.push_back(Op::Leave(instance, number));
     }
 
     fn send(&mut self, from: ReplicaId, to: ReplicaId, message: Message) -> Verdict {
@@ -156,33 +159,34 @@ impl World {
         } = &message
         {
             self.checks.votes(&from, *term, &to)?;
-            // Who falls just after it has voted must remember that.
+            // Crash soon after voting, to test that the vote is durable.
             if self.rng.chance(200) {
                 let node = self.node_of(&from);
-                self.soon(10 * MS, What::Down { node });
+                self.soon(10 * MS, SimEvent::Down { node });
             }
         }
-        let copies = 1 + u64::from(!self.is_calm && self.rng.chance(20));
+        let copies = 1 + u64::from(!self.is_healed && self.rng.chance(20));
         for _ in 0..copies {
             let within = self.delay(&message);
             let (from, to, message) = (from.clone(), to.clone(), message.clone());
-            self.soon(within, What::Hear { from, to, message });
+            self.soon(within, SimEvent::Deliver { from, to, message });
         }
         Ok(())
     }
 
-    /// Requests for votes are often late, so that several candidates share a term.
+    /// Returns the maximum delay of a message. Vote requests are often delayed, so that several
+    /// candidates share a term.
     fn delay(&mut self, message: &Message) -> u64 {
         let is_vote = matches!(message, Message::Vote { .. });
-        match self.is_calm {
+        match self.is_healed {
             false if self.rng.chance(20) => 600 * MS,
             false if is_vote && self.rng.chance(500) => 100 * MS,
             _ => 3 * MS,
         }
     }
 
-    /// Whether something that was sent comes through.
-    fn comes_through(&mut self, from: &ReplicaId, to: usize) -> bool {
+    /// Decides whether a message is delivered.
+    fn is_delivered(&mut self, from: &ReplicaId, to: usize) -> bool {
         let from = self.node_of(from);
         self.stores[to].is_up && !self.cut[from][to] && !self.rng.chance(self.loss_per_mille)
     }
@@ -195,7 +199,7 @@ impl World {
 
     pub(crate) fn deliver(&mut self, from: ReplicaId, to: ReplicaId, message: Message) -> Verdict {
         let node = self.node_of(&to);
-        if !self.comes_through(&from, node) || self.stores[node].site != to.site {
+        if !self.is_delivered(&from, node) || self.stores[node].site != to.site {
             return Ok(());
         }
         let store = &self.stores[node];
@@ -210,7 +214,7 @@ impl World {
 
     pub(crate) fn deliver_inquiry(&mut self, from: ReplicaId, to: usize) -> Verdict {
         let message = Message::Inquire;
-        match self.comes_through(&from, to) {
+        match self.is_delivered(&from, to) {
             true => self.feed(to, Event::Heard { from, message }),
             false => Ok(()),
         }
@@ -218,19 +222,19 @@ impl World {
 
     /// Opens an empty replica.
     fn create(&mut self, node: usize, id: ReplicaId) -> Verdict {
-        self.lives += 1;
-        let life = self.lives;
+        self.instances += 1;
+        let instance = self.instances;
         self.stores[node]
             .queue
-            .push_back(Op::Open(life, id.clone()));
-        self.open(node, id, life, Saved::default(), State::default())
+            .push_back(Op::Open(instance, id.clone()));
+        self.open(node, id, instance, Saved::default(), State::default())
     }
 
     pub(crate) fn open(
         &mut self,
         node: usize,
         id: ReplicaId,
-        life: u64,
+        instance: u64,
         saved: Saved,
         state: State,
     ) -> Verdict {
@@ -239,7 +243,7 @@ impl World {
         let group = group.map_err(|error| format!("{id}: {error}"))?;
         self.stores[node].replica = Some(Replica {
             id,
-            life,
+            instance,
             group,
             state,
             staged: BTreeMap::new(),
@@ -249,14 +253,14 @@ impl World {
         self.feed(node, Event::Target(target))
     }
 
-    /// A node hears of the ring's latest epoch. The first one names the founders.
+    /// Passes the ring's latest epoch to a node. The first epoch names the initial members.
     pub(crate) fn learn(&mut self, node: usize) -> Verdict {
-        let within = if !self.is_calm && self.rng.chance(100) {
+        let within = if !self.is_healed && self.rng.chance(100) {
             2_000
         } else {
             200
         };
-        self.soon(within * MS, What::Learn { node });
+        self.soon(within * MS, SimEvent::Learn { node });
         if !self.stores[node].is_up || self.is_over {
             return Ok(());
         }
@@ -264,23 +268,23 @@ impl World {
         let target = self.targets[self.targets.len() - 1].clone();
         let store = &self.stores[node];
         let here = store.replica.as_ref().map(|replica| replica.id.clone());
-        let founder = founders()
+        let initial_member = initial_members()
             .into_iter()
-            .find(|founder| founder.site == store.site);
-        if let Some(founder) = founder {
-            let delivery = Stone::receive(Some(&store.stone), here.as_ref(), founder.number);
+            .find(|initial_member| initial_member.site == store.site);
+        if let Some(initial_member) = initial_member {
+            let delivery = Stone::receive(Some(&store.stone), here.as_ref(), initial_member.number);
             if delivery == Delivery::Create {
-                self.create(node, founder)?;
+                self.create(node, initial_member)?;
             }
             if delivery != Delivery::Drop {
-                self.feed(node, Event::Found(Members::of(founders())))?;
+                self.feed(node, Event::Found(Members::of(initial_members())))?;
             }
         }
         self.set_clock(node)?;
         self.feed(node, Event::Target(target))
     }
 
-    /// Wall clocks are apart, jump, and are not always trusted.
+    /// Sets a wall clock that is skewed, sometimes jumps, and is not always trusted.
     fn set_clock(&mut self, node: usize) -> Verdict {
         let jump = if self.rng.chance(50) { 1 << 35 } else { 100 };
         let unix_ms = self.now / MS + self.rng.below(jump);
@@ -296,7 +300,7 @@ impl World {
         state: State,
     ) -> Verdict {
         let node = self.node_of(&to);
-        if self.comes_through(&from, node) {
+        if self.is_delivered(&from, node) {
             let store = &mut self.stores[node];
             let replica = store.replica.as_ref().filter(|replica| replica.id == to);
             if let Some(replica) = replica {
@@ -305,7 +309,9 @@ impl World {
                     _ => state.reopened(),
                 };
                 self.counts.snapshots += 1;
-                store.queue.push_back(Op::Stage(replica.life, base, state));
+                store
+                    .queue
+                    .push_back(Op::Stage(replica.instance, base, state));
                 self.sync(node);
             }
         }
@@ -313,7 +319,7 @@ impl World {
         self.feed(sender, Event::SnapshotEnded { to })
     }
 
-    /// The one writer of a store takes all that is queued and syncs once.
+    /// Starts a group commit of all queued writes, unless one is in progress.
     fn sync(&mut self, node: usize) {
         let store = &mut self.stores[node];
         if store.is_syncing || store.queue.is_empty() {
@@ -321,9 +327,9 @@ impl World {
         }
         store.is_syncing = true;
         let (boot, writes) = (store.boot, store.queue.len());
-        let is_slow = !self.is_calm && self.rng.chance(10);
+        let is_slow = !self.is_healed && self.rng.chance(10);
         let within = if is_slow { 60 * MS } else { 3 * MS };
-        self.soon(within, What::Synced { node, boot, writes });
+        self.soon(within, SimEvent::Synced { node, boot, writes });
     }
 
     pub(crate) fn synced(&mut self, node: usize, boot: u64, writes: usize) -> Verdict {
@@ -333,10 +339,10 @@ impl World {
         }
         store.is_syncing = false;
         let landed: Vec<Op> = store.queue.drain(..writes).collect();
-        let landed = landed.into_iter().filter_map(|op| store.disk.land(op));
-        for (life, landed) in landed.collect::<Vec<_>>() {
+        let landed = landed.into_iter().filter_map(|op| store.disk.persist(op));
+        for (instance, landed) in landed.collect::<Vec<_>>() {
             let replica = self.stores[node].replica.as_mut();
-            let Some(replica) = replica.filter(|replica| replica.life == life) else {
+            let Some(replica) = replica.filter(|replica| replica.instance == instance) else {
                 continue;
             };
             let event = match landed {
@@ -355,12 +361,12 @@ impl World {
 }
 
 impl Replica {
-    /// What a write means to the state in memory.
+    /// Applies a record's effect on the in-memory state.
     fn follow(&mut self, record: &Record) {
         match record {
             Record::Base(_) => self.state.applied = self.state.applied.max(1),
             Record::Install { index } => {
-                self.state = self.staged.remove(index).expect("it was received");
+                self.state = self.staged.remove(index).expect("the snapshot was staged");
             }
             _ => {}
         }

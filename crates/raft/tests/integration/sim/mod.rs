@@ -1,16 +1,21 @@
-//! Whole lives of one group in simulated time: four nodes, of which the ring gives it three.
+//! A deterministic simulation of one group on three of four nodes.
 //!
-//! A life is a storm and what comes after. Messages are lost, late, repeated and reordered, links are cut, nodes crash alone and
-//! all at once and lose what was not synced, stores are set aside, the ring changes its mind. Then all is well, and the group
-//! must be where the ring wants it, serve, and fall asleep. The same seed is the same life.
+//! A run starts with a period of faults. Messages are lost, delayed, duplicated and reordered;
+//! links are cut; nodes crash, alone or together, and lose unsynced writes; stores are lost; and
+//! the placement changes. After healing, the group must converge to its placement, serve clients
+//! and quiesce. The seed fully determines a run.
 //!
-//! `checks` what must hold · `state` what the group replicates · `store` disks · `carrier` carries out effects · `clients` append
-//! and read · `chaos` what goes wrong.
+//! - `checks`: the invariants
+//! - `state`: the replicated state machine
+//! - `store`: disks
+//! - `driver`: executes effects
+//! - `clients`: the workload
+//! - `chaos`: fault injection
 
-mod carrier;
 mod chaos;
 mod checks;
 mod clients;
+mod driver;
 mod state;
 mod store;
 
@@ -30,29 +35,29 @@ pub(crate) const MS: u64 = 1_000;
 const NODES: usize = 4;
 const CLIENTS: usize = 4;
 
-/// A carrier's mistake, which the checks must catch.
+/// A deliberate bug in the driver, which the checks must detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// Writes are said to have landed before they are synced.
+    /// Writes are reported as complete before they are synced.
     AckBeforeSync,
-    /// A crash takes the term and the vote.
+    /// A crash loses the term and the vote.
     VoteNotSynced,
-    /// A leader answers reads without asking whether it still leads.
+    /// A leader serves reads without confirming its leadership.
     ReadWithoutBarrier,
-    /// Snapshots lack the sessions.
+    /// Snapshots omit the sessions.
     SessionsForgotten,
-    /// Who leaves the group leaves no stone.
-    NoStones,
+    /// A removed replica leaves no tombstone.
+    NoTombstones,
 }
 
-/// How much happened, to see that a life was one.
+/// Statistics that show whether a run exercised enough.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Counts {
     pub appends: u64,
     pub reads: u64,
     pub crashes: u64,
     pub cuts: u64,
-    pub set_aside: u64,
+    pub lost_stores: u64,
     pub snapshots: u64,
     pub departures: u64,
 }
@@ -63,19 +68,19 @@ impl Counts {
         self.reads += other.reads;
         self.crashes += other.crashes;
         self.cuts += other.cuts;
-        self.set_aside += other.set_aside;
+        self.lost_stores += other.lost_stores;
         self.snapshots += other.snapshots;
         self.departures += other.departures;
     }
 }
 
-/// What happens at a time.
-enum What {
+/// A scheduled simulation event.
+enum SimEvent {
     Tick {
         node: usize,
-        life: u64,
+        instance: u64,
     },
-    Hear {
+    Deliver {
         from: ReplicaId,
         to: ReplicaId,
         message: Message,
@@ -105,7 +110,7 @@ enum What {
     Late {
         event: Event,
     },
-    News {
+    Liveness {
         of: usize,
         to: usize,
         is_up: bool,
@@ -126,7 +131,7 @@ enum What {
 struct Timed {
     at: u64,
     number: u64,
-    what: What,
+    event: SimEvent,
 }
 
 impl PartialEq for Timed {
@@ -171,9 +176,9 @@ impl Rng {
     }
 }
 
-/// One life.
+/// The state of one run.
 pub(crate) struct World {
-    /// In microseconds.
+    /// The simulated time in microseconds.
     now: u64,
     number: u64,
     rng: Rng,
@@ -183,18 +188,18 @@ pub(crate) struct World {
     options: Options,
     stores: Vec<Store>,
     clients: Vec<Client>,
-    /// Which client's attempt a request is.
+    /// The client and attempt of each request ID.
     requests: BTreeMap<u64, (usize, u64)>,
-    /// From whom to whom nothing comes through.
+    /// `cut[from][to]` is set if that direction of the link drops everything.
     cut: [[bool; NODES]; NODES],
     loss_per_mille: u64,
-    /// Where the ring wants the group, epoch by epoch.
+    /// The group's placement in each ring epoch.
     targets: Vec<Vec<Site>>,
-    is_calm: bool,
+    is_healed: bool,
     healed_at: u64,
-    /// Clients have stopped.
+    /// Whether the clients have stopped.
     is_over: bool,
-    lives: u64,
+    instances: u64,
     checks: Checks,
     counts: Counts,
 }
@@ -206,17 +211,17 @@ fn site(node: usize, store: u64) -> Site {
     }
 }
 
-/// The founders have fixed numbers.
-fn founders() -> Vec<ReplicaId> {
-    let founder = |node| ReplicaId {
+/// Returns the initial members, which have fixed numbers.
+fn initial_members() -> Vec<ReplicaId> {
+    let initial_member = |node| ReplicaId {
         site: site(node, 1 + node as u64),
         number: 1 + node as u64,
     };
-    (0..3).map(founder).collect()
+    (0..3).map(initial_member).collect()
 }
 
-/// Lives the life of this seed, with a storm of so many milliseconds.
-pub(crate) fn live(seed: u64, storm_ms: u64, fault: Option<Fault>) -> Result<Counts, String> {
+/// Runs the simulation for `seed`, injecting faults for `storm_ms` milliseconds.
+pub(crate) fn simulate(seed: u64, storm_ms: u64, fault: Option<Fault>) -> Result<Counts, String> {
     let mut world = World::new(seed, storm_ms, fault);
     world.run()?;
     Ok(world.counts)
@@ -224,7 +229,7 @@ pub(crate) fn live(seed: u64, storm_ms: u64, fault: Option<Fault>) -> Result<Cou
 
 impl World {
     fn new(seed: u64, storm_ms: u64, fault: Option<Fault>) -> World {
-        let founders = founders();
+        let initial_members = initial_members();
         let mut world = World {
             now: 0,
             number: 0,
@@ -250,45 +255,50 @@ impl World {
             requests: BTreeMap::new(),
             cut: [[false; NODES]; NODES],
             loss_per_mille: 0,
-            targets: vec![founders.into_iter().map(|founder| founder.site).collect()],
-            is_calm: false,
+            targets: vec![
+                initial_members
+                    .into_iter()
+                    .map(|initial_member| initial_member.site)
+                    .collect(),
+            ],
+            is_healed: false,
             healed_at: u64::MAX,
             is_over: false,
-            lives: 0,
+            instances: 0,
             checks: Checks::default(),
             counts: Counts::default(),
         };
         for node in 0..NODES {
-            world.soon(50 * MS, What::Learn { node });
+            world.soon(50 * MS, SimEvent::Learn { node });
         }
         for client in 0..CLIENTS {
-            world.soon(400 * MS, What::Begin { client });
+            world.soon(400 * MS, SimEvent::Begin { client });
         }
-        world.soon(500 * MS, What::Chaos);
-        world.at(storm_ms * MS, What::Heal);
+        world.soon(500 * MS, SimEvent::Chaos);
+        world.at(storm_ms * MS, SimEvent::Heal);
         world
     }
 
-    /// After exactly so long.
-    fn at(&mut self, after: u64, what: What) {
+    /// Schedules an event after exactly `after` microseconds.
+    fn at(&mut self, after: u64, event: SimEvent) {
         self.number += 1;
         let (at, number) = (self.now + after, self.number);
-        self.queue.push(Reverse(Timed { at, number, what }));
+        self.queue.push(Reverse(Timed { at, number, event }));
     }
 
-    /// At a random time within so long.
-    fn soon(&mut self, within: u64, what: What) {
+    /// Schedules an event after a random delay of up to `within` microseconds.
+    fn soon(&mut self, within: u64, event: SimEvent) {
         let after = 1 + self.rng.below(within);
-        self.at(after, what);
+        self.at(after, event);
     }
 
     fn run(&mut self) -> Verdict {
-        let mut looks_at = 0;
-        while let Some(Reverse(Timed { at, what, .. })) = self.queue.pop() {
+        let mut check_at = 0;
+        while let Some(Reverse(Timed { at, event, .. })) = self.queue.pop() {
             self.now = at;
-            self.happen(what)?;
-            if self.is_calm && self.now >= looks_at {
-                looks_at = self.now + 20 * MS;
+            self.dispatch(event)?;
+            if self.is_healed && self.now >= check_at {
+                check_at = self.now + 20 * MS;
                 if self.has_settled()? {
                     return Ok(());
                 }
@@ -296,50 +306,51 @@ impl World {
         }
         match self.has_settled()? {
             true => Ok(()),
-            false => Err("everybody waits for ever".to_owned()),
+            false => Err("deadlock: no events are pending".to_owned()),
         }
     }
 
-    fn happen(&mut self, what: What) -> Verdict {
-        match what {
-            What::Tick { node, life } => self.tick(node, life)?,
-            What::Hear { from, to, message } => self.deliver(from, to, message)?,
-            What::Inquiry { from, to } => self.deliver_inquiry(from, to)?,
-            What::Synced { node, boot, writes } => self.synced(node, boot, writes)?,
-            What::Snapshot {
+    fn dispatch(&mut self, event: SimEvent) -> Verdict {
+        match event {
+            SimEvent::Tick { node, instance } => self.tick(node, instance)?,
+            SimEvent::Deliver { from, to, message } => self.deliver(from, to, message)?,
+            SimEvent::Inquiry { from, to } => self.deliver_inquiry(from, to)?,
+            SimEvent::Synced { node, boot, writes } => self.synced(node, boot, writes)?,
+            SimEvent::Snapshot {
                 from,
                 to,
                 base,
                 state,
             } => self.snapshot(from, to, base, *state)?,
-            What::Begin { client } => self.begin(client)?,
-            What::Retry { client, attempt } => self.retry(client, attempt)?,
-            What::Late { event } => self.late(event)?,
-            What::News { of, to, is_up } => {
+            SimEvent::Begin { client } => self.begin(client)?,
+            SimEvent::Retry { client, attempt } => self.retry(client, attempt)?,
+            SimEvent::Late { event } => self.late(event)?,
+            SimEvent::Liveness { of, to, is_up } => {
                 let node = self.stores[of].site.node.clone();
                 self.feed(to, Event::Peer { node, is_up })?;
             }
-            What::Learn { node } => self.learn(node)?,
-            What::Chaos => self.chaos()?,
-            What::Down { node } => self.crash(node, 50 * MS),
-            What::Up { node } => self.up(node)?,
-            What::Heal => self.heal()?,
+            SimEvent::Learn { node } => self.learn(node)?,
+            SimEvent::Chaos => self.chaos()?,
+            SimEvent::Down { node } => self.crash(node, 50 * MS),
+            SimEvent::Up { node } => self.up(node)?,
+            SimEvent::Heal => self.heal()?,
         }
         Ok(())
     }
 
-    /// Whether all is as it must be after the storm: first everybody serves, then everybody sleeps. An error: it takes too long.
+    /// Returns whether the group has converged after healing: first it must be placed and serve all
+    /// clients, then quiesce. Fails if that takes more than 20 s.
     fn has_settled(&mut self) -> Result<bool, String> {
-        let wrong = match self.is_over {
-            false => self.is_misplaced(),
-            true => self.is_restless(),
+        let problem = match self.is_over {
+            false => self.placement_problem(),
+            true => self.quiescence_problem(),
         };
-        match wrong {
-            Some(wrong) if self.now > self.healed_at + 20_000 * MS => {
-                Err(format!("20 s after healing {wrong}\n{}", self.describe()))
+        match problem {
+            Some(problem) if self.now > self.healed_at + 20_000 * MS => {
+                Err(format!("20 s after healing {problem}\n{}", self.describe()))
             }
             Some(_) => Ok(false),
-            None if self.is_over => self.equal_in_the_end().map(|()| true),
+            None if self.is_over => self.check_final_state().map(|()| true),
             None => {
                 self.is_over = true;
                 Ok(false)
@@ -356,7 +367,7 @@ impl World {
         lines.collect::<Vec<_>>().join("\n")
     }
 
-    fn is_misplaced(&self) -> Option<String> {
+    fn placement_problem(&self) -> Option<String> {
         let target = self.targets.last().expect("the ring has an epoch");
         let waits = |client: &Client| client.served_at <= self.healed_at;
         if let Some(client) = self.clients.iter().find(|client| waits(client)) {
@@ -370,15 +381,15 @@ impl World {
             }
             let Some(replica) = replica else { continue };
             let members = replica.group.status().members;
-            let is_there = members.all().count() == 3 && members.voters.contains(&replica.id);
-            if !is_there || members.is_joint() {
+            let is_placed = members.all().count() == 3 && members.voters.contains(&replica.id);
+            if !is_placed || members.is_joint() {
                 return Some(format!("{} has {members:?}", replica.id));
             }
         }
         None
     }
 
-    fn is_restless(&self) -> Option<String> {
+    fn quiescence_problem(&self) -> Option<String> {
         let replicas = self.stores.iter();
         let replicas = replicas.filter_map(|store| store.replica.as_ref());
         let mut awake = replicas.filter(|replica| replica.group.due().is_some());
@@ -387,7 +398,7 @@ impl World {
             .map(|replica| format!("{:?} is awake", replica.group.status()))
     }
 
-    fn equal_in_the_end(&self) -> Verdict {
+    fn check_final_state(&self) -> Verdict {
         let replicas = self
             .stores
             .iter()
@@ -396,7 +407,7 @@ impl World {
         let is_equal =
             |state: &&State| (state.applied, state.digest) == (states[0].applied, states[0].digest);
         if !states.iter().all(is_equal) {
-            return Err("replicas that sleep differ".to_owned());
+            return Err("quiesced replicas differ".to_owned());
         }
         self.checks.ends(states[0])
     }

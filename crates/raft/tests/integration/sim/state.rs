@@ -1,4 +1,4 @@
-//! The replicated state of the simulated groups: a few lists that commands append to, and the sessions.
+//! The replicated state of the simulated group: a few append-only lists, and the sessions.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -6,19 +6,19 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use bytes::Bytes;
 use rkv_raft::{Change, CommandId, Content, Entry, Proposal, Sessions, Standing};
 
-/// What a replica has applied.
+/// The applied state of a replica.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct State {
     pub applied: u64,
     pub lists: BTreeMap<u8, Vec<u64>>,
     sessions: Sessions,
-    /// The sessions as the store keeps them.
+    /// The sessions in their stored form.
     rows: BTreeMap<Bytes, Bytes>,
-    /// Of all that was applied, in order.
+    /// A hash of the sequence of applied indexes and replies.
     pub digest: u64,
 }
 
-/// An append of a number to a list.
+/// Encodes a command that appends `number` to `list`.
 pub(crate) fn command(list: u8, number: u64) -> Bytes {
     let mut body = vec![list];
     body.extend(number.to_be_bytes());
@@ -30,7 +30,7 @@ pub(crate) fn read_command(body: &[u8]) -> (u8, u64) {
 }
 
 impl State {
-    /// Applies an entry. The reply to a command is the length of its list.
+    /// Applies an entry. For a command, returns the reply: the new length of its list.
     pub(crate) fn apply(&mut self, index: u64, entry: &Entry) -> Option<u64> {
         assert_eq!(index, self.applied + 1, "entries are applied in order");
         self.applied = index;
@@ -77,7 +77,7 @@ impl State {
         }
     }
 
-    /// The state as it is read from the store.
+    /// Returns the state with its sessions reloaded from the stored rows.
     pub(crate) fn reopened(&self) -> State {
         let mut sessions = Sessions::default();
         for (key, value) in &self.rows {
@@ -89,7 +89,7 @@ impl State {
         }
     }
 
-    /// The same without what is remembered of commands.
+    /// Returns the state without its sessions.
     pub(crate) fn without_sessions(&self) -> State {
         State {
             sessions: Sessions::default(),

@@ -1,4 +1,5 @@
-//! A node's store: what its replica has on disk, and what is on its way there. A crash keeps a beginning of that.
+//! A node's simulated store: durable data and pending writes. A crash keeps a prefix of the pending
+//! writes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -7,13 +8,13 @@ use rkv_raft::{Base, Entry, Group, Record, ReplicaId, Saved, Site, Stone, Vote};
 
 use super::state::State;
 
-/// One node with the store that it has now.
+/// A node and its current store.
 pub(crate) struct Store {
     pub site: Site,
     pub is_up: bool,
-    /// Rises with each crash: what belongs to an earlier boot is void.
+    /// Incremented by each crash, which invalidates the events of earlier boots.
     pub boot: u64,
-    /// How many of the ring's epochs it has heard of.
+    /// The latest ring epoch that the node knows.
     pub epoch: usize,
     pub replica: Option<Replica>,
     pub stone: Stone,
@@ -22,20 +23,20 @@ pub(crate) struct Store {
     pub is_syncing: bool,
 }
 
-/// A replica that runs.
+/// A running replica.
 pub(crate) struct Replica {
     pub id: ReplicaId,
-    /// Tells its writes from those of a replica that was here before.
-    pub life: u64,
+    /// Distinguishes its writes from those of earlier replicas on this store.
+    pub instance: u64,
     pub group: Group,
     pub state: State,
-    /// States that were received whole and are not in use yet, by their index.
+    /// Received snapshots that are not installed yet, by index.
     pub staged: BTreeMap<u64, State>,
-    /// When it is given its next tick.
+    /// The time of its next tick.
     pub ticks_at: u64,
 }
 
-/// A write on its way.
+/// A pending write.
 #[derive(Clone)]
 pub(crate) enum Op {
     Open(u64, ReplicaId),
@@ -45,7 +46,7 @@ pub(crate) enum Op {
     Leave(u64, u64),
 }
 
-/// What survives a crash.
+/// The data that survives a crash.
 #[derive(Clone, Default)]
 pub(crate) struct Disk {
     pub replica: Option<OnDisk>,
@@ -56,7 +57,7 @@ pub(crate) struct Disk {
 #[derive(Clone)]
 pub(crate) struct OnDisk {
     pub id: ReplicaId,
-    pub life: u64,
+    pub instance: u64,
     pub vote: Vote,
     pub base: Base,
     pub entries: BTreeMap<u64, Bytes>,
@@ -64,7 +65,7 @@ pub(crate) struct OnDisk {
     staged: BTreeMap<u64, State>,
 }
 
-/// What a landed write means to the replica.
+/// The notification to a replica of a completed write.
 pub(crate) enum Landed {
     Write(u64),
     Synced(u64),
@@ -88,17 +89,20 @@ impl Store {
 }
 
 impl Disk {
-    /// Carries out a write. With the replica's life, what that is told of it.
-    pub(crate) fn land(&mut self, op: Op) -> Option<(u64, Landed)> {
-        if let Op::Open(life, id) = op {
-            self.replica = Some(OnDisk::new(id, life));
+    /// Persists a write. Returns the replica instance to notify and the notification, if any.
+    pub(crate) fn persist(&mut self, op: Op) -> Option<(u64, Landed)> {
+        if let Op::Open(instance, id) = op {
+            self.replica = Some(OnDisk::new(id, instance));
             return None;
         }
         let of = match &op {
-            Op::Open(life, _) | Op::Raft(life, ..) | Op::Apply(life, ..) => *life,
-            Op::Stage(life, ..) | Op::Leave(life, _) => *life,
+            Op::Open(instance, _) | Op::Raft(instance, ..) | Op::Apply(instance, ..) => *instance,
+            Op::Stage(instance, ..) | Op::Leave(instance, _) => *instance,
         };
-        let replica = self.replica.as_mut().filter(|replica| replica.life == of)?;
+        let replica = self
+            .replica
+            .as_mut()
+            .filter(|replica| replica.instance == of)?;
         let landed = match op {
             Op::Open(..) => return None,
             Op::Raft(_, write, records) => {
@@ -124,10 +128,10 @@ impl Disk {
 }
 
 impl OnDisk {
-    fn new(id: ReplicaId, life: u64) -> OnDisk {
+    fn new(id: ReplicaId, instance: u64) -> OnDisk {
         OnDisk {
             id,
-            life,
+            instance,
             vote: Vote::default(),
             base: Base::default(),
             entries: BTreeMap::new(),
@@ -146,25 +150,25 @@ impl OnDisk {
             Record::Entry { index, bytes } => drop(self.entries.insert(index, bytes)),
             Record::Drop { first, last } => {
                 let held = self.entries.range(first..=last).count() as u64;
-                assert_eq!(held, last + 1 - first, "only what is there is dropped");
+                assert_eq!(held, last + 1 - first, "only existing entries are deleted");
                 self.entries
                     .retain(|index, _| !(first..=last).contains(index));
             }
             Record::Install { index } => {
-                self.state = self.staged.remove(&index).expect("it was received");
+                self.state = self.staged.remove(&index).expect("the snapshot was staged");
                 self.staged.retain(|other, _| *other > index);
             }
         }
     }
 
-    /// The term of the last entry.
+    /// Returns the term of the last entry.
     pub(crate) fn last_term(&self) -> u64 {
         let last = self.entries.last_key_value();
         let last = last.map(|(_, bytes)| Entry::decode(bytes).unwrap().term);
         last.unwrap_or(self.base.at.term)
     }
 
-    /// As a replica is opened from it.
+    /// Returns the persistent state from which to open the replica.
     pub(crate) fn saved(&self) -> Saved {
         let first = self.base.at.index + 1;
         let indexes = self.entries.keys().copied();
