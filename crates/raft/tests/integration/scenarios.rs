@@ -1,0 +1,458 @@
+//! Scripted scenarios in which messages and writes complete instantly.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use rkv_raft::{
+    Append, Base, Content, Effect, Entry, Event, Group, Members, Message, Options, Position,
+    Proposal, Refusal, ReplicaId, RequestId, Role, Saved, Site, StoreId, Vote,
+};
+use rkv_ring::NodeName;
+
+fn replica(name: &str, number: u64) -> ReplicaId {
+    let site = Site {
+        node: NodeName::from(name),
+        store: StoreId(number),
+    };
+    ReplicaId { site, number }
+}
+
+/// A set of replicas without a simulated network or disks.
+#[derive(Default)]
+struct Cluster {
+    now: u64,
+    groups: BTreeMap<ReplicaId, Group>,
+    applied: BTreeMap<ReplicaId, Vec<Bytes>>,
+    completed: Vec<RequestId>,
+    refused: Vec<(RequestId, Refusal)>,
+    leaders: Vec<ReplicaId>,
+    stopped: Vec<ReplicaId>,
+    options: Options,
+    /// The applied index of each replica.
+    at: BTreeMap<ReplicaId, u64>,
+}
+
+impl Cluster {
+    /// Returns a newly bootstrapped group of three.
+    fn of_three() -> Cluster {
+        Cluster::of(&[replica("a", 1), replica("b", 2), replica("c", 3)])
+    }
+
+    fn of(voters: &[ReplicaId]) -> Cluster {
+        let mut cluster = Cluster::default();
+        for voter in voters {
+            cluster.open(voter, Saved::default());
+            let members = Members::of(voters.iter().cloned());
+            cluster.step(voter, Event::Found(members));
+        }
+        cluster
+    }
+
+    fn open(&mut self, id: &ReplicaId, saved: Saved) {
+        let options = self.options.clone();
+        let group = Group::open(id.clone(), saved, id.number, self.now, options);
+        self.groups.insert(id.clone(), group.unwrap());
+    }
+
+    /// Passes an event to a replica, and processes all resulting events.
+    fn step(&mut self, to: &ReplicaId, event: Event) {
+        let mut events = VecDeque::from([(to.clone(), event)]);
+        while let Some((id, event)) = events.pop_front() {
+            let mut effects = Vec::new();
+            let Some(group) = self.groups.get_mut(&id) else {
+                continue;
+            };
+            group.step(self.now, event, &mut effects);
+            for effect in effects {
+                events.extend(self.execute(&id, effect));
+            }
+        }
+    }
+
+    fn execute(&mut self, id: &ReplicaId, effect: Effect) -> Vec<(ReplicaId, Event)> {
+        match effect {
+            Effect::Write { write, .. } => return vec![(id.clone(), Event::Landed { write })],
+            Effect::Send { to, message } => {
+                let from = id.clone();
+                return vec![(to, Event::Heard { from, message })];
+            }
+            Effect::SendSnapshot { to } => return self.send_snapshot(id, to),
+            Effect::Apply {
+                index,
+                entry,
+                request,
+            } => {
+                self.at.insert(id.clone(), index);
+                self.apply(id, entry, request);
+            }
+            Effect::ReadAt { request, .. } => self.completed.push(request),
+            Effect::Refused { request, why } => self.refused.push((request, why)),
+            Effect::Role(Role::Leader) => self.leaders.push(id.clone()),
+            Effect::Stopped { .. } => self.stopped.push(id.clone()),
+            _ => {}
+        }
+        Vec::new()
+    }
+
+    /// Transfers a snapshot, if the recipient exists.
+    fn send_snapshot(&mut self, from: &ReplicaId, to: ReplicaId) -> Vec<(ReplicaId, Event)> {
+        let ended = (from.clone(), Event::SnapshotEnded { to: to.clone() });
+        let base = self.groups[from].head(self.at[from]);
+        let Some(base) = base.filter(|_| self.groups.contains_key(&to)) else {
+            return vec![ended];
+        };
+        self.applied.insert(to.clone(), self.applied[from].clone());
+        vec![(to, Event::Received(base)), ended]
+    }
+
+    fn apply(&mut self, id: &ReplicaId, entry: Entry, request: Option<RequestId>) {
+        if let Content::Proposal(Proposal::Command { body, .. }) = entry.content {
+            self.applied.entry(id.clone()).or_default().push(body);
+            self.completed.extend(request);
+        }
+    }
+
+    /// Advances time until `ready` holds. Panics after one simulated minute.
+    fn wait(&mut self, ready: impl Fn(&Cluster) -> bool) {
+        let end = self.now + 60_000;
+        while !ready(self) {
+            assert!(self.now < end, "timed out waiting for the condition");
+            let due = |group: &Group| group.due();
+            let next = self.groups.values().filter_map(due).min();
+            self.now = next.unwrap_or(end).max(self.now + 1).min(end);
+            let late = |group: &Group| group.due().is_some_and(|due| due <= self.now);
+            let late = self.groups.iter().filter(|(_, group)| late(group));
+            let late: Vec<ReplicaId> = late.map(|(id, _)| id.clone()).collect();
+            for id in late {
+                self.step(&id, Event::Tick);
+            }
+        }
+    }
+
+    fn leader(&mut self) -> ReplicaId {
+        self.wait(|cluster| !cluster.leaders.is_empty());
+        self.leaders.last().unwrap().clone()
+    }
+
+    fn propose(&mut self, to: &ReplicaId, number: u64, body: &'static [u8]) {
+        let request = RequestId(number);
+        let body = Bytes::from_static(body);
+        let proposal = Proposal::Command { id: None, body };
+        self.step(to, Event::Propose { request, proposal });
+    }
+}
+
+#[test]
+fn elected_leader_replicates_proposals_to_all() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.propose(&leader, 1, b"one");
+    cluster.propose(&leader, 2, b"two");
+    assert_eq!(cluster.completed, [RequestId(1), RequestId(2)]);
+    cluster.wait(|cluster| {
+        cluster.applied.len() == 3 && cluster.applied.values().all(|a| a.len() == 2)
+    });
+    for applied in cluster.applied.values() {
+        assert_eq!(
+            applied,
+            &[Bytes::from_static(b"one"), Bytes::from_static(b"two")]
+        );
+    }
+}
+
+#[test]
+fn follower_redirects_to_the_leader() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    let other = cluster
+        .groups
+        .keys()
+        .find(|id| **id != leader)
+        .unwrap()
+        .clone();
+    cluster.propose(&other, 1, b"one");
+    let leader = Some(leader);
+    assert_eq!(
+        cluster.refused,
+        [(RequestId(1), Refusal::NotLeader { leader })]
+    );
+}
+
+#[test]
+fn read_waits_for_a_majority() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.step(
+        &leader,
+        Event::Read {
+            request: RequestId(1),
+        },
+    );
+    assert_eq!(cluster.completed, [RequestId(1)]);
+    cluster.groups.retain(|id, _| *id == leader);
+    cluster.step(
+        &leader,
+        Event::Read {
+            request: RequestId(2),
+        },
+    );
+    assert_eq!(cluster.completed, [RequestId(1)]);
+    cluster.wait(|cluster| !cluster.refused.is_empty());
+    let why = Refusal::NotLeader { leader: None };
+    assert_eq!(cluster.refused, [(RequestId(2), why)]);
+}
+
+#[test]
+fn idle_group_quiesces_and_wakes_on_a_request() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.wait(|cluster| cluster.groups.values().all(|group| group.due().is_none()));
+    let follower = cluster
+        .groups
+        .keys()
+        .find(|id| **id != leader)
+        .unwrap()
+        .clone();
+    cluster.propose(&leader, 1, b"one");
+    assert_eq!(cluster.completed, [RequestId(1)]);
+    cluster.wait(|cluster| cluster.groups.values().all(|group| group.due().is_none()));
+    cluster.groups.remove(&leader);
+    cluster.leaders.clear();
+    cluster.propose(&follower, 2, b"two");
+    assert_ne!(cluster.leader(), leader);
+}
+
+#[test]
+fn single_voter_serves_without_an_election_timeout() {
+    let mut cluster = Cluster::of(&[replica("a", 1)]);
+    let leader = cluster.leader();
+    cluster.propose(&leader, 1, b"one");
+    assert_eq!(cluster.completed, [RequestId(1)]);
+    assert!(cluster.now < 10);
+}
+
+#[test]
+fn known_leader_failure_triggers_an_immediate_election() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.wait(|cluster| cluster.groups.values().all(|group| group.due().is_none()));
+    cluster.groups.remove(&leader);
+    cluster.leaders.clear();
+    let (began, others) = (
+        cluster.now,
+        cluster.groups.keys().cloned().collect::<Vec<_>>(),
+    );
+    for other in others {
+        let node = leader.site.node.clone();
+        cluster.step(&other, Event::Peer { node, is_up: false });
+    }
+    cluster.leader();
+    assert!(cluster.now <= began + Options::default().heartbeat_ms);
+}
+
+#[test]
+fn leadership_transfer_needs_no_election_timeout() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    let began = cluster.now;
+    let to = cluster
+        .groups
+        .keys()
+        .find(|id| **id != leader)
+        .unwrap()
+        .clone();
+    cluster.step(&leader, Event::Transfer { to: to.clone() });
+    assert_eq!((cluster.leader(), cluster.now), (to, began));
+}
+
+#[test]
+fn entry_of_a_newer_release_stops_the_replica() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    let other = cluster
+        .groups
+        .keys()
+        .find(|id| **id != leader)
+        .unwrap()
+        .clone();
+    let status = cluster.groups[&leader].status();
+    let append = Append {
+        term: status.term,
+        prev: Position {
+            term: status.term,
+            index: status.last,
+        },
+        entries: vec![Bytes::from_static(&[99, 0])],
+        ..Append::default()
+    };
+    let (from, message) = (leader, Message::Append(append));
+    cluster.step(&other, Event::Heard { from, message });
+    assert_eq!(cluster.stopped, std::slice::from_ref(&other));
+    assert_eq!(cluster.groups[&other].due(), None);
+}
+
+/// Leader c appended the configuration that removes it and crashed before replicating it. Then b is
+/// lost. Because c has the longest log it votes for no other replica, so it must be able to
+/// campaign itself.
+#[test]
+fn leader_with_uncommitted_self_removal_can_campaign() {
+    let [a, b, c, d] = [("a", 1), ("b", 2), ("c", 3), ("d", 4)].map(|(name, n)| replica(name, n));
+    let old = Members::of([a.clone(), b.clone(), c.clone()]);
+    let new = Members::of([a.clone(), b, d.clone()]);
+    let joint = Members {
+        incoming: new.voters.clone(),
+        ..old.clone()
+    };
+    let entry = |content| Entry {
+        term: 2,
+        time_ms: 1,
+        content,
+    };
+    let contents = [
+        Content::Begin,
+        Content::Members(joint),
+        Content::Members(new),
+    ];
+    let entries: Vec<Bytes> = contents.map(|content| entry(content).encode()).into();
+    let mut cluster = Cluster::default();
+    for (id, has) in [(&a, 2), (&c, 3), (&d, 2)] {
+        let saved = Saved {
+            vote: Vote {
+                term: 2,
+                candidate: c.number,
+            },
+            base: Base {
+                at: Position { term: 1, index: 1 },
+                time_ms: 0,
+                members: old.clone(),
+            },
+            entries: entries[..has].to_vec(),
+            applied: 1,
+        };
+        cluster.open(id, saved);
+    }
+    cluster.leader();
+    cluster.wait(|cluster| cluster.groups[&a].status().members.voters.contains(&d));
+}
+
+#[test]
+fn forced_recovery_keeps_the_survivors_whole_log() {
+    let [a, b, c] = [("a", 1), ("b", 2), ("c", 3)].map(|(name, n)| replica(name, n));
+    let body = Bytes::from_static(b"acknowledged");
+    let command = Proposal::Command {
+        id: None,
+        body: body.clone(),
+    };
+    let old = Members::of([a, b, c]);
+    let joint = Members {
+        incoming: Members::of([replica("d", 4), replica("b", 2)]).voters,
+        ..old.clone()
+    };
+    let contents = [
+        Content::Begin,
+        Content::Proposal(command),
+        Content::Members(joint),
+    ];
+    let entries = contents.map(|content| {
+        let (term, time_ms) = (3, 1);
+        let entry = Entry {
+            term,
+            time_ms,
+            content,
+        };
+        entry.encode()
+    });
+    let saved = Saved {
+        vote: Vote {
+            term: 5,
+            candidate: 2,
+        },
+        base: Base {
+            at: Position { term: 1, index: 1 },
+            time_ms: 0,
+            members: old,
+        },
+        entries: entries.into(),
+        applied: 1,
+    };
+    let survivor = replica("a", 9);
+    let mut cluster = Cluster::default();
+    cluster.open(&survivor, saved.succeeded_by(survivor.clone()).unwrap());
+    assert_eq!(cluster.leader(), survivor);
+    assert_eq!(cluster.applied[&survivor], [body]);
+    assert_eq!(
+        cluster.groups[&survivor].status().members,
+        Members::of([survivor])
+    );
+}
+
+/// With one of three voters dead, removing a live one would leave no majority.
+#[test]
+fn voter_needed_for_a_majority_is_not_removed() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    let all: Vec<ReplicaId> = cluster.groups.keys().cloned().collect();
+    let mut others = all.iter().filter(|id| **id != leader);
+    let (dead, leaving) = (others.next().unwrap(), others.next().unwrap());
+    cluster.groups.remove(dead);
+    let end = cluster.now + 3_000;
+    cluster.wait(|cluster| cluster.now >= end);
+    let target = vec![leader.site.clone(), dead.site.clone()];
+    cluster.step(&leader, Event::Target(target));
+    let end = cluster.now + 3_000;
+    cluster.wait(|cluster| cluster.now >= end);
+    cluster.propose(&leader, 1, b"one");
+    assert_eq!(cluster.completed, [RequestId(1)], "without {leaving}");
+}
+
+#[test]
+fn learner_is_promoted_only_after_catching_up() {
+    let mut cluster = Cluster::of_three();
+    let leader = cluster.leader();
+    cluster.propose(&leader, 1, b"one");
+    let gone = cluster.groups.keys().find(|id| **id != leader).unwrap();
+    let stay = cluster.groups.keys().filter(|id| *id != gone);
+    let mut target: Vec<Site> = stay.map(|id| id.site.clone()).collect();
+    target.push(replica("d", 4).site);
+    let before = cluster.groups[&leader].status().members.voters;
+    cluster.step(&leader, Event::Target(target));
+    let end = cluster.now + 3_000;
+    cluster.wait(|cluster| cluster.now >= end);
+
+    let members = cluster.groups[&leader].status().members;
+    assert_eq!(
+        members.voters, before,
+        "the unresponsive learner is not promoted"
+    );
+    let new = members.learners.first().unwrap().clone();
+    cluster.open(&new, Saved::default());
+    // Wake the quiesced group.
+    cluster.propose(&leader, 2, b"two");
+    cluster.wait(|cluster| {
+        cluster.groups[&leader]
+            .status()
+            .members
+            .voters
+            .contains(&new)
+    });
+    assert_eq!(cluster.applied[&new], ["one", "two"].map(Bytes::from));
+}
+
+#[test]
+fn uncommitted_proposals_are_bounded() {
+    let mut cluster = Cluster::default();
+    cluster.options.pending_bytes = 1_000;
+    let all = [replica("a", 1), replica("b", 2), replica("c", 3)];
+    for id in &all {
+        cluster.open(id, Saved::default());
+        cluster.step(id, Event::Found(Members::of(all.iter().cloned())));
+    }
+    let leader = cluster.leader();
+    cluster.groups.retain(|id, _| *id == leader);
+    for number in 1..=100 {
+        cluster.propose(&leader, number, &[0; 100]);
+    }
+    let refused = cluster.refused.iter();
+    let busy = refused.filter(|(_, why)| *why == Refusal::Busy).count();
+    assert!((85..100).contains(&busy), "{busy} of 100 were rejected");
+}
