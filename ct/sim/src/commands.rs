@@ -19,17 +19,103 @@ pub enum Deed {
     Set(u64),
     /// GET of what is set.
     Get,
+    /// RPUSH to a queue, which is a list that clients also pop from.
+    Enqueue(u64),
+    /// Removes the head of a queue. The reply is the element, or empty.
+    Dequeue {
+        /// The command that removes it.
+        pop: Pop,
+        /// The timeout of a blocking command; 0 blocks indefinitely.
+        timeout_ms: u64,
+    },
+    /// LRANGE of a whole queue.
+    Queue,
+    /// XADD with the ID `0-*`, so that the reply is the entry's position, counted from 1.
+    Append(u64),
+    /// XRANGE of a whole stream. The reply has the position and the value of each entry.
+    Range,
+    /// XREAD BLOCK. The reply is like that of [`Deed::Range`].
+    Follow {
+        /// The position to read after; `None` is `$`.
+        after: Option<u64>,
+        /// The timeout; 0 blocks indefinitely.
+        timeout_ms: u64,
+    },
+    /// SET NX GET PX of a lease. The reply is the current holder, or empty on success.
+    Acquire {
+        /// The new holder.
+        holder: u64,
+        /// The TTL of the lease.
+        ttl_ms: u64,
+    },
+    /// GET of a lease.
+    Holder,
+    /// SET of an item, which is a key that scans look for.
+    Create,
+    /// DEL of an item.
+    Delete,
+    /// One page of SCAN from a cursor. The reply is the next cursor, then the numbers of the items.
+    Scan(u64),
 }
+
+/// A command that removes the head of a list.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pop {
+    /// LPOP, which does not block.
+    Lpop,
+    /// BLPOP.
+    Blpop,
+    /// BLMPOP.
+    Blmpop,
+    /// BLMOVE to another list in the same slot.
+    Blmove,
+}
+
+/// The name of an item is this prefix and its number.
+pub const ITEM_PREFIX: &str = "item";
+/// The only field of a stream entry.
+const FIELD: &str = "value";
+/// Small, so that a scan spans splits, merges and leader changes.
+const SCAN_COUNT: u32 = 6;
 
 impl Deed {
     /// The Redis command that does it to `key`.
     pub fn line(self, key: &str) -> String {
         match self {
             Deed::Increment => format!("incr {key}"),
-            Deed::Count | Deed::Get => format!("get {key}"),
-            Deed::Push(number) => format!("rpush {key} {number}"),
-            Deed::List => format!("lrange {key} 0 -1"),
+            Deed::Count | Deed::Get | Deed::Holder => format!("get {key}"),
+            Deed::Push(number) | Deed::Enqueue(number) => format!("rpush {key} {number}"),
+            Deed::List | Deed::Queue => format!("lrange {key} 0 -1"),
             Deed::Set(number) => format!("set {key} {number}"),
+            Deed::Dequeue { pop, timeout_ms } => {
+                let seconds = timeout_ms as f64 / 1_000.0;
+                match pop {
+                    Pop::Lpop => format!("lpop {key}"),
+                    Pop::Blpop => format!("blpop {key} {seconds}"),
+                    Pop::Blmpop => format!("blmpop {seconds} 1 {key} left"),
+                    Pop::Blmove => format!("blmove {key} {{{key}}}done left right {seconds}"),
+                }
+            }
+            Deed::Append(number) => format!("xadd {key} 0-* {FIELD} {number}"),
+            Deed::Range => format!("xrange {key} - +"),
+            Deed::Follow { after, timeout_ms } => {
+                let id = after.map_or("$".to_owned(), |position| format!("0-{position}"));
+                format!("xread block {timeout_ms} streams {key} {id}")
+            }
+            Deed::Acquire { holder, ttl_ms } => format!("set {key} {holder} nx get px {ttl_ms}"),
+            Deed::Create => format!("set {key} 1"),
+            Deed::Delete => format!("del {key}"),
+            Deed::Scan(cursor) => format!("scan {cursor} count {SCAN_COUNT}"),
+        }
+    }
+
+    /// Returns the timeout of a blocking command, 0 if it blocks indefinitely, and `None` for a
+    /// command that does not block.
+    pub fn timeout_ms(self) -> Option<u64> {
+        match self {
+            Deed::Dequeue { pop: Pop::Lpop, .. } => None,
+            Deed::Dequeue { timeout_ms, .. } | Deed::Follow { timeout_ms, .. } => Some(timeout_ms),
+            _ => None,
         }
     }
 }
@@ -60,6 +146,22 @@ pub struct Command {
     pub fate: Fate,
     /// When it ended, in milliseconds since the beginning of a run with real nodes.
     pub ended_ms: u64,
+    /// The time at which it began.
+    pub began_ms: u64,
+    /// The value of [`Commands::skew_ms`] when it ended.
+    pub skew_ms: u64,
+    /// For XREAD with `$`: a moment by which the ID must have been resolved, if one is known.
+    pub resolved_by: Option<u64>,
+}
+
+impl Command {
+    /// Returns the numbers in the reply, or `None` unless the command succeeded.
+    pub fn reply(&self) -> Option<&[u64]> {
+        match &self.fate {
+            Fate::Done(reply) => Some(reply),
+            Fate::Unknown | Fate::Nothing => None,
+        }
+    }
 }
 
 /// All commands of a life.
@@ -69,6 +171,8 @@ pub struct Commands {
     pub all: Vec<Command>,
     /// The time, where it is to be noted.
     pub now_ms: u64,
+    /// The largest difference between the errors of any two wall clock readings so far.
+    pub skew_ms: u64,
     moment: u64,
     /// The first reply that no command like this may get.
     odd: Option<String>,
@@ -79,10 +183,11 @@ impl Commands {
     pub fn begins(&mut self, key: &str, deed: Deed) -> (usize, Request) {
         let line = deed.line(key);
         let words = line.split(' ').map(|word| Bytes::from(word.to_owned()));
+        let words: Vec<Bytes> = words.collect();
         let request = Request {
             protocol: Protocol::Resp2,
-            commands: vec![words.collect()],
-            waits_ms: None,
+            waits_ms: rkv_types::command::waits_ms(&words),
+            commands: vec![words],
         };
         (self.note(key, deed), request)
     }
@@ -97,14 +202,23 @@ impl Commands {
             ended: u64::MAX,
             fate: Fate::Unknown,
             ended_ms: 0,
+            began_ms: self.now_ms,
+            skew_ms: 0,
+            resolved_by: None,
         });
         self.all.len() - 1
+    }
+
+    /// Records that the `$` of an XREAD must have been resolved by now.
+    pub fn mark_resolved(&mut self, number: usize) {
+        self.all[number].resolved_by.get_or_insert(self.moment);
     }
 
     /// It ended.
     pub fn ends(&mut self, number: usize, result: &Result<Bytes, Failure>) {
         match result {
-            Ok(replies) => match numbers(replies) {
+            _ if is_out_of_memory(result) => self.end(number, Fate::Nothing),
+            Ok(replies) => match numbers(&self.all[number], replies) {
                 Some(numbers) => self.end(number, Fate::Done(numbers)),
                 None => self.end_oddly(number, &format!("{replies:?}")),
             },
@@ -123,6 +237,7 @@ impl Commands {
         }
         command.fate = fate;
         command.ended_ms = self.now_ms;
+        command.skew_ms = self.skew_ms;
     }
 
     /// No command like these may get such a reply.
@@ -144,14 +259,80 @@ impl Commands {
     }
 }
 
-/// The numbers in the only reply, be they integers or texts; none: it is an error.
-fn numbers(replies: &Bytes) -> Option<Vec<u64>> {
-    let replies = Replies::decode(replies.clone())?;
-    let [reply] = &replies.0[..] else {
-        return None;
-    };
-    let lines = str::from_utf8(reply).ok()?.split_terminator("\r\n");
-    let told = lines.filter(|line| !line.starts_with(['$', '*', '+']));
-    let told = told.map(|line| line.trim_start_matches(':').parse().ok());
-    told.collect()
+/// Returns whether a command was rejected with `-OOM`.
+pub fn is_out_of_memory(result: &Result<Bytes, Failure>) -> bool {
+    match result {
+        Ok(replies) => only_reply(replies).is_some_and(|reply| reply.starts_with(b"-OOM ")),
+        Err(Failure::Refused(text)) => text.starts_with("OOM "),
+        Err(_) => false,
+    }
+}
+
+fn only_reply(replies: &Bytes) -> Option<Bytes> {
+    let [reply] = Replies::decode(replies.clone())?.0.try_into().ok()?;
+    Some(reply)
+}
+
+/// Returns the integers, numeric strings and stream positions in the only reply, or `None` if it
+/// is an error or contains anything unexpected.
+fn numbers(command: &Command, replies: &Bytes) -> Option<Vec<u64>> {
+    let reply = only_reply(replies)?;
+    let lines = str::from_utf8(&reply).ok()?.split_terminator("\r\n");
+    let mut values = lines.filter(|line| !line.starts_with(['$', '*', '+']));
+    if let Deed::Scan(_) = command.deed {
+        let cursor = values.next()?;
+        let items = values.filter_map(|key| key.strip_prefix(ITEM_PREFIX));
+        let all = std::iter::once(cursor).chain(items);
+        return all.map(|number| number.parse().ok()).collect();
+    }
+    let values = values.filter(|value| *value != command.key && *value != FIELD);
+    let numbers = values.map(|value| value.trim_start_matches(':').trim_start_matches("0-"));
+    numbers.map(|number| number.parse().ok()).collect()
+}
+
+/// Builds histories for the tests of the checks.
+#[cfg(test)]
+pub(crate) mod testing {
+    use super::*;
+
+    /// The end of a command that has no reply.
+    pub(crate) const NEVER: u64 = u64::MAX;
+
+    /// A command on the key `key`: its beginning, its end and its reply.
+    pub(crate) type Step<'a> = (Deed, u64, u64, &'a [u64]);
+
+    /// Returns a history in which each moment is also the time in milliseconds.
+    pub(crate) fn history(steps: &[Step<'_>]) -> Commands {
+        let all = steps.iter().map(|&(deed, began, ended, reply)| Command {
+            key: "key".to_owned(),
+            deed,
+            began,
+            ended,
+            fate: match ended {
+                NEVER => Fate::Unknown,
+                _ => Fate::Done(reply.to_vec()),
+            },
+            ended_ms: ended,
+            began_ms: began,
+            skew_ms: 0,
+            resolved_by: None,
+        });
+        Commands {
+            all: all.collect(),
+            ..Commands::default()
+        }
+    }
+
+    /// Returns BLPOP with a timeout.
+    pub(crate) fn blpop(timeout_ms: u64) -> Deed {
+        let pop = Pop::Blpop;
+        Deed::Dequeue { pop, timeout_ms }
+    }
+
+    /// Asserts that a check fails, and for the expected reason.
+    #[track_caller]
+    pub(crate) fn assert_caught(result: Result<(), String>, reason: &str) {
+        let violation = result.expect_err("the anomaly goes unnoticed");
+        assert!(violation.contains(reason), "{violation}");
+    }
 }

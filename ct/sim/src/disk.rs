@@ -2,7 +2,8 @@
 //!
 //! A write is queued, then applied (it has left the process), then synced. A kill loses the end of the queue; a power cut
 //! also loses the end of what was applied and not synced. A volatile disk loses everything. [`Landing`] says how queued
-//! jobs land. A disk that refuses applies nothing, rings included.
+//! jobs land. A disk that refuses applies nothing, rings included. A store that is full still has a
+//! reserve: it rejects only the batches that need room for values.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -39,6 +40,13 @@ struct State {
     queue: VecDeque<Queued>,
     /// What has landed together, until all are told.
     untold: Option<Group>,
+    is_full: bool,
+}
+
+impl State {
+    fn has_room_for(&self, batch: &Batch) -> bool {
+        !(self.is_full && batch.needs_room())
+    }
 }
 
 /// What landed together.
@@ -89,6 +97,21 @@ impl SimDisk {
         self.refusal().map_or(Ok(()), Err)
     }
 
+    fn accepts(&self, state: &State, batch: &Batch) -> Result<(), Error> {
+        self.takes()?;
+        state.has_room_for(batch).then_some(()).ok_or(Error::Full)
+    }
+
+    /// Sets whether the store is full. Losing its contents also ends that.
+    pub fn set_full(&self, is_full: bool) {
+        self.state.lock().is_full = is_full;
+    }
+
+    /// Returns whether the store has only its reserve left.
+    pub fn is_full(&self) -> bool {
+        self.state.lock().is_full
+    }
+
     /// Whether every crash loses all.
     pub fn is_forgetful(&self) -> bool {
         self.volatile
@@ -100,7 +123,7 @@ impl SimDisk {
         let Some(job) = state.queue.pop_front() else {
             return;
         };
-        if let Err(error) = self.takes() {
+        if let Err(error) = self.accepts(&state, &job.batch) {
             drop(state);
             return job.told.tell(Err(error));
         }
@@ -120,8 +143,13 @@ impl SimDisk {
         if state.untold.is_some() || state.queue.is_empty() {
             return None;
         }
-        if let Err(error) = self.takes() {
-            let told = std::mem::take(&mut state.queue).into_iter();
+        // A group has one result, so it ends where a full store would treat a job differently.
+        let verdict = self.accepts(&state, &state.queue[0].batch);
+        let is_alike = |job: &&Queued| self.accepts(&state, &job.batch) == verdict;
+        let alike = state.queue.iter().take_while(is_alike).count();
+        let jobs: Vec<Queued> = state.queue.drain(..alike).collect();
+        if let Err(error) = verdict {
+            let told = jobs.into_iter();
             let group = Group {
                 told: told.map(|job| job.told).collect(),
                 result: Err(error),
@@ -135,7 +163,7 @@ impl SimDisk {
         }
         let mut syncs = landing == Landing::Synced;
         let mut told = Vec::new();
-        for job in std::mem::take(&mut state.queue) {
+        for job in jobs {
             apply(&mut state.applied, &job.batch, job.drop.as_ref());
             state.unsynced.push((job.batch, job.drop));
             syncs |= job.sync;
@@ -189,6 +217,8 @@ impl SimDisk {
         }
         state.untold = None;
         let queued: Vec<Queued> = state.queue.drain(..).collect();
+        let queued = queued.into_iter();
+        let queued: Vec<Queued> = queued.filter(|it| state.has_room_for(&it.batch)).collect();
         let landed = survivors(queued.len());
         for job in queued.into_iter().take(landed) {
             apply(&mut state.applied, &job.batch, job.drop.as_ref());
@@ -281,8 +311,8 @@ impl Store for SimDisk {
     }
 
     fn apply(&self, batch: &Batch) -> Result<(), Error> {
-        self.takes()?;
         let mut state = self.state.lock();
+        self.accepts(&state, batch)?;
         apply(&mut state.applied, batch, None);
         if !self.volatile {
             state.unsynced.push((batch.clone(), None));

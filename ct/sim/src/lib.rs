@@ -8,6 +8,7 @@
 //! - [`options`]: the configuration that a seed selects
 //! - [`world`]: the cluster, its network, its clients and the nemesis
 //! - [`node`]: one node; [`strong`]: its Raft groups
+//! - [`links`]: cuts and bandwidth between nodes
 //! - [`disk`]: what survives a crash; [`landing`]: which writes are persisted together
 //! - [`history`], [`collections`], [`commands`]: client operations on strings, on hashes and on the
 //!   strong keyspace
@@ -20,6 +21,7 @@ pub mod commands;
 pub mod disk;
 pub mod history;
 pub mod landing;
+pub mod links;
 pub mod node;
 pub mod occurrence;
 pub mod options;

@@ -8,6 +8,7 @@
 //!     cargo run -p rkv-sim -- 2000 --strong      all lives have the strong keyspace; with --eventual none has
 //!     cargo run -p rkv-sim -- 2000 --shards      and in all it is split and merged
 //!     cargo run -p rkv-sim -- 2000 --resize      in all that can, the number of partitions changes
+//!     cargo run -p rkv-sim -- 2000 --outages     all runs have long outages instead of the usual faults
 //!
 //! Ends with 1 when a promise was broken (with `--fault`: when none was), and when in 2,000 lives or more something never
 //! occurred that must, or less than a third of the acknowledged writes fell within a fault.
@@ -38,18 +39,10 @@ fn main() -> ExitCode {
     }
     let count: u64 = args.first().and_then(|n| n.parse().ok()).unwrap_or(200);
     let from: u64 = value("--from").and_then(|n| n.parse().ok()).unwrap_or(0);
-    let has = |flag: &str| args.iter().any(|arg| arg == flag);
     let mut occurred = occurrence::none_yet();
     let (mut steps, mut acknowledged, mut amid_fault, mut excused, mut broken) = (0, 0, 0, 0, 0);
     for seed in from..from + count {
-        let mut options = Options::of_seed(seed);
-        options.fault = fault;
-        options.shards |= has("--shards");
-        options.strong |= has("--strong") || options.shards;
-        options.strong &= !has("--eventual");
-        if has("--resize") {
-            options = options.resizing();
-        }
+        let options = options(seed, fault, &args);
         if !options.may_show(fault) {
             continue;
         }
@@ -102,16 +95,26 @@ fn tells_all(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
     never.is_empty() && is_third
 }
 
-fn one(seed: u64, fault: Fault, args: &[String]) -> ExitCode {
+/// Returns the options of a seed, as the command line modifies them.
+fn options(seed: u64, fault: Fault, args: &[String]) -> Options {
+    let has = |flag: &str| args.iter().any(|arg| arg == flag);
     let mut options = Options::of_seed(seed);
     options.fault = fault;
-    let has = |flag: &str| args.iter().any(|arg| arg == flag);
+    if has("--outages") {
+        options = options.with_outages();
+    }
     options.shards |= has("--shards");
     options.strong |= has("--strong") || options.shards;
+    options.strong &= !has("--eventual");
     if has("--resize") {
         options = options.resizing();
     }
-    let trace = has("--trace");
+    options
+}
+
+fn one(seed: u64, fault: Fault, args: &[String]) -> ExitCode {
+    let options = options(seed, fault, args);
+    let trace = args.iter().any(|arg| arg == "--trace");
     let told = Options {
         trace,
         ..options.clone()

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use rkv_groups::Writer;
+use rkv_groups::{Groups, Writer};
 use rkv_kv::{Engine, Surroundings};
 use rkv_messages::message::Message;
 use rkv_ring::cluster::{AdminReply, ClusterMessage, Comeback, Event, Facts, Stored, Target};
@@ -317,6 +317,11 @@ impl SimNode {
     /// It crashed like this.
     pub fn crashed(&mut self, how: Crash) {
         self.power_cut = how == Crash::PowerCut;
+    }
+
+    /// Returns its Raft groups, if it runs and the run has a strong keyspace.
+    pub fn groups(&self) -> Option<&Groups> {
+        Some(&self.running.as_ref()?.strong.as_ref()?.groups)
     }
 
     /// How far its clock is ahead of true time.

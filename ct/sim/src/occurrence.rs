@@ -75,6 +75,33 @@ const DEEDS: [&str; 56] = [
 /// The same, of members that go by force.
 const REMOVALS: [&str; 2] = ["RemoveDead", "RemoveLive"];
 
+/// Partial and long faults, full stores, blocking commands and scans.
+const SERVICE: [&str; 23] = [
+    "all stores full",
+    "blocked client disconnected",
+    "blocking command timed out",
+    "command out of memory",
+    "cut both ports",
+    "cut gossip port",
+    "cut peer port",
+    "element popped",
+    "lease acquired",
+    "link throttled",
+    "long crash",
+    "long cut of one pair",
+    "long isolation",
+    "long pause",
+    "long throttle",
+    "message queued",
+    "node not ready",
+    "one store full",
+    "quorum scan completed",
+    "scan page repeated",
+    "send queue overflowed",
+    "strong scan completed",
+    "xread $ woken",
+];
+
 /// Transfers, by what flowed in them.
 pub const TRANSFERS: [&str; 6] = [
     "transfer ownership",
@@ -119,6 +146,7 @@ pub fn death_before(what: &str) -> String {
 /// Everything that must occur, at 0 each.
 pub fn none_yet() -> BTreeMap<String, u64> {
     let named = DEEDS.into_iter().chain(REMOVALS).chain(TRANSFERS);
+    let named = named.chain(SERVICE);
     let deaths = Step::ALL.into_iter().map(death_amid);
     let keepers = KEEPERS.into_iter().map(death_before);
     let amid = AMID.into_iter().map(written_amid);

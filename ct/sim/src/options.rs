@@ -7,6 +7,8 @@ use crate::landing::Landing;
 
 /// Longer than any request lasts, its latest message included.
 const DELETE_GRACE_MS: u64 = 3_000;
+/// The same in runs with long outages, where a paused node receives a message ten seconds late.
+const OUTAGE_DELETE_GRACE_MS: u64 = 12_000;
 
 /// How a life is drawn.
 #[derive(Debug, Clone)]
@@ -47,6 +49,10 @@ pub struct Options {
     pub counters: bool,
     /// Whether clients write values side by side.
     pub siblings: bool,
+    /// Whether clients scan the keyspaces.
+    pub scans: bool,
+    /// Whether faults are long and come one at a time, on a network that is otherwise reliable.
+    pub outages: bool,
     /// Whether the last node leaves again.
     pub leaves: bool,
     /// How a member goes by force, is replaced, or comes back with nothing.
@@ -176,7 +182,7 @@ impl Options {
         // Staging and withdrawing would get in the way of a node that leaves.
         let stormy = seed % 3 == 2 && !leaves && upheaval.is_none() && !lone_clock;
         let fidgets = seed % 4 == 2 && !volatile;
-        Options {
+        let usual = Options {
             seed,
             nodes,
             partitions: 8,
@@ -201,6 +207,8 @@ impl Options {
             collections: seed / 3 % 4 == 1,
             counters: seed / 5 % 4 == 3,
             siblings: seed / 5 % 8 == 5,
+            scans: seed % 11 < 2 || seed % 13 < 4,
+            outages: false,
             leaves,
             upheaval,
             fidgets,
@@ -223,6 +231,38 @@ impl Options {
                 Council::CALM
             },
             trace: false,
+        };
+        let may_have_outages = upheaval.is_none() && !long_absence && !lone_clock;
+        match seed % 11 {
+            4 if may_have_outages => usual.with_outages(),
+            5 if may_have_outages => Options {
+                shards: true,
+                ..usual.with_outages()
+            },
+            _ => usual,
+        }
+    }
+
+    /// Returns the same run with long outages in place of all other faults, and with few requests
+    /// beside those to the strong keyspace.
+    pub fn with_outages(self) -> Options {
+        Options {
+            outages: true,
+            strong: true,
+            scans: true,
+            trouble_ms: 29_000,
+            delete_grace_ms: OUTAGE_DELETE_GRACE_MS,
+            collections: false,
+            counters: false,
+            siblings: false,
+            upheaval: None,
+            fidgets: false,
+            resizes: false,
+            lone_clock: false,
+            disks_fail: false,
+            long_absence: false,
+            council: Council::CALM,
+            ..self
         }
     }
 
@@ -242,6 +282,8 @@ impl Options {
             volatile: false,
             own_keys: 1,
             strong: false,
+            scans: false,
+            outages: false,
             resizes: false,
             collections: false,
             counters: false,

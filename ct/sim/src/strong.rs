@@ -70,6 +70,11 @@ impl Strong {
         has_changed
     }
 
+    /// Returns whether the groups let the node report ready.
+    pub fn is_ready(&self, _now_ms: u64) -> bool {
+        true
+    }
+
     /// What the node around them may ask at any time. `is_lost`: no group will ever let a replica go any more.
     pub fn tell(&self, is_lost: bool) {
         let holds = !is_lost && !self.groups.may_go();

@@ -6,9 +6,11 @@
 //! Beside this file, one question each: `boot` how a node starts, acts and crashes · `network` what becomes of
 //! messages, and who is heard by whom · `nemesis` what goes wrong · `disks` what goes wrong with disks · `operator` who joins and leaves · `upheaval` who goes
 //! by force · `client` who reads and writes, `collections` who uses hashes, `counters` who counts, `siblings` who writes values side by side · `landing` when disks land what is queued · `mass` how many join at once · `strong` the strong keyspaces and their clients · `amid` whether a write is within a fault ·
-//! `tally` what is counted.
+//! `tally` what is counted · `outages` long faults · `blocking` clients of queues, streams and leases · `scans` clients that scan ·
+//! `service` whether nodes serve when they can.
 
 mod amid;
+mod blocking;
 mod boot;
 mod client;
 mod collections;
@@ -20,6 +22,9 @@ mod mass;
 mod nemesis;
 mod network;
 mod operator;
+mod outages;
+mod scans;
+mod service;
 mod shards;
 mod siblings;
 mod strong;
@@ -41,13 +46,16 @@ use rkv_ring::cluster::{Event, Facts};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::check::Observer;
+use crate::check::available::Availability;
 use crate::check::collections::Fields;
 use crate::check::counters::Counts;
+use crate::check::full::FullStores;
 use crate::check::siblings::Carts;
 use crate::collections::Collections;
 use crate::commands::Commands;
 use crate::disk::SimDisk;
 use crate::history::History;
+use crate::links::Links;
 use crate::node::SimNode;
 use crate::occurrence::written_amid;
 use crate::options::{Council, Options};
@@ -152,6 +160,12 @@ enum Happening {
     Sibling,
     /// A client uses the strong keyspace.
     Command,
+    /// A client scans, or writes an item.
+    Scan,
+    /// Connectivity, readiness and blocked requests are sampled.
+    Sample,
+    OutageBegins,
+    OutageEnds,
     Nemesis,
     Rumour,
     Operator,
@@ -177,7 +191,10 @@ impl Happening {
     /// Whether it only concerns strong groups.
     fn is_of_groups(&self) -> bool {
         match self {
-            Happening::Groups { .. } | Happening::GroupsDue { .. } | Happening::Command => true,
+            Happening::Groups { .. }
+            | Happening::GroupsDue { .. }
+            | Happening::Command
+            | Happening::Sample => true,
             Happening::Deliver { envelope, .. } => {
                 matches!(envelope.message, Message::Raft { .. })
             }
@@ -206,8 +223,7 @@ pub struct World {
     nodes: Vec<SimNode>,
     /// Nodes whose process stands still, and what waits for each, in order.
     paused: BTreeMap<usize, Vec<Happening>>,
-    /// Links that are cut, each in one direction.
-    cut: BTreeSet<(usize, usize)>,
+    links: Links,
     /// Disks that stand still.
     stalls: disks::Stalls,
     /// Who takes whom for dead without reason, and until when.
@@ -242,6 +258,14 @@ pub struct World {
     commands: Commands,
     /// How many there were when everything was read back.
     commands_before: usize,
+    /// The commands that clients still wait for, by number.
+    pending: BTreeMap<usize, service::Pending>,
+    workers: blocking::Workers,
+    scans: scans::Scans,
+    availability: Availability,
+    full_stores: FullStores,
+    /// The lowest and the highest offset that any wall clock has had.
+    clock_offsets_ms: Option<(i64, i64)>,
     observer: Observer,
     operator: operator::Operator,
     upheaval: upheaval::Stage,
@@ -273,7 +297,7 @@ impl World {
             sequence: 0,
             nodes: Vec::new(),
             paused: BTreeMap::new(),
-            cut: BTreeSet::new(),
+            links: Links::default(),
             stalls: disks::Stalls::default(),
             rumours: BTreeMap::new(),
             acted: BTreeSet::new(),
@@ -295,6 +319,12 @@ impl World {
             looks_before: 0,
             commands: Commands::default(),
             commands_before: 0,
+            pending: BTreeMap::new(),
+            workers: blocking::Workers::default(),
+            scans: scans::Scans::default(),
+            availability: Availability::default(),
+            full_stores: FullStores::default(),
+            clock_offsets_ms: None,
             observer: Observer::default(),
             operator: operator::Operator::default(),
             upheaval: upheaval::Stage::default(),
@@ -305,7 +335,10 @@ impl World {
             options,
         };
         for node in 0..world.options.nodes {
-            let offset = world.rng.random_range(-200..200);
+            // Accurate clocks leave the check of TTLs almost no tolerance.
+            let max_offset = if world.options.outages { 5 } else { 200 };
+            let offset = world.rng.random_range(-max_offset..max_offset);
+            world.note_clock(offset);
             world.nodes.push(SimNode {
                 name: format!("n{}", node + 1).into(),
                 disk: Arc::new(SimDisk::new(world.options.volatile)),
@@ -327,11 +360,14 @@ impl World {
                 world.push(after, Happening::OwnKey { node, number });
             }
         }
-        world.loss_percent = world.rng.random_range(0..4);
         world.push(300, Happening::Gossip);
         world.push(500, Happening::Client);
         if world.options.strong {
             world.push(500, Happening::Command);
+            world.push(500, Happening::Sample);
+        }
+        if world.options.scans {
+            world.push(500, Happening::Scan);
         }
         if world.options.collections {
             world.push(500, Happening::Collection);
@@ -343,8 +379,13 @@ impl World {
             world.push(500, Happening::Sibling);
         }
         world.push(500, Happening::Operator);
-        world.push(TROUBLE_FROM_MS - 1_000, Happening::Nemesis);
-        world.push(TROUBLE_FROM_MS - 1_000, Happening::Rumour);
+        if world.options.outages {
+            world.push(outages::FIRST_OUTAGE_MS, Happening::OutageBegins);
+        } else {
+            world.loss_percent = world.rng.random_range(0..4);
+            world.push(TROUBLE_FROM_MS - 1_000, Happening::Nemesis);
+            world.push(TROUBLE_FROM_MS - 1_000, Happening::Rumour);
+        }
         if world.options.disks_fail {
             world.push(TROUBLE_FROM_MS, Happening::DiskFails);
         }
@@ -611,6 +652,10 @@ impl World {
             Happening::Counter => self.use_counter(),
             Happening::Sibling => self.use_siblings(),
             Happening::Command => self.command(),
+            Happening::Scan => self.use_scans(),
+            Happening::Sample => self.sample_service(),
+            Happening::OutageBegins => self.begin_outage(),
+            Happening::OutageEnds => self.end_outage(),
             Happening::Nemesis => self.nemesis(),
             Happening::Rumour => self.rumour(),
             Happening::Operator => self.operate(),

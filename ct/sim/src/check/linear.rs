@@ -3,6 +3,13 @@
 //! So of each key there is one order of all commands in which each reply is right, and which no clock contradicts. Numbers
 //! are written once, which makes that order easy to look for. A command that nobody answered may take effect at any time
 //! after its beginning, or never.
+//!
+//! Counters, append-only lists and registers are checked here; `queue`, `stream` and `lease` check
+//! blocking pops, streams and TTLs.
+
+mod lease;
+mod queue;
+mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,14 +23,43 @@ pub fn all(commands: &Commands) -> Result<(), String> {
     let keys: BTreeSet<&str> = commands.all.iter().map(|it| it.key.as_str()).collect();
     for key in keys {
         let of: Vec<&Command> = commands.of(key).collect();
+        of.iter().try_for_each(|command| waited(command))?;
         match of.first().map(|command| command.deed) {
             Some(Deed::Increment | Deed::Count) => counter(&of)?,
             Some(Deed::Push(_) | Deed::List) => list(&of)?,
             Some(Deed::Set(_) | Deed::Get) => register(&of)?,
-            None => {}
+            Some(Deed::Enqueue(_) | Deed::Dequeue { .. } | Deed::Queue) => queue::check(&of)?,
+            Some(Deed::Append(_) | Deed::Range | Deed::Follow { .. }) => stream::check(&of)?,
+            Some(Deed::Acquire { .. } | Deed::Holder) => lease::check(&of)?,
+            // See `scans`.
+            Some(Deed::Create | Deed::Delete | Deed::Scan(_)) | None => {}
         }
     }
     Ok(())
+}
+
+/// Fails if a blocking command returned nil before its timeout, or without having one.
+fn waited(command: &Command) -> Result<(), String> {
+    match (command.deed.timeout_ms(), command.reply()) {
+        (Some(timeout_ms), Some([]))
+            if timeout_ms == 0 || command.ended_ms < command.began_ms + timeout_ms =>
+        {
+            Err(format!("{command:?} returned nil before its timeout"))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Returns the last moment that precedes the linearization point of an empty reply.
+///
+/// A blocking command returns nil only if there is nothing to return when its timeout has elapsed.
+fn empty_after(of: &[&Command], empty: &Command) -> u64 {
+    let deadline_ms = empty.began_ms + empty.deed.timeout_ms().unwrap_or(0);
+    let begins = of.iter().map(|it| (it.began_ms, it.began));
+    let done = of.iter().filter(|it| it.reply().is_some());
+    let events = begins.chain(done.map(|it| (it.ended_ms, it.ended)));
+    let earlier = events.filter(|(at_ms, _)| *at_ms < deadline_ms);
+    earlier.fold(empty.began, |last, (_, moment)| last.max(moment))
 }
 
 /// A command with its place in the order: behind so many writes, its own included.
@@ -226,26 +262,11 @@ fn register(of: &[&Command]) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::testing::{NEVER, Step, history};
 
-    /// Each command with its beginning, its end and its reply.
-    fn judge(told: &[(Deed, u64, u64, &[u64])]) -> Result<(), String> {
-        let all = told.iter().map(|(deed, began, ended, reply)| Command {
-            key: "key".to_owned(),
-            deed: *deed,
-            began: *began,
-            ended: *ended,
-            fate: match *ended {
-                u64::MAX => Fate::Unknown,
-                _ => Fate::Done(reply.to_vec()),
-            },
-            ended_ms: 0,
-        });
-        let mut commands = Commands::default();
-        commands.all = all.collect();
-        super::all(&commands)
+    pub(super) fn judge(steps: &[Step<'_>]) -> Result<(), String> {
+        all(&history(steps))
     }
-
-    const NEVER: u64 = u64::MAX;
 
     /// Lost without it: the check lets a lost increment pass, or one that was made twice.
     #[test]

@@ -23,6 +23,10 @@
 //! | [`collections`] | 18: of a hash is read what was written, and never a rest of what was deleted |
 //! | [`counters`] | 19: no count is lost, and none is there twice |
 //! | [`siblings`] | 20: no value is lost that its successor has not seen |
+//! | [`scans`] | 21: a scan returns every key that exists throughout |
+//! | [`available`] | 22: a node that is ready, or reaches a majority, serves what the majority can serve |
+//! | [`unblocked`] | 23: a request does not stay blocked while its key has an element for it |
+//! | [`full`] | 24: full stores reject the commands that add data, and no others |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,6 +43,7 @@ use crate::history::History;
 use crate::node::SimNode;
 
 pub mod answered;
+pub mod available;
 pub mod clocks;
 pub mod collections;
 pub mod committed;
@@ -47,6 +52,7 @@ pub mod counters;
 pub mod cover;
 pub mod deadlines;
 pub mod flushed;
+pub mod full;
 pub mod held;
 pub mod housed;
 pub mod linear;
@@ -56,8 +62,10 @@ pub mod one_ring;
 pub mod order;
 pub mod quorum_meets;
 pub mod reaped;
+pub mod scans;
 pub mod siblings;
 pub mod tried;
+pub mod unblocked;
 pub mod votes;
 
 /// Looks at a life from outside.
@@ -211,6 +219,21 @@ impl Observer {
         self.committed.sends(message);
         let said = self.one_leader.sends(message);
         self.keep("15 one leader", said.err());
+    }
+
+    /// Records the result of a check of the strong keyspace, unless a group has lost its majority.
+    pub fn report_groups(&mut self, invariant: &str, checked: Result<(), String>) {
+        if !self.has_lost_group {
+            self.keep(invariant, checked.err());
+        }
+    }
+
+    /// Checks a scan of the default keyspace that has just completed.
+    pub fn quorum_scanned(&mut self, scan: &scans::Scan, history: &History) {
+        let may_be_lost =
+            |key: &str, stamp| self.is_excused() || self.flushed.may_be_dead(key, stamp);
+        let checked = scans::quorum(scan, history, may_be_lost);
+        self.keep("21 scans", checked.err());
     }
 
     /// How many entries groups have committed.

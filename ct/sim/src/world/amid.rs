@@ -114,7 +114,7 @@ impl World {
         let found = [
             (any(&|at| self.nodes[at].running.is_none()), DOWN),
             (any(&|at| self.paused.contains_key(&at)), PAUSED),
-            (self.cut.iter().any(both), CUT),
+            (self.links.cuts().any(both), CUT),
             (any(&|at| self.is_clock_off(at)), CLOCK),
             (
                 rumours.into_iter().any(|(_, until)| *until > self.now()),

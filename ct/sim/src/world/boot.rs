@@ -40,6 +40,7 @@ impl World {
             return self.push(START_AGAIN_MS, Happening::Start { node });
         }
         self.nodes[node].boot += 1;
+        self.disturb();
         self.observer.started(node);
         self.observer.clocks_disturbed(self.now());
         let sim = &mut self.nodes[node];
@@ -331,6 +332,8 @@ impl World {
         let rng = &mut self.rng;
         disk.crash(how, |n| rng.random_range(0..=n));
         self.nodes[node].crashed(how);
+        self.note_space(node);
+        self.disturb();
         self.observer
             .crashed(&self.nodes, node, how, &self.history.lock());
         self.gossip_round(node);
@@ -342,6 +345,7 @@ impl World {
         self.struck.strike(node);
         self.paused.entry(node).or_default();
         self.observer.paused(node);
+        self.disturb();
         self.gossip_round(node);
         self.push(for_ms, Happening::Resume { node });
     }
@@ -351,6 +355,7 @@ impl World {
             return;
         };
         self.tell(|| format!("{} goes on", self.nodes[node].name));
+        self.disturb();
         self.observer.clocks_disturbed(self.now());
         for happening in waiting {
             self.push(0, happening);

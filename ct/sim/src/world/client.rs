@@ -29,7 +29,10 @@ impl World {
         if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
             return;
         }
-        let rest = if self.healed { 400 } else { 40 };
+        let rest = match self.healed || self.options.outages {
+            true => 400,
+            false => 40,
+        };
         let after = self.rng.random_range(1..rest);
         self.push(after, Happening::Client);
         let node = self.rng.random_range(0..self.nodes.len());
@@ -237,7 +240,7 @@ impl World {
         });
     }
 
-    fn put(&mut self, node: usize, key: &str, delete: bool, at_ms: Option<u64>) {
+    pub(super) fn put(&mut self, node: usize, key: &str, delete: bool, at_ms: Option<u64>) {
         if !self.is_reachable(node) {
             return;
         }

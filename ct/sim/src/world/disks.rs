@@ -2,7 +2,7 @@
 //!
 //! A full disk refuses every write before it is applied, those of the ring's files too, until there is space again. One that
 //! stalls answers nothing: what was begun lands when it goes on, and so long the keeper of the ring, which waits for its disk,
-//! does nothing else.
+//! does nothing else. A full store has a reserve, so only writes of values fail.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +28,14 @@ impl World {
         }
         let node = self.rng.random_range(0..self.nodes.len());
         let lasts = self.rng.random_range(300..LASTS_MS);
-        let kind = self.rng.random_range(0..3);
-        if self.is_troubled() && !self.nodes[node].left {
+        let kind = self.rng.random_range(0..4);
+        let may_fail = self.is_troubled() && !self.nodes[node].left;
+        if may_fail && kind == 3 {
+            self.count("one store full");
+            self.fill_store(node);
+            self.push(lasts, Happening::DiskWorks { node });
+        } else if may_fail {
+            self.disturb();
             let error = match kind {
                 0 => Some(("disk full", Error::Full)),
                 1 => Some(("disk refuses", Error::Broken("it refuses".to_owned()))),
@@ -51,10 +57,28 @@ impl World {
         self.push(lasts + after, Happening::DiskFails);
     }
 
+    /// Leaves the store of `node` with nothing but its reserve.
+    pub(super) fn fill_store(&mut self, node: usize) {
+        self.tell(|| format!("the store of {} is full", self.nodes[node].name));
+        self.struck.strike(node);
+        self.nodes[node].disk.set_full(true);
+        self.note_space(node);
+    }
+
+    /// Tells the check of full stores whether the store of `node` is full now.
+    pub(super) fn note_space(&mut self, node: usize) {
+        let (is_full, now_ms) = (self.nodes[node].disk.is_full(), self.now());
+        self.full_stores.set(node, is_full, now_ms);
+    }
+
     /// The disk of `node` works again.
     pub(super) fn mend_disk(&mut self, node: usize) {
         self.tell(|| format!("the disk of {} works", self.nodes[node].name));
-        self.stalls.0.remove(&node);
+        if self.stalls.0.remove(&node).is_some() || self.nodes[node].disk.refusal().is_some() {
+            self.disturb();
+        }
+        self.nodes[node].disk.set_full(false);
+        self.note_space(node);
         self.nodes[node].disk.refuse(None);
     }
 

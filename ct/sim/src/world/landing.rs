@@ -30,7 +30,7 @@ impl World {
     pub(super) fn land(&mut self, node: usize, boot: u64) {
         let disk = self.nodes[node].disk.clone();
         if self.options.landing == Landing::OneByOne {
-            if disk.refusal().is_some() {
+            if disk.refusal().is_some() || disk.is_full() {
                 self.observer.disk_failed(&self.nodes, node);
             }
             return self.with(node, |_| disk.complete_one());

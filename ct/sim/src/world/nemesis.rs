@@ -8,6 +8,7 @@ use rand::RngExt;
 use super::boot::MAX_DRIFT_MS;
 use super::{Happening, World};
 use crate::disk::Crash;
+use crate::links::Port;
 use crate::node::SimNode;
 
 /// How far a clock is off at most while its drift is within bounds, and after a jump.
@@ -21,6 +22,8 @@ const RIGHT_FOR_MS: Range<u64> = 300..1_000;
 /// From when on, and for how long, a node is away where lives have a long absence.
 const ABSENT_FROM_MS: u64 = 6_000;
 const ABSENT_MS: u64 = 18_000;
+/// The bandwidth of a throttled link: from less than the cluster needs to just enough.
+const THROTTLED_BYTES_PER_S: Range<u64> = 1_500..20_000;
 
 impl World {
     /// Something new goes wrong, or something is mended.
@@ -36,7 +39,7 @@ impl World {
             self.leave_alone(node);
         }
         let other = self.rng.random_range(0..self.nodes.len());
-        match self.rng.random_range(0..11) {
+        match self.rng.random_range(0..12) {
             0..=3 => self.crash_one(node),
             4 | 5 if node != other => self.cut_link(node, other),
             6 => self.mend_links(),
@@ -49,6 +52,7 @@ impl World {
                 self.count("pause");
                 self.pause(node, for_ms);
             }
+            11 if node != other => self.throttle_link(node, other),
             _ => {}
         }
         let after = self.rng.random_range(100..2_500);
@@ -108,13 +112,10 @@ impl World {
     /// A node hears nobody, or is heard by nobody.
     fn isolate(&mut self, node: usize, deaf: bool) {
         self.count(if deaf { "deaf" } else { "dumb" });
-        self.struck.strike(node);
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
             let (from, to) = if deaf { (other, node) } else { (node, other) };
-            self.cut_one_way(from, to);
-            self.observe(to, from);
+            self.cut_one_way(from, to, Port::ALL);
         }
-        self.tell(|| format!("{} is cut off, deaf: {deaf}", self.nodes[node].name));
     }
 
     pub(super) fn all_run(&self) -> bool {
@@ -146,35 +147,59 @@ impl World {
         self.push(after, Happening::Start { node });
     }
 
-    /// One direction, or both.
-    fn cut_link(&mut self, from: usize, to: usize) {
+    /// Cuts one port or both, in one direction or both.
+    pub(super) fn cut_link(&mut self, from: usize, to: usize) {
         let both = self.rng.random_range(0..2) == 0;
-        self.tell(|| {
-            let names = (&self.nodes[from].name, &self.nodes[to].name);
-            format!("{} to {} is cut, both ways: {both}", names.0, names.1)
-        });
         self.count(if both { "cut both ways" } else { "cut one way" });
+        let (ports, what): (&[Port], _) = match self.rng.random_range(0..4) {
+            0 => (&[Port::Peer], "cut peer port"),
+            1 => (&[Port::Gossip], "cut gossip port"),
+            _ => (Port::ALL, "cut both ports"),
+        };
+        self.count(what);
+        self.cut_one_way(from, to, ports);
+        if both {
+            self.cut_one_way(to, from, ports);
+        }
+    }
+
+    pub(super) fn cut_one_way(&mut self, from: usize, to: usize, ports: &[Port]) {
+        let names = (&self.nodes[from].name, &self.nodes[to].name);
+        self.tell(|| format!("{} to {} is cut: {ports:?}", names.0, names.1));
+        for port in ports {
+            self.links.cut((from, to), *port);
+        }
         self.struck.strike(from);
         self.struck.strike(to);
-        self.cut_one_way(from, to);
-        if both {
-            self.cut_one_way(to, from);
-        }
-        self.observe(to, from);
-        self.observe(from, to);
-    }
-
-    fn cut_one_way(&mut self, from: usize, to: usize) {
-        self.cut.insert((from, to));
         self.observer.hindered(from, to);
+        self.disturb();
+        self.observe(to, from);
     }
 
-    fn mend_links(&mut self) {
+    /// Limits the bandwidth of one direction of a link.
+    pub(super) fn throttle_link(&mut self, from: usize, to: usize) {
+        let bytes_per_s = self.rng.random_range(THROTTLED_BYTES_PER_S);
+        let names = (&self.nodes[from].name, &self.nodes[to].name);
+        self.tell(|| format!("{} to {} carries {bytes_per_s} B/s", names.0, names.1));
+        self.count("link throttled");
+        self.links.throttle((from, to), bytes_per_s);
+    }
+
+    pub(super) fn mend_links(&mut self) {
         self.tell(|| "all links are mended".to_owned());
         self.observer.clocks_disturbed(self.now());
-        for (from, to) in std::mem::take(&mut self.cut) {
+        for (from, to) in self.links.restore() {
+            self.disturb();
             self.observe(to, from);
         }
+    }
+
+    /// Widens the clock skew that the check of TTLs allows to include a clock's offset.
+    pub(super) fn note_clock(&mut self, offset_ms: i64) {
+        let (min_ms, max_ms) = self.clock_offsets_ms.unwrap_or((offset_ms, offset_ms));
+        let (min_ms, max_ms) = (min_ms.min(offset_ms), max_ms.max(offset_ms));
+        self.clock_offsets_ms = Some((min_ms, max_ms));
+        self.commands.skew_ms = max_ms.abs_diff(min_ms);
     }
 
     fn set_clock(&mut self, node: usize, most_ms: i64) {
@@ -192,6 +217,7 @@ impl World {
         });
         let clock = &self.nodes[node].wall_offset_ms;
         clock.store(offset, Ordering::Relaxed);
+        self.note_clock(offset);
         self.observer.clocks_disturbed(self.now());
         if offset.unsigned_abs() > MAX_DRIFT_MS {
             self.struck.strike(node);
@@ -203,6 +229,7 @@ impl World {
         let until = self.now() + for_ms;
         self.struck.strike(of);
         self.count("false suspicion");
+        self.disturb();
         self.rumours.insert((at, of), until);
         self.push(0, Happening::Look { at, of });
         self.push(for_ms, Happening::Look { at, of });
@@ -214,6 +241,7 @@ impl World {
         self.healed = true;
         self.loss_percent = 0;
         self.rumours.clear();
+        self.disturb();
         self.mend_links();
         for node in 0..self.nodes.len() {
             self.resume(node);

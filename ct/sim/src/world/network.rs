@@ -1,6 +1,6 @@
 //! The simulated network and gossip.
 //!
-//! Messages are lost, repeated, late and out of order. Gossip is not carried but drawn: some time after a node changed,
+//! Messages are lost, repeated, late and out of order, and wait for the bandwidth of their link. Gossip is not carried but drawn: some time after a node changed,
 //! each other one notices; or it believes a rumour.
 
 use rand::RngExt;
@@ -12,20 +12,29 @@ use rkv_ring::NodeName;
 use rkv_ring::cluster::Facts;
 
 use super::{GOSSIP_MS, Happening, World};
+use crate::links::Port;
 
 /// One in how many messages arrives twice.
 const TWICE_ONE_IN: u32 = 60;
 const LATE_MS: u64 = 1_500;
+/// The size of a message without its body, which is not worth encoding to find out.
+const HEADER_BYTES: usize = 100;
+/// A link that delays a message for longer than this disturbs the cluster.
+const CONGESTED_MS: u64 = 300;
 
 impl World {
     pub(super) fn send(&mut self, from: usize, to: usize, clock: u64, message: Message) {
         self.count_flow(from, &message);
         self.observer.sends(&self.nodes, from, &message);
-        if self.cut.contains(&(from, to)) {
+        if self.links.is_cut((from, to), Port::Peer) {
             return;
         }
+        let Some(queued_ms) = self.transmit(from, to, &message) else {
+            return self.count("send queue overflowed");
+        };
         if self.rng.random_range(0..100) < self.loss_percent {
             self.observer.hindered(from, to);
+            self.disturb();
             return self.count("message lost");
         }
         let late_one_in = match &message {
@@ -38,18 +47,20 @@ impl World {
             Message::Raft { message, .. } => matches!(**message, GroupMessage::Ask { .. }),
             _ => false,
         };
-        let twice = !self.healed && self.rng.random_range(0..TWICE_ONE_IN) == 0 && !is_ask;
+        let is_unreliable = !self.healed && !self.options.outages;
+        let twice = is_unreliable && self.rng.random_range(0..TWICE_ONE_IN) == 0 && !is_ask;
         if twice {
             self.count("message twice");
         }
         for _ in 0..1 + usize::from(twice) {
-            let late = !self.healed && self.rng.random_range(0..late_one_in) == 0;
+            let late = is_unreliable && self.rng.random_range(0..late_one_in) == 0;
             if late {
                 self.count("message late");
                 self.observer.hindered(from, to);
+                self.disturb();
             }
             let most = if late { LATE_MS } else { 5 };
-            let after = self.rng.random_range(1..most);
+            let after = self.rng.random_range(1..most).max(queued_ms);
             let envelope = envelope.clone();
             let speaks_as = self.nodes[from].facts;
             let deliver = Happening::Deliver {
@@ -60,6 +71,20 @@ impl World {
             };
             self.push(after, deliver);
         }
+    }
+
+    /// Returns how long a message waits for the bandwidth of its link, or `None` if it is dropped.
+    fn transmit(&mut self, from: usize, to: usize, message: &Message) -> Option<u64> {
+        let bytes = HEADER_BYTES + message.body().map_or(0, |body| body.len());
+        let queued_ms = self.links.transmit((from, to), bytes, self.now());
+        if queued_ms != Some(0) {
+            self.count("message queued");
+            self.observer.hindered(from, to);
+        }
+        if queued_ms.is_none_or(|queued_ms| queued_ms > CONGESTED_MS) {
+            self.disturb();
+        }
+        queued_ms
     }
 
     pub(super) fn deliver(
@@ -129,10 +154,7 @@ impl World {
 
     /// Who is not paused and to be reached from `at`, in both directions; itself too.
     pub(super) fn linked(&self, at: usize) -> Vec<usize> {
-        let is_linked = |of: &usize| {
-            let is_cut = self.cut.contains(&(at, *of)) || self.cut.contains(&(*of, at));
-            !is_cut && !self.paused.contains_key(of)
-        };
+        let is_linked = |of: &usize| self.links.connect(at, *of) && !self.paused.contains_key(of);
         (0..self.nodes.len()).filter(is_linked).collect()
     }
 
@@ -140,7 +162,7 @@ impl World {
         let slandered = self.rumours.get(&(at, of));
         self.nodes[of].running.is_some()
             && !self.paused.contains_key(&of)
-            && !self.cut.contains(&(of, at))
+            && !self.links.is_cut((of, at), Port::Gossip)
             && slandered.is_none_or(|until| *until <= self.now())
     }
 

@@ -14,6 +14,7 @@ use rkv_storage::{Job, Store as _};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::client::AFTERWARDS_MS;
+use super::service::Pending;
 use super::{Happening, World};
 use crate::check::{housed, linear};
 use crate::commands::{Deed, Fate};
@@ -166,15 +167,7 @@ impl World {
                 let message = Message::Raft { message, body };
                 running.wishes.lock().push(Wish::Send(to, message));
             }
-            Effect::Answer { ask, result } => {
-                self.tell(|| format!("command {} ends {result:?}", ask.0));
-                self.count(match &result {
-                    Ok(_) => "command done",
-                    Err(rkv_groups::Failure::Unknown) => "command unknown",
-                    Err(_) => "command without leader",
-                });
-                self.commands.ends(ask.0 as usize, &result);
-            }
+            Effect::Answer { ask, result } => self.answered(ask.0 as usize, &result),
             Effect::Shards { keyspace, change } => {
                 self.tell(|| format!("{} says {change:?}", self.nodes[node].name));
                 let outcome = match change {
@@ -215,15 +208,24 @@ impl World {
         if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
             return;
         }
-        let rest = if self.healed { 400 } else { 120 };
+        let rest = match self.healed {
+            true => 300,
+            false if self.options.outages => 160,
+            false => 90,
+        };
         let after = self.rng.random_range(1..rest);
         self.push(after, Happening::Command);
         let node = self.rng.random_range(0..self.nodes.len());
-        if self.options.shards && !self.healed && self.rng.random_range(0..15) == 0 {
+        if self.options.shards && !self.healed && self.rng.random_range(0..20) == 0 {
             return self.reshard(node);
         }
-        let is_founder = node == 0 && self.nodes[node].life == 0;
-        if is_founder || self.is_joined(node) {
+        if !self.takes_commands(node) {
+            return;
+        }
+        let blocking_in_ten = if self.options.outages { 8 } else { 4 };
+        if self.rng.random_range(0..10) < blocking_in_ten {
+            self.use_blocking_types(node);
+        } else {
             let number = self.commands.all.len() as u64;
             let (key, deed) = match self.rng.random_range(0..12) {
                 0..3 => ("counter", Deed::Increment),
@@ -238,23 +240,39 @@ impl World {
         }
     }
 
-    fn ask_groups(&mut self, node: usize, key: &str, deed: Deed) {
-        if self.nodes[node].running.is_none() || self.paused.contains_key(&node) {
-            return;
+    /// Returns whether a node runs and belongs to the cluster that clients use.
+    pub(super) fn takes_commands(&self, node: usize) -> bool {
+        let is_founder = node == 0 && self.nodes[node].life == 0;
+        self.is_reachable(node) && (is_founder || self.is_joined(node))
+    }
+
+    /// Sends a command to a node. Returns its number, or `None` if the node is down or paused.
+    pub(super) fn ask_groups(&mut self, node: usize, key: &str, deed: Deed) -> Option<usize> {
+        if !self.is_reachable(node) {
+            return None;
         }
+        self.commands.now_ms = self.now();
         let (number, request) = self.commands.begins(key, deed);
         self.tell(|| {
             let name = &self.nodes[node].name;
             format!("{name} is asked for {deed:?} of {key}, command {number}")
         });
-        let patience_ms = TIMEOUTS_MS[self.rng.random_range(0..TIMEOUTS_MS.len())];
+        let timeout_ms = TIMEOUTS_MS[self.rng.random_range(0..TIMEOUTS_MS.len())];
+        let until_ms = (self.now() + timeout_ms).saturating_add(request.waits_ms.unwrap_or(0));
+        let pending = Pending {
+            node,
+            boot: self.nodes[node].boot,
+            timeout_ms,
+        };
+        self.pending.insert(number, pending);
         let event = Event::Ask {
             ask: AskId(number as u64),
             keyspace: STRONG_NAME.to_owned(),
             request: request.into(),
-            until_ms: self.now() + patience_ms,
+            until_ms,
         };
         self.tell_groups(node, event);
+        Some(number)
     }
 
     /// A disk is lost: what was acknowledged may be gone with it.
@@ -306,7 +324,7 @@ impl World {
     /// Whether all replicas are where the ring wants them, with equal states.
     pub(super) fn groups_have_settled(&self) -> Result<(), String> {
         match self.options.strong && !self.observer.groups_are_excused() {
-            true => housed::settled(&self.nodes),
+            true => housed::settled(&self.nodes).and_then(|()| self.blocked_are_served()),
             false => Ok(()),
         }
     }
@@ -324,6 +342,7 @@ impl World {
                 self.ask_groups(node, &format!("register{which}"), Deed::Get);
             }
         }
+        self.read_blocking_types_back();
     }
 
     /// Whether all that was read back is answered.

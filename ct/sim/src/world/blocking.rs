@@ -1,0 +1,140 @@
+//! Clients that use queues, streams and leases in the strong keyspace.
+//!
+//! All nodes share the queue `queue` and the busy stream `stream`. Each node also has a worker
+//! that blocks on a queue of its own, and the `feed` streams are rarely written, so that a request
+//! that is never woken up is not hidden by other clients.
+
+use std::collections::BTreeMap;
+
+use rand::RngExt;
+use rkv_groups::{AskId, Event};
+
+use super::World;
+use crate::commands::{Deed, Fate, Pop};
+
+/// The timeouts of blocking commands; 0 blocks indefinitely.
+const TIMEOUTS_MS: [u64; 6] = [50, 300, 1_000, 2_000, 6_000, 0];
+const TTLS_MS: [u64; 3] = [300, 1_000, 2_000];
+const FEEDS: u32 = 3;
+
+/// The consumer of one node's own queue.
+#[derive(Debug, Clone, Copy, Default)]
+struct Worker {
+    /// Names its queue. A pop with an unknown outcome could take any later element, so the worker
+    /// continues with a new queue.
+    generation: u32,
+    /// The number of its last pop.
+    pop: Option<usize>,
+}
+
+/// The workers, by node.
+#[derive(Debug, Default)]
+pub(super) struct Workers(BTreeMap<usize, Worker>);
+
+impl Workers {
+    fn queue(&self, node: usize) -> String {
+        let generation = self.0.get(&node).map_or(0, |worker| worker.generation);
+        format!("jobs{node}.{generation}")
+    }
+}
+
+impl World {
+    /// Sends a command on a queue, a stream or a lease to `node`.
+    pub(super) fn use_blocking_types(&mut self, node: usize) {
+        let number = self.commands.all.len() as u64;
+        let timeout_ms = TIMEOUTS_MS[self.rng.random_range(0..TIMEOUTS_MS.len())];
+        let feed = format!("feed{}", self.rng.random_range(0..FEEDS));
+        let lease = format!("lease{}", self.rng.random_range(0..2));
+        let (key, deed) = match self.rng.random_range(0..32) {
+            0..3 => ("queue".to_owned(), Deed::Enqueue(number)),
+            3..7 => {
+                let pop = [Pop::Lpop, Pop::Blpop, Pop::Blmpop, Pop::Blmove];
+                let pop = pop[self.rng.random_range(0..pop.len())];
+                ("queue".to_owned(), Deed::Dequeue { pop, timeout_ms })
+            }
+            7..11 => {
+                let worker = self.rng.random_range(0..self.nodes.len());
+                (self.workers.queue(worker), Deed::Enqueue(number))
+            }
+            11 | 12 => ("stream".to_owned(), Deed::Append(number)),
+            13 | 14 => {
+                let after = Some(self.last_position("stream"));
+                let after = after.filter(|_| self.rng.random_range(0..3) > 0);
+                ("stream".to_owned(), Deed::Follow { after, timeout_ms })
+            }
+            15 | 16 => (feed, Deed::Append(number)),
+            17 | 18 => {
+                let (after, timeout_ms) = (None, timeout_ms * 4);
+                (feed, Deed::Follow { after, timeout_ms })
+            }
+            19..25 => {
+                let ttl_ms = TTLS_MS[self.rng.random_range(0..TTLS_MS.len())];
+                let holder = number;
+                (lease, Deed::Acquire { holder, ttl_ms })
+            }
+            25..31 => (lease, Deed::Holder),
+            _ => return self.disconnect_client(),
+        };
+        self.ask_groups(node, &key, deed);
+    }
+
+    /// Returns the position of the last acknowledged entry of a stream.
+    fn last_position(&self, key: &str) -> u64 {
+        let all = self.commands.of(key);
+        let appends = all.filter(|it| matches!(it.deed, Deed::Append(_)));
+        let positions = appends.filter_map(|it| it.reply()?.first().copied());
+        positions.max().unwrap_or(0)
+    }
+
+    /// Blocks the worker of a node again if its last pop has ended.
+    pub(super) fn resume_worker(&mut self, node: usize) {
+        let worker = self.workers.0.entry(node).or_default();
+        if let Some(pop) = worker.pop {
+            if self.pending.contains_key(&pop) {
+                return;
+            }
+            worker.generation += u32::from(self.commands.all[pop].fate == Fate::Unknown);
+            worker.pop = None;
+        }
+        if !self.takes_commands(node) || self.rng.random_range(0..2) == 0 {
+            return;
+        }
+        let timeout_ms = [0, 0, 1_500][self.rng.random_range(0..3)];
+        let pop = Pop::Blpop;
+        let queue = self.workers.queue(node);
+        let pop = self.ask_groups(node, &queue, Deed::Dequeue { pop, timeout_ms });
+        self.workers.0.entry(node).or_default().pop = pop;
+    }
+
+    /// A blocked client disconnects. Its command may still take effect.
+    fn disconnect_client(&mut self) {
+        let is_blocked = |number: usize| self.commands.all[number].deed.timeout_ms().is_some();
+        let blocked = self.pending.iter().map(|(number, it)| (*number, it.node));
+        let blocked =
+            blocked.filter(|(number, node)| is_blocked(*number) && self.is_reachable(*node));
+        let blocked: Vec<(usize, usize)> = blocked.collect();
+        if blocked.is_empty() {
+            return;
+        }
+        let (number, node) = blocked[self.rng.random_range(0..blocked.len())];
+        self.tell(|| format!("the client of command {number} disconnects"));
+        self.count("blocked client disconnected");
+        self.pending.remove(&number);
+        self.tell_groups(node, Event::Forget(AskId(number as u64)));
+    }
+
+    /// Reads each queue and stream once more.
+    pub(super) fn read_blocking_types_back(&mut self) {
+        let reads = self.commands.all.iter().filter_map(|it| match it.deed {
+            Deed::Enqueue(_) => Some((it.key.clone(), Deed::Queue)),
+            Deed::Append(_) => Some((it.key.clone(), Deed::Range)),
+            _ => None,
+        });
+        let reads: BTreeMap<String, Deed> = reads.collect();
+        let nodes = (0..self.nodes.len()).filter(|node| self.is_reachable(*node));
+        let nodes: Vec<usize> = nodes.collect();
+        for ((key, deed), node) in reads.into_iter().zip(nodes.into_iter().cycle()) {
+            self.ask_groups(node, &key, deed);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! The nemesis of runs with long outages: one fault at a time, on an otherwise reliable network.
+//!
+//! The usual nemesis changes something every second, which tests safety. Liveness and readiness
+//! can only be checked while a fault lasts longer than failure detection and an election.
+
+use std::ops::Range;
+
+use rand::RngExt;
+
+use super::{Happening, World};
+use crate::disk::Crash;
+use crate::links::Port;
+
+/// The time of the first outage: the nodes have joined and the first group has been placed.
+pub(super) const FIRST_OUTAGE_MS: u64 = 8_000;
+const OUTAGE_MS: Range<u64> = 7_000..9_000;
+/// The time between two outages.
+const CALM_MS: Range<u64> = 3_000..5_000;
+
+impl World {
+    /// Begins an outage, which usually involves the leader of a group.
+    pub(super) fn begin_outage(&mut self) {
+        if self.healed {
+            return;
+        }
+        let lasts_ms = self.rng.random_range(OUTAGE_MS);
+        self.push(lasts_ms, Happening::OutageEnds);
+        let count = self.nodes.len();
+        let leaders: Vec<usize> = (0..count).filter(|node| self.leads(*node)).collect();
+        let node = match leaders.is_empty() || self.rng.random_range(0..4) == 0 {
+            true => self.rng.random_range(0..count),
+            false => leaders[self.rng.random_range(0..leaders.len())],
+        };
+        let other = (node + self.rng.random_range(1..count)) % count;
+        let what = match self.rng.random_range(0..12) {
+            0 | 1 if self.is_reachable(node) => {
+                self.pause(node, lasts_ms);
+                "long pause"
+            }
+            2 if self.all_run() && self.may_crash() => {
+                self.crash(node, Crash::Kill);
+                self.push(lasts_ms, Happening::Start { node });
+                "long crash"
+            }
+            3..6 => {
+                self.cut_off(node);
+                "long isolation"
+            }
+            6 => {
+                self.throttle_link(node, other);
+                "long throttle"
+            }
+            7 => {
+                (0..count).for_each(|node| self.fill_store(node));
+                "all stores full"
+            }
+            8 => {
+                self.fill_store(node);
+                "one store full"
+            }
+            _ => {
+                match self.rng.random_range(0..2) {
+                    0 => self.cut_link(node, other),
+                    _ => self.cut_link(other, node),
+                }
+                "long cut of one pair"
+            }
+        };
+        self.count(what);
+    }
+
+    /// Ends the outage and schedules the next one.
+    pub(super) fn end_outage(&mut self) {
+        if self.healed {
+            return;
+        }
+        self.mend_links();
+        (0..self.nodes.len()).for_each(|node| self.mend_disk(node));
+        let after = self.rng.random_range(CALM_MS);
+        self.push(after, Happening::OutageBegins);
+    }
+
+    /// Cuts all links of a node, in one direction or both, with or without its gossip.
+    fn cut_off(&mut self, node: usize) {
+        let ports = match self.rng.random_range(0..3) {
+            0 => &[Port::Peer],
+            _ => Port::ALL,
+        };
+        let directions = self.rng.random_range(0..4);
+        for other in (0..self.nodes.len()).filter(|other| *other != node) {
+            if directions != 0 {
+                self.cut_one_way(node, other, ports);
+            }
+            if directions != 1 {
+                self.cut_one_way(other, node, ports);
+            }
+        }
+    }
+
+    fn leads(&self, node: usize) -> bool {
+        let groups = self.nodes[node].groups();
+        groups.is_some_and(|groups| groups.led().next().is_some())
+    }
+}
