@@ -77,6 +77,20 @@ impl Collections {
         self.changes.len() - 1
     }
 
+    /// Returns whether a change is an HDEL whose field an unacknowledged delete may hide.
+    ///
+    /// Such an HDEL writes nothing if its read sees that delete. A later read may miss the delete
+    /// and see the field again.
+    pub fn may_skip_write(&self, number: usize) -> bool {
+        let hdel = &self.changes[number];
+        let hides = |(at, other): (usize, &Change)| {
+            let deletes = other.deed == Deed::Delete || other.deed == hdel.deed;
+            let is_open = other.fate == Fate::Unknown || other.ended_ms >= hdel.began_ms;
+            at != number && other.key == hdel.key && deletes && is_open
+        };
+        matches!(hdel.deed, Deed::Remove(_)) && self.changes.iter().enumerate().any(hides)
+    }
+
     /// It ended.
     pub fn ends(&mut self, number: usize, now_ms: u64, fate: Fate) {
         let change = &mut self.changes[number];

@@ -76,7 +76,7 @@ const DEEDS: [&str; 56] = [
 const REMOVALS: [&str; 2] = ["RemoveDead", "RemoveLive"];
 
 /// Partial and long faults, full stores, blocking commands and scans.
-const SERVICE: [&str; 23] = [
+const SERVICE: [&str; 24] = [
     "all stores full",
     "blocked client disconnected",
     "blocking command timed out",
@@ -96,6 +96,7 @@ const SERVICE: [&str; 23] = [
     "node not ready",
     "one store full",
     "quorum scan completed",
+    "read at a deposed leader",
     "scan page repeated",
     "send queue overflowed",
     "strong scan completed",

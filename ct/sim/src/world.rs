@@ -7,7 +7,7 @@
 //! messages, and who is heard by whom · `nemesis` what goes wrong · `disks` what goes wrong with disks · `operator` who joins and leaves · `upheaval` who goes
 //! by force · `client` who reads and writes, `collections` who uses hashes, `counters` who counts, `siblings` who writes values side by side · `landing` when disks land what is queued · `mass` how many join at once · `strong` the strong keyspaces and their clients · `amid` whether a write is within a fault ·
 //! `tally` what is counted · `outages` long faults · `blocking` clients of queues, streams and leases · `scans` clients that scan ·
-//! `service` whether nodes serve when they can.
+//! `service` whether nodes serve when they can · `deposed` reads at deposed leaders.
 
 mod amid;
 mod blocking;
@@ -15,6 +15,7 @@ mod boot;
 mod client;
 mod collections;
 mod counters;
+mod deposed;
 mod disks;
 mod keyspaces;
 mod landing;
@@ -262,6 +263,7 @@ pub struct World {
     pending: BTreeMap<usize, service::Pending>,
     workers: blocking::Workers,
     scans: scans::Scans,
+    deposed: deposed::Deposed,
     availability: Availability,
     full_stores: FullStores,
     /// The lowest and the highest offset that any wall clock has had.
@@ -322,6 +324,7 @@ impl World {
             pending: BTreeMap::new(),
             workers: blocking::Workers::default(),
             scans: scans::Scans::default(),
+            deposed: deposed::Deposed::default(),
             availability: Availability::default(),
             full_stores: FullStores::default(),
             clock_offsets_ms: None,
@@ -428,7 +431,9 @@ impl World {
                 }
             }
         }
-        if violation.as_ref().is_none_or(|why| why.starts_with("10 ")) {
+        let is_of_liveness =
+            |why: &String| ["10 ", "22 ", "23 "].iter().any(|it| why.starts_with(it));
+        if violation.as_ref().is_none_or(is_of_liveness) {
             // What was not acknowledged rightly is worth more than that nothing comes to rest for it.
             violation = self.replies_are_right().err().or(violation);
         }

@@ -61,6 +61,9 @@ impl World {
                 println!("{at:>7} change {number} ends {result:?}");
             }
             let fate = match result {
+                Ok(written) if written.is_empty() && all.lock().may_skip_write(number) => {
+                    Fate::Nothing
+                }
                 Ok(replicas) => Fate::Done {
                     fallback: replicas.iter().any(|it| it.role == Role::Fallback),
                 },

@@ -26,7 +26,8 @@ impl World {
         let lasts_ms = self.rng.random_range(OUTAGE_MS);
         self.push(lasts_ms, Happening::OutageEnds);
         let count = self.nodes.len();
-        let leaders: Vec<usize> = (0..count).filter(|node| self.leads(*node)).collect();
+        let leads = |node: &usize| !self.led_by(*node).is_empty();
+        let leaders: Vec<usize> = (0..count).filter(leads).collect();
         let node = match leaders.is_empty() || self.rng.random_range(0..4) == 0 {
             true => self.rng.random_range(0..count),
             false => leaders[self.rng.random_range(0..leaders.len())],
@@ -95,10 +96,5 @@ impl World {
                 self.cut_one_way(other, node, ports);
             }
         }
-    }
-
-    fn leads(&self, node: usize) -> bool {
-        let groups = self.nodes[node].groups();
-        groups.is_some_and(|groups| groups.led().next().is_some())
     }
 }

@@ -126,6 +126,7 @@ impl World {
         };
         self.count(what);
         self.report_node(invariant, pending.node, checked);
+        self.read_from_deposed_leader(number);
     }
 
     fn report_node(&mut self, invariant: &str, node: usize, checked: Result<(), String>) {

@@ -122,6 +122,7 @@ impl World {
         }
         self.with(node, |_| ());
         self.plan_groups(node);
+        self.write_to_new_leader(node);
     }
 
     fn plan_groups(&mut self, node: usize) {
