@@ -76,7 +76,7 @@ const DEEDS: [&str; 56] = [
 const REMOVALS: [&str; 2] = ["RemoveDead", "RemoveLive"];
 
 /// Partial and long faults, full stores, blocking commands and scans.
-const SERVICE: [&str; 24] = [
+const SERVICE: [&str; 25] = [
     "all stores full",
     "blocked client disconnected",
     "blocking command timed out",
@@ -95,6 +95,7 @@ const SERVICE: [&str; 24] = [
     "message queued",
     "node not ready",
     "one store full",
+    "outage of a sleeping group",
     "quorum scan completed",
     "read at a deposed leader",
     "scan page repeated",

@@ -165,6 +165,8 @@ enum Happening {
     Scan,
     /// Connectivity, readiness and blocked requests are sampled.
     Sample,
+    /// The clients of the strong keyspace are idle until the next outage.
+    ClientsIdle,
     OutageBegins,
     OutageEnds,
     Nemesis,
@@ -264,6 +266,7 @@ pub struct World {
     workers: blocking::Workers,
     scans: scans::Scans,
     deposed: deposed::Deposed,
+    traffic: outages::Traffic,
     availability: Availability,
     full_stores: FullStores,
     /// The lowest and the highest offset that any wall clock has had.
@@ -325,6 +328,7 @@ impl World {
             workers: blocking::Workers::default(),
             scans: scans::Scans::default(),
             deposed: deposed::Deposed::default(),
+            traffic: outages::Traffic::default(),
             availability: Availability::default(),
             full_stores: FullStores::default(),
             clock_offsets_ms: None,
@@ -383,7 +387,7 @@ impl World {
         }
         world.push(500, Happening::Operator);
         if world.options.outages {
-            world.push(outages::FIRST_OUTAGE_MS, Happening::OutageBegins);
+            world.plan_outage(outages::FIRST_OUTAGE_MS);
         } else {
             world.loss_percent = world.rng.random_range(0..4);
             world.push(TROUBLE_FROM_MS - 1_000, Happening::Nemesis);
@@ -659,6 +663,7 @@ impl World {
             Happening::Command => self.command(),
             Happening::Scan => self.use_scans(),
             Happening::Sample => self.sample_service(),
+            Happening::ClientsIdle => self.traffic = outages::Traffic::Idle,
             Happening::OutageBegins => self.begin_outage(),
             Happening::OutageEnds => self.end_outage(),
             Happening::Nemesis => self.nemesis(),

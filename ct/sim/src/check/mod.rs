@@ -31,6 +31,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use rkv_groups::{Glance, Groups};
 use rkv_messages::groups::GroupMessage;
 use rkv_messages::message::Message;
@@ -398,15 +399,23 @@ impl Observer {
     }
 }
 
+const EVENTUAL_PREFIX: [u8; 2] = [rkv_storage::Space::Data as u8, 1];
+
 /// Whether a store key is that of an entry of the eventual keyspaces: those of strong ones have another form.
 fn is_eventual(key: &[u8]) -> bool {
-    key.starts_with(&[rkv_storage::Space::Data as u8, 1])
+    key.starts_with(&EVENTUAL_PREFIX)
+}
+
+/// Returns the entries of the eventual keyspaces without visiting the others.
+fn eventual(entries: &BTreeMap<Bytes, Bytes>) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+    let from_first = entries.range(Bytes::from_static(&EVENTUAL_PREFIX)..);
+    from_first.take_while(|(key, _)| is_eventual(key))
 }
 
 /// The KV entries that a node can read now, by store key, with the version of each.
-pub fn versions(node: &SimNode) -> BTreeMap<bytes::Bytes, rkv_quorum::Version> {
+pub fn versions(node: &SimNode) -> BTreeMap<Bytes, rkv_quorum::Version> {
     node.disk.look(|entries| {
-        let data = entries.iter().filter(|(key, _)| is_eventual(key));
+        let data = eventual(entries);
         let version = |entry| rkv_quorum::Version::peek(entry).ok();
         data.filter_map(|(key, entry)| Some((key.clone(), version(entry)?)))
             .collect()

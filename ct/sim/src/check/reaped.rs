@@ -14,9 +14,9 @@ use rkv_storage::{Space, StoreKey};
 use rkv_vnode::hint::Hint;
 use rkv_vnode::{Host, Phase};
 
+use crate::check::eventual;
 use crate::check::flushed::Flushed;
 use crate::check::held::store_key;
-use crate::check::is_eventual;
 use crate::node::SimNode;
 
 /// The traces on a disk.
@@ -159,10 +159,8 @@ fn traces(node: &SimNode) -> Traces {
         let is_trace = matches!(version.kind(), Some(Kind::Tombstone | Kind::Stub { .. }));
         is_trace.then(|| (key.clone(), version))
     };
-    node.disk.look(|entries| {
-        let data = entries.iter().filter(|(key, _)| is_eventual(key));
-        data.filter_map(trace).collect()
-    })
+    node.disk
+        .look(|entries| eventual(entries).filter_map(trace).collect())
 }
 
 /// The copy in which `key` lies, as the node numbers it.

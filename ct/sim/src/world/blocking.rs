@@ -99,7 +99,8 @@ impl World {
         if !self.takes_commands(node) || self.rng.random_range(0..2) == 0 {
             return;
         }
-        let timeout_ms = [0, 0, 1_500][self.rng.random_range(0..3)];
+        let times_out = self.has_traffic(node) && self.rng.random_range(0..3) == 0;
+        let timeout_ms = if times_out { 1_500 } else { 0 };
         let pop = Pop::Blpop;
         let queue = self.workers.queue(node);
         let pop = self.ask_groups(node, &queue, Deed::Dequeue { pop, timeout_ms });

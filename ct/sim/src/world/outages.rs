@@ -16,8 +16,36 @@ pub(super) const FIRST_OUTAGE_MS: u64 = 8_000;
 const OUTAGE_MS: Range<u64> = 7_000..9_000;
 /// The time between two outages.
 const CALM_MS: Range<u64> = 3_000..5_000;
+/// Groups fall asleep sooner than by default in these runs, to keep the runs short.
+pub(super) const SLEEP_AFTER_MS: u64 = 1_000;
+/// How long the clients are idle before some outages, so that the groups fall asleep.
+const IDLE_MS: u64 = 2_500;
+
+/// The nodes that receive new commands for the strong keyspace, apart from those of workers.
+///
+/// Any command makes a node look for the leader, which hides a blocked request that would not.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum Traffic {
+    #[default]
+    AllNodes,
+    OneNode(usize),
+    Idle,
+}
 
 impl World {
+    /// Schedules an outage, sometimes after an idle period.
+    pub(super) fn plan_outage(&mut self, after_ms: u64) {
+        if self.rng.random_range(0..3) == 0 {
+            self.push(after_ms - IDLE_MS, Happening::ClientsIdle);
+        }
+        self.push(after_ms, Happening::OutageBegins);
+    }
+
+    /// Returns whether clients send new commands for the strong keyspace to a node.
+    pub(super) fn has_traffic(&self, node: usize) -> bool {
+        self.healed || [Traffic::AllNodes, Traffic::OneNode(node)].contains(&self.traffic)
+    }
+
     /// Begins an outage, which usually involves the leader of a group.
     pub(super) fn begin_outage(&mut self) {
         if self.healed {
@@ -33,9 +61,18 @@ impl World {
             false => leaders[self.rng.random_range(0..leaders.len())],
         };
         let other = (node + self.rng.random_range(1..count)) % count;
+        self.traffic = match self.rng.random_range(0..3) {
+            0 => Traffic::OneNode(other),
+            _ => Traffic::AllNodes,
+        };
+        let groups = self.nodes[node].groups();
+        if groups.is_some_and(|groups| groups.glances().any(|it| it.status.is_asleep)) {
+            self.count("outage of a sleeping group");
+        }
         let what = match self.rng.random_range(0..12) {
             0 | 1 if self.is_reachable(node) => {
                 self.pause(node, lasts_ms);
+                self.traffic = Traffic::OneNode(other);
                 "long pause"
             }
             2 if self.all_run() && self.may_crash() => {
@@ -77,8 +114,9 @@ impl World {
         }
         self.mend_links();
         (0..self.nodes.len()).for_each(|node| self.mend_disk(node));
-        let after = self.rng.random_range(CALM_MS);
-        self.push(after, Happening::OutageBegins);
+        self.traffic = Traffic::AllNodes;
+        let after_ms = self.rng.random_range(CALM_MS);
+        self.plan_outage(after_ms);
     }
 
     /// Cuts all links of a node, in one direction or both, with or without its gossip.

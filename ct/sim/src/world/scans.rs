@@ -51,7 +51,7 @@ impl World {
             return self.write_item(node);
         }
         self.scan_quorum(node);
-        if self.options.strong {
+        if self.options.strong && self.has_traffic(node) {
             self.scan_strong(node);
         }
     }
@@ -59,7 +59,7 @@ impl World {
     fn write_item(&mut self, node: usize) {
         let item = format!("{ITEM_PREFIX}{}", self.rng.random_range(0..QUORUM_ITEMS));
         self.put(node, &item, false, None);
-        if self.options.strong {
+        if self.options.strong && self.has_traffic(node) {
             let item = format!("{ITEM_PREFIX}{}", self.rng.random_range(0..STRONG_ITEMS));
             let deed = match self.rng.random_range(0..4) {
                 0 => Deed::Delete,

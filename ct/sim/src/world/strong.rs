@@ -14,6 +14,7 @@ use rkv_storage::{Job, Store as _};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::client::AFTERWARDS_MS;
+use super::outages::SLEEP_AFTER_MS;
 use super::service::Pending;
 use super::{Happening, World};
 use crate::check::{housed, linear};
@@ -47,11 +48,14 @@ impl World {
             seed: xxh3_64(drawn.as_bytes()),
             may_lack: sim.comes_back(&stored.ring),
         };
-        let options = Options {
+        let mut options = Options {
             keep_bytes: KEEP_BYTES,
             fault: strong::fault(self.options.fault),
             ..Options::default()
         };
+        if self.options.outages {
+            options.sleep_after_ms = SLEEP_AFTER_MS;
+        }
         let opened = Strong::open(&identity, sim.disk.clone(), options, self.now(), holds);
         Some(opened.expect("a simulated disk opens"))
     }
@@ -211,12 +215,15 @@ impl World {
         }
         let rest = match self.healed {
             true => 300,
-            false if self.options.outages => 160,
-            false => 90,
+            false if self.options.outages => 140,
+            false => 100,
         };
         let after = self.rng.random_range(1..rest);
         self.push(after, Happening::Command);
         let node = self.rng.random_range(0..self.nodes.len());
+        if !self.has_traffic(node) {
+            return;
+        }
         if self.options.shards && !self.healed && self.rng.random_range(0..20) == 0 {
             return self.reshard(node);
         }
