@@ -169,6 +169,10 @@ enum Happening {
     ClientsIdle,
     OutageBegins,
     OutageEnds,
+    /// A client of this node pushes a job for every worker.
+    Jobs {
+        node: usize,
+    },
     Nemesis,
     Rumour,
     Operator,
@@ -665,6 +669,7 @@ impl World {
             Happening::Sample => self.sample_service(),
             Happening::ClientsIdle => self.traffic = outages::Traffic::Idle,
             Happening::OutageBegins => self.begin_outage(),
+            Happening::Jobs { node } => self.push_jobs(node),
             Happening::OutageEnds => self.end_outage(),
             Happening::Nemesis => self.nemesis(),
             Happening::Rumour => self.rumour(),

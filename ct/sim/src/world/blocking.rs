@@ -107,6 +107,17 @@ impl World {
         self.workers.0.entry(node).or_default().pop = pop;
     }
 
+    /// Pushes a job for every worker through `node`.
+    pub(super) fn push_jobs(&mut self, node: usize) {
+        if !self.takes_commands(node) {
+            return;
+        }
+        for worker in 0..self.nodes.len() {
+            let job = Deed::Enqueue(self.commands.all.len() as u64);
+            self.ask_groups(node, &self.workers.queue(worker), job);
+        }
+    }
+
     /// A blocked client disconnects. Its command may still take effect.
     fn disconnect_client(&mut self) {
         let is_blocked = |number: usize| self.commands.all[number].deed.timeout_ms().is_some();

@@ -16,6 +16,8 @@ pub(super) const FIRST_OUTAGE_MS: u64 = 8_000;
 const OUTAGE_MS: Range<u64> = 7_000..9_000;
 /// The time between two outages.
 const CALM_MS: Range<u64> = 3_000..5_000;
+/// The time from the beginning of an outage until every worker is sent a job.
+const JOBS_AFTER_MS: u64 = 1_500;
 /// Groups fall asleep sooner than by default in these runs, to keep the runs short.
 pub(super) const SLEEP_AFTER_MS: u64 = 1_000;
 /// How long the clients are idle before some outages, so that the groups fall asleep.
@@ -61,6 +63,7 @@ impl World {
             false => leaders[self.rng.random_range(0..leaders.len())],
         };
         let other = (node + self.rng.random_range(1..count)) % count;
+        self.push(JOBS_AFTER_MS, Happening::Jobs { node: other });
         self.traffic = match self.rng.random_range(0..3) {
             0 => Traffic::OneNode(other),
             _ => Traffic::AllNodes,
