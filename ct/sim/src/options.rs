@@ -207,7 +207,7 @@ impl Options {
             collections: seed / 3 % 4 == 1,
             counters: seed / 5 % 4 == 3,
             siblings: seed / 5 % 8 == 5,
-            scans: seed % 11 == 0 || seed % 13 < 4,
+            scans: seed.is_multiple_of(11) || seed % 13 < 4,
             outages: false,
             leaves,
             upheaval,
