@@ -184,5 +184,6 @@ fn shows(node: &SimNode, key: &Bytes) -> bool {
 fn serves(node: &SimNode, key: &Bytes) -> bool {
     let phase =
         copy_of(node, key).and_then(|(copy, host)| host.inspect(copy, |phase, _| phase.clone()));
-    phase == Some(Phase::Serving)
+    // A handoff may have begun between the reaping and this look.
+    matches!(phase, Some(Phase::Serving | Phase::Forwarding { .. }))
 }
