@@ -16,8 +16,10 @@ use rkv_types::{
 use crate::layers::{Layer, Layered, Plot};
 use crate::outcome::Outcome;
 use crate::own::Own;
-use crate::reach::{CROSSES_SLOTS, is_about_all, keys_of};
+use crate::reach::{CROSSES_SLOTS, keys_of};
 use crate::request::{Answers, Published, Request, is_about_each_key};
+use crate::script_slots::ScriptSlots;
+use crate::space::adds_data;
 use crate::watches::Token;
 
 /// What commands are told beside the table.
@@ -38,6 +40,8 @@ pub(crate) struct Setting {
     pub(crate) index: u64,
     /// The slots that commands may touch: the first, and the first behind them.
     pub(crate) slots: (u16, u16),
+    /// Whether the keyspace's policy allows more than one shard.
+    pub(crate) may_split: bool,
 }
 
 impl Setting {
@@ -66,6 +70,8 @@ pub(crate) struct Evaluated {
     pub(crate) events: Vec<KeyEvent>,
     /// By how many keys slots have more.
     pub(crate) moved: Vec<(u16, i64)>,
+    /// Whether a command wrote that may add data.
+    pub(crate) adds_data: bool,
     /// Whether the last reply says that there is nothing.
     pub(crate) is_nothing: bool,
     /// Whether it is an error.
@@ -98,6 +104,7 @@ struct Run<'a> {
 #[derive(Default)]
 struct Done {
     empties: bool,
+    adds_data: bool,
     /// What was written before that, in bytes.
     bytes: usize,
     /// See [`rkv_types::Outcome::ended_ms`], before that.
@@ -227,6 +234,7 @@ pub(crate) fn evaluate_knowing(
         ended_ms: made.ended_ms.max(done.ended_ms),
         dropped: made.dropped,
         changed: done.changed,
+        adds_data: done.adds_data,
         events: done.events,
         moved: made.moved,
         next_args,
@@ -343,6 +351,7 @@ impl<'a> Run<'a> {
             false => self.on.run_found(spec, args)?,
         };
         if self.on.bytes() != before {
+            self.done.adds_data = self.done.adds_data || adds_data(spec.name, args);
             match spec.keys {
                 Keys::First(1) if self.done.changed.last() == Some(&args[1]) => {}
                 // Of most commands, without a list of its own.
@@ -358,7 +367,7 @@ impl<'a> Run<'a> {
         Ok(self.goes_on(args, reply))
     }
 
-    /// Whether a script names a key that this shard does not have. Of other commands that is known before.
+    /// Returns whether the command names a key that this shard does not have.
     fn is_elsewhere(&self, spec: &Spec, args: &[Bytes]) -> bool {
         let (first, end) = self.setting.slots;
         let is_here = |key: &Bytes| (first..end).contains(&Slot::of(key).0);
@@ -413,7 +422,11 @@ impl<'a> Run<'a> {
         inner.rules = rules;
         let mut unreadable = None;
         let is_brief = scripts.is_brief();
+        let slots = ScriptSlots::of(keys, setting.slots, setting.may_split);
         let mut call = |args: Vec<Bytes>| {
+            if let Some(slots) = &slots {
+                slots.check(&args)?;
+            }
             if is_brief && is_about_each_key(&args) {
                 return Err("ERR this takes long".to_owned());
             }
@@ -481,10 +494,6 @@ impl<'a> Run<'a> {
             )),
             (_, own) => match self.refusal_by_rules(args) {
                 Some(refusal) => Ok(refusal),
-                None if self.setting.slots != (0, SLOTS) && is_about_all(args) => {
-                    let text = "ERR a script has no command about all keys where a keyspace has several shards";
-                    Ok(Reply::error(text))
-                }
                 None => match own {
                     Some(own) => Ok(self.answer(own, args)),
                     None => self.evaluate(args),
@@ -508,6 +517,7 @@ impl<'a> Run<'a> {
         }
         self.on.take_over(made);
         self.done.bytes += done.bytes;
+        self.done.adds_data |= done.adds_data;
         self.done.ended_ms = self.done.ended_ms.max(done.ended_ms);
         self.done.changed.extend(done.changed);
         self.done.published.extend(done.published);
@@ -611,6 +621,7 @@ mod tests {
             group: (1, 1),
             index: 0,
             slots: (0, SLOTS),
+            may_split: false,
         };
         let ground = Ground::new(0..SLOTS, 1);
         let plot = Plot {

@@ -5,6 +5,7 @@
 //! scripts run on another thread, `brief` those that end soon here · `split` gives slots to a new group, `merge` takes a neighbour's in, `census` counts what would go ·
 //! `waiting` keeps clients that wait for something to take · `machine` carries out commands of a program's own machine · `saving` writes
 //! its state · `stale` answers that may be old · `wave` has writes wait for each other · `glance` what it is like.
+//! `stop` halts the replica at data that it cannot apply.
 
 mod apart;
 mod apply;
@@ -19,6 +20,7 @@ mod saving;
 mod snapshot;
 mod split;
 mod stale;
+mod stop;
 mod sweep;
 mod waiting;
 mod wave;
@@ -31,6 +33,7 @@ use rkv_raft::{
     Effect, Event, Fault, Group, GroupId, Members, Message, Options, Position, Record, ReplicaId,
     RequestId, Role, Saved, Site, Stone,
 };
+use rkv_ring::NodeName;
 use rkv_storage::{Batch, Error, Op, Store};
 use rkv_types::{EventClasses, Limits};
 use serde::{Deserialize, Serialize};
@@ -42,6 +45,7 @@ use crate::machine::Machines;
 use crate::outbox::Outbox;
 use crate::plots::Plots;
 use crate::shard::Shard;
+use crate::space::Space;
 use crate::state::{State, damaged, packed};
 
 use brief::LongScripts;
@@ -51,6 +55,8 @@ pub(crate) use merge::Content as Taken;
 use saving::Saving;
 use snapshot::{Incoming, Outgoing};
 pub(crate) use split::Birth;
+use stop::Progress;
+pub use stop::Stop;
 
 /// What a replica finds around it.
 pub(crate) struct Around<'a> {
@@ -62,6 +68,8 @@ pub(crate) struct Around<'a> {
     pub(crate) born: &'a mut Vec<GroupId>,
     pub(crate) limits: Limits,
     pub(crate) classes: EventClasses,
+    /// The groups that the ring lists.
+    pub(crate) listed: &'a [crate::event::Listed],
     pub(crate) fault: Fault,
 }
 
@@ -109,10 +117,15 @@ pub(crate) struct Replica {
     outgoing: BTreeMap<ReplicaId, Outgoing>,
     /// Since when no leader is known.
     leaderless_since: Option<u64>,
+    /// See [`Replica::take_new_leader`].
+    new_leader: Option<NodeName>,
+    space: Space,
     /// It has begun its group alone, and until then leaves requests for when others have what it acknowledges.
     waits_until: u64,
     /// It takes no more events.
     has_ended: bool,
+    progress: Progress,
+    hosting: machine::Hosting,
     /// Its group has let it go.
     has_left: bool,
     effects: Vec<Effect>,
@@ -154,6 +167,7 @@ impl Replica {
         let state = State::open(store, plot, machines)?;
         let least_bytes = options.keep_bytes / SAVED_PART;
         saved.applied = state.applied.index;
+        let progress = Progress::at_open(&state, &saved);
         let group = Group::open(id.clone(), saved, seed, now, options).map_err(damaged)?;
         let shown = (state.applied.index, state.ground.clone());
         let lacks = state.lacks.clone();
@@ -181,8 +195,12 @@ impl Replica {
             commands: 0,
             outgoing: BTreeMap::new(),
             leaderless_since: Some(now),
+            new_leader: None,
+            space: Space::default(),
             waits_until: 0,
             has_ended: false,
+            progress,
+            hosting: machine::Hosting::default(),
             has_left: false,
             effects: Vec::new(),
         };
@@ -272,6 +290,27 @@ impl Replica {
         self.leaderless_since.is_some()
     }
 
+    /// Returns the leader if the replica has learned of one since the last call.
+    pub(crate) fn take_new_leader(&mut self) -> Option<NodeName> {
+        self.new_leader.take()
+    }
+
+    pub(crate) fn space(&self) -> &Space {
+        &self.space
+    }
+
+    pub(crate) fn set_space(&mut self, space: Space) {
+        self.group.set_store_full(space.is_local_full);
+        self.space = space;
+    }
+
+    /// Returns whether the next batch must be written even though the store is full. This holds only
+    /// while the leader accepts no new data, and never for a snapshot, so the excess is bounded.
+    fn may_use_reserve(&self) -> bool {
+        let is_needed = self.space.is_exhausted() || self.leads();
+        self.space.is_local_full && is_needed && self.incoming.is_none()
+    }
+
     /// The next generation of the group goes on from what it has: it takes no more events.
     pub(crate) fn end_for_successor(&mut self, around: &mut Around<'_>) {
         self.settle(around);
@@ -353,7 +392,7 @@ impl Replica {
     }
 
     /// The place of a member on this node, by the latest configuration.
-    pub(crate) fn site_of(&self, node: &rkv_ring::NodeName) -> Option<Site> {
+    pub(crate) fn site_of(&self, node: &NodeName) -> Option<Site> {
         let members = self.group.status().members;
         let found = members.all().find(|id| id.site.node == *node);
         found.map(|id| id.site.clone())
@@ -362,7 +401,9 @@ impl Replica {
     /// When it is to be settled at the latest.
     pub(crate) fn due(&self) -> Option<u64> {
         let group = self.group.due().filter(|_| !self.has_ended);
-        let waiting = self.ahead.as_ref().and_then(|it| it.waiting.due());
+        // Blocked requests do not time out while a script runs; its end settles the replica.
+        let idle = self.ahead.as_ref().filter(|it| !it.apart.is_busy());
+        let waiting = idle.and_then(|it| it.waiting.due());
         let wave = self.ahead.as_ref().and_then(|it| it.wave.due());
         let all = [group, waiting, wave, self.journal.due()];
         all.into_iter().flatten().min()
@@ -387,13 +428,14 @@ impl Replica {
             }
             self.effects = effects;
         }
+        self.step_down_if_stopped(around);
         if !self.births.is_empty() {
             // They are written with what was applied.
             return;
         }
         self.note_applied();
         self.begin_sending(around);
-        if let Some((batch, sync)) = self.journal.submit(around.now) {
+        if let Some((batch, sync)) = self.journal.submit(around.now, self.may_use_reserve()) {
             if let Some(ahead) = self.ahead.as_mut().filter(|_| sync) {
                 ahead.wave.leaves(around.now);
             }
@@ -403,6 +445,8 @@ impl Replica {
 
     fn carry_out(&mut self, effect: Effect, around: &mut Around<'_>) {
         match effect {
+            // Raft assumes that the entries before these effects have been applied.
+            Effect::ReadAt { .. } | Effect::Role(_) if self.has_stopped() => {}
             Effect::Write {
                 write,
                 records,
@@ -423,10 +467,7 @@ impl Replica {
             Effect::Discard { index } => self.discard(index),
             Effect::Role(role) => self.has_role(&role, around),
             Effect::Leave => self.leave(around),
-            Effect::Stopped { index, error } => {
-                tracing::error!(group = self.of.number, index, %error, "a replica of a strong keyspace stops here");
-                self.has_ended = true;
-            }
+            Effect::Stopped { index, error } => self.stop(Stop::bad_entry(index, error)),
         }
     }
 
@@ -434,6 +475,10 @@ impl Replica {
         self.leaderless_since = match role {
             Role::Follower { leader: None } => self.leaderless_since.or(Some(around.now)),
             _ => None,
+        };
+        self.new_leader = match role {
+            Role::Leader => Some(self.id.site.node.clone()),
+            Role::Follower { leader } => leader.as_ref().map(|id| id.site.node.clone()),
         };
         let ahead = match role {
             Role::Leader => Some(Ahead {

@@ -66,7 +66,10 @@ fn is_well(http: &Http) -> bool {
 /// Whether a node with this trouble fails some of what is asked through it. One whose own disk takes nothing does not: it has the
 /// other owners store what is written through it, as any other node would.
 fn spoils(cause: Cause) -> bool {
-    matches!(cause, Cause::ClockOff | Cause::RingNotSaved)
+    matches!(
+        cause,
+        Cause::ClockOff | Cause::RingNotSaved | Cause::NoLeader
+    )
 }
 
 /// Why this node should not be asked; `None`: no other would do better.
@@ -75,6 +78,12 @@ fn unfit(survey: &Survey) -> Option<Unfit> {
     if !view.serves() {
         let message = "this node is no full member of its cluster: ask another";
         return Some(because("not_member", message.to_owned()));
+    }
+    // Even if every node has this alarm: a rolling upgrade must not continue past it.
+    let mut alarms = survey.troubles_of(me);
+    if let Some(alarm) = alarms.find(|alarm| alarm.cause == Cause::ReplicaStopped) {
+        let message = format!("{}; {}", alarm.what, alarm.remedy);
+        return Some(because(alarm.cause.as_str(), message));
     }
     let mine = served_through(survey, me);
     let others: Vec<&NodeName> = survey
@@ -179,17 +188,24 @@ mod tests {
         let three = || survey(cluster(3), &[]);
         assert_eq!(reason(&three()), None);
         for cause in Cause::ALL {
-            let expected = spoils(cause).then(|| cause.as_str());
+            let always = (cause == Cause::ReplicaStopped).then(|| cause.as_str());
+            let expected = spoils(cause).then(|| cause.as_str()).or(always);
             assert_eq!(reason(&troubled(three(), "node1", cause)), expected);
             assert_eq!(reason(&troubled(three(), "node2", cause)), None);
             let all = ["node1", "node2", "node3"];
             let all = all.iter().fold(three(), |s, node| troubled(s, node, cause));
-            assert_eq!(reason(&all), None, "{cause:?} everywhere");
+            assert_eq!(reason(&all), always, "{cause:?} everywhere");
         }
         assert_eq!(
             reason(&troubled(survey(founded(), &[]), "node1", Cause::ClockOff)),
             None
         );
+    }
+
+    #[test]
+    fn node_that_reaches_no_leader_is_not_ready() {
+        let survey = troubled(survey(cluster(3), &[]), "node1", Cause::NoLeader);
+        assert_eq!(reason(&survey), Some("no_leader"));
     }
 
     /// Lost without it: a node behind a cut gets requests that it cannot serve.

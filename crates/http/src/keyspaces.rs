@@ -9,6 +9,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::Uri;
+use rkv_api::documents::Custom;
 use rkv_groups::MERGE_BYTES;
 use rkv_kv::{Engine, KvError};
 use rkv_ring::cluster::AdminRequest;
@@ -121,17 +122,21 @@ fn typed(text: String) -> Value {
 #[derive(Debug, Serialize)]
 pub(crate) struct All {
     keyspaces: Vec<Shown>,
+    custom: Custom,
 }
 
 /// `GET /v1/keyspaces`
 pub(crate) async fn list(State(http): State<Arc<Http>>) -> Result<Json<All>, ApiError> {
+    http.engine.check_joined()?;
     let ring = http.engine.view().ring().clone();
     let mut keyspaces = Vec::new();
     for (number, listed) in ring.keyspaces.all() {
         // One that is dropped just now is not there.
         keyspaces.extend(shown(&http, number, listed).await.ok());
     }
-    Ok(Json(All { keyspaces }))
+    let (machines, services) = rkv_server::custom_names(&http.engine.view());
+    let custom = Custom { machines, services };
+    Ok(Json(All { keyspaces, custom }))
 }
 
 /// `GET /v1/keyspaces/NAME`
@@ -152,6 +157,7 @@ pub(crate) async fn show_namesake(
 }
 
 async fn one(http: &Http, name: &str) -> Result<Shown, ApiError> {
+    http.engine.check_joined()?;
     let ring = http.engine.view().ring().clone();
     let Some((number, listed)) = ring.keyspaces.named(name) else {
         return Err(KvError::Keyspace(name.to_owned()).into());
@@ -287,6 +293,7 @@ pub(crate) async fn drop(
 }
 
 async fn make(engine: &Engine, wanted: KeyspaceChange) -> Result<Epoch, ApiError> {
+    engine.check_joined()?;
     let epoch = change(engine, AdminRequest::Keyspace(wanted)).await?;
     let all_follow = async {
         while !engine.view().all_reachable_agree() {

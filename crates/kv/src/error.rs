@@ -67,6 +67,11 @@ pub enum KvError {
          lets it stay"
     )]
     Joins(String),
+    /// Again, elsewhere or later: this node has no data and is not a member of its cluster yet.
+    #[error(
+        "this node is joining a cluster and has none of its data yet; use another node, or complete the join with `rkv cluster commit` on a member"
+    )]
+    AwaitsJoin,
     /// Again, elsewhere: this node is no full member any more.
     #[error("this node is no longer a member of its cluster; ask another")]
     NotServing,
@@ -117,6 +122,7 @@ impl KvError {
             KvError::NoCollections { .. } => "refused",
             KvError::Keyspace(_) | KvError::NotCounted(_) | KvError::Siblings => "usage",
             KvError::NotServing | KvError::Drift { .. } | KvError::Joins(_) => "refused",
+            KvError::AwaitsJoin => "refused",
             KvError::NotFlushed { .. } | KvError::NotListed { .. } => "refused",
             KvError::MaybeFlushed { .. } => "timeout",
             KvError::Quorum(error) => error.kind.as_str(),
@@ -134,7 +140,7 @@ impl KvError {
             KvError::Siblings => "too_many_siblings",
             KvError::Keyspace(_) => "no_such_keyspace",
             KvError::NotServing => "not_member",
-            KvError::Joins(_) => "joining",
+            KvError::Joins(_) | KvError::AwaitsJoin => "joining",
             KvError::Drift { .. } => "clock_drift",
             KvError::NotFlushed { .. } => "not_flushed",
             KvError::MaybeFlushed { .. } => "maybe_flushed",
@@ -163,8 +169,10 @@ impl KvError {
     /// What a Redis client is told: the remedy first.
     pub fn redis_text(&self) -> String {
         match self {
+            KvError::Quorum(error) if is_store_full(error) => format!("OOM {}", error.message),
             KvError::Quorum(error) => error.to_string(),
             KvError::NotServing => format!("CLUSTERDOWN {self}"),
+            KvError::AwaitsJoin => format!("LOADING {self}"),
             KvError::Drift { .. }
             | KvError::NotFlushed { .. }
             | KvError::NotListed { .. }
@@ -177,5 +185,35 @@ impl KvError {
     /// Whether the deadline came first.
     pub fn is_timeout(&self) -> bool {
         matches!(self, KvError::Quorum(error) if error.kind == ErrorKind::Timeout)
+    }
+}
+
+/// Returns whether a write was not applied because a replica's store is full. Replicas send their
+/// errors as text.
+fn is_store_full(error: &QuorumError) -> bool {
+    let reports = |cause| error.message.contains(cause);
+    error.kind == ErrorKind::QuorumNotMet
+        && !error.maybe_applied
+        && (reports("the disk is full") || reports("memory is full"))
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_storage::Error;
+
+    use super::*;
+
+    #[test]
+    fn full_store_is_reported_as_oom() {
+        let code = |cause: Error, maybe_applied| {
+            let mut error = QuorumError::of_put(ErrorKind::QuorumNotMet, (0, 2), maybe_applied);
+            error.message += &format!("; node1, node2: {cause}");
+            let text = KvError::from(error).redis_text();
+            text.split(' ').next().unwrap().to_owned()
+        };
+        assert_eq!(code(Error::Full, false), "OOM");
+        assert_eq!(code(Error::MemoryFull { most: 1 }, false), "OOM");
+        assert_eq!(code(Error::Full, true), "UNKNOWN");
+        assert_eq!(code(Error::Closed, false), "TRYAGAIN");
     }
 }

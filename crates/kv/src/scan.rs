@@ -104,6 +104,9 @@ impl Engine {
         most: u32,
         done: Done<Result<Page, KvError>>,
     ) {
+        if let Err(error) = self.check_joined() {
+            return done(Err(error));
+        }
         let Some(slot) = slot_of(position) else {
             return done(Ok(Page::default()));
         };
@@ -114,7 +117,10 @@ impl Engine {
         let defaults = &keyspace.defaults;
         let n = defaults.n.map_or(owners, |n| owners.min(n.into()));
         let w = defaults.w.unwrap_or(majority(n as u8));
-        let wanted = n - usize::from(w).clamp(1, n) + 1;
+        let wanted = match defaults.is_strict {
+            true => usize::from(defaults.min_owners(n as u8)),
+            false => n - usize::from(w).clamp(1, n) + 1,
+        };
         self.ask_next(Walk {
             keyspace: keyspace.clone(),
             position,

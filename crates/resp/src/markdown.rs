@@ -22,7 +22,7 @@ What is different everywhere:
 - Any node takes any key: `MOVED`, `ASK` and `CROSSSLOT` are never sent. A command of several keys does each by itself.
 - A failure of a quorum begins with its remedy. `TRYAGAIN`: not applied anywhere, or a read without a quorum; retry freely.
   `UNKNOWN k of w answered; the write may have been applied`: look before writing again. `CLUSTERDOWN` and `NOREPLICAS`:
-  nothing was sent. `BUSY`: too much to do, nothing was applied.
+  nothing was sent. `BUSY`: too much to do, nothing was applied. `OOM`: disk or memory is full, nothing was applied.
 - What needs an answer that all replicas agree on (NX, XX, GETSET, APPEND, scripts, ...) is refused on database 0: of two writers who
   race, both would believe that they won. Database 1 serves it. Such errors name the remedy, whatever the arguments; COMMAND lists these
   commands too, so that cluster clients send them and their users read why.
@@ -86,8 +86,12 @@ counts for itself, and the number is the sum:
 - A strong keyspace with several shards (`rkv keyspace create accounts rule=strong shards=1..16`) answers `CROSSSLOT` to a command, transaction or
   script whose keys do not share a slot. DBSIZE, KEYS, RANDOMKEY and FLUSHDB ask each shard, and are not one atomic command there.
 - FLUSHALL empties database 1 alone there, and leaves it alone when it is asked of database 0.
-- While a majority is missing commands wait, up to 10 seconds. Then the error is `LOADING`, and nothing was applied: clients know that code of
-  Redis and try again. Where a command may have been applied and no answer came, the connection ends, as that to a Redis that dies.
+- While the node reaches no leader, commands wait up to 10 seconds. Then the error is `LOADING`, and nothing was applied: clients know
+  that code and retry. If a command may have been applied and no reply came, the connection closes, as it does when Redis dies.
+- After 10 seconds without a leader, new commands fail with `LOADING` immediately and blocked clients are disconnected. Subscribers of any
+  database are disconnected after 10 seconds without most of the members.
+- When no majority of the replicas has free space, a command, transaction or script that adds data fails as a whole with `OOM`. Reads,
+  deletes, pops, list moves and expiry keep working.
 - The first request begins the keyspace, once all members run a version that has it. Older versions cannot come back into the cluster from then on.
   That one takes up to three seconds longer, until a second node has a copy.
 
@@ -95,13 +99,17 @@ counts for itself, and the number is the sum:
 
 EVAL, EVALSHA and their read-only forms run Lua 5.1 on strong keyspaces, with the libraries that Redis has: `cjson`, `cmsgpack`, `bit`, `struct`.
 
-- A script is atomic. It may use keys that it was not given, where the keyspace has one shard, as database 1 has.
+[The sandbox](../scripts/README.md) has its own page.
+
+- A script is atomic. It may use keys that it did not declare if the keyspace cannot split, as on database 1. If `shards` allows more than one, a
+  script that leaves the slot of its declared keys is aborted without effect, even while there is only one shard.
 - It is ended after 5 seconds, 2,000,000,000 steps or 64 MiB of memory, and by SCRIPT KILL. Nothing of it holds then, and the error says which it
   was. Other writes to its keyspace wait while it runs, reads do not.
 - A script whose leader dies is sent to the next one, and is carried out once. Should that die as well, as it would of a script that brings nodes
   down, the caller's connection ends.
 - All nodes find a script that one was given. SCRIPT LOAD gives it to all that are up, so it outlives the node that was told. A script that
-  only EVAL brought may be lost with its node; clients that are told `NOSCRIPT` send it again by themselves.
+  only EVAL brought may be lost with its node, or evicted: a node caches the most recently used 64 MiB of them.
+  Clients that are told `NOSCRIPT` send it again by themselves.
 
 ## Keyspace events
 
@@ -112,6 +120,7 @@ Strong keyspaces that have a number in `redis.databases` publish Redis's events,
 replicas agree on no order of writes.
 
 - A subscriber of any node hears of all keys, once the write is committed, in the order of each shard's log.
+- A user with a `keyspace=` rule receives only the events of those keyspaces.
 - An event is sent at most once. It may be lost when its leader changes or a node is cut off. Nodes of versions without events publish none.
 - CONFIG SET holds for all nodes as long as one of them runs; one that starts learns it within seconds. `redis.notify_keyspace_events` holds from the
   start.
@@ -128,6 +137,7 @@ MULTI, EXEC and DISCARD work as in Redis for plain reads and writes: commands ar
   side by side, and other clients may see some of them before the others.
 - A command that is refused, unknown, or has the wrong number of arguments is told when it is queued; EXEC then answers `EXECABORT` and
   carries out nothing.
+- SELECT, RKV.USE and AUTH are rejected when queued if they could switch to a strong keyspace. Send them before MULTI.
 - When a command fails at EXEC, for want of a quorum for example, its place in the reply holds the error. The others stand, as in Redis.
 - EXEC is carried out to its end although the client is gone, for up to 10 seconds; not if the node dies meanwhile.
 - WATCH is refused, and so is the transaction behind it: nothing here can tell whether a watched key was changed.

@@ -25,10 +25,12 @@ use crate::gossip::Chat;
 use crate::hearing::{Speaker, chat};
 use crate::identity::{self, Identity};
 use crate::node::Ending;
+use crate::permissions::restrict_data_dir;
 use crate::ring_disk::RingDisk;
 use crate::ring_file::RingFile;
 use crate::routine::{Pulse, TICK, keep};
-use crate::services::{check, check_machines, services};
+use crate::service_registry::ServiceRegistry;
+use crate::services::{check, check_machines, check_names, services};
 use crate::settings::{Settings, Switches};
 use crate::strong::Strong;
 use crate::world::RealWorld;
@@ -46,6 +48,7 @@ pub(crate) struct Parts {
     pub(crate) store: Arc<dyn Store>,
     pub(crate) engine: Arc<Engine>,
     pub(crate) strong: Arc<Strong>,
+    pub(crate) registry: ServiceRegistry,
     pub(crate) transport: Arc<TcpTransport>,
     pub(crate) gossip: Arc<Chat>,
     pub(crate) keeper: JoinHandle<()>,
@@ -61,7 +64,7 @@ impl Parts {
     /// Lets everything go, the folder last. Waits for threads.
     pub(crate) fn end(self) {
         self.strong.close();
-        drop((self.strong, self.engine, self.world));
+        drop((self.strong, self.registry, self.engine, self.world));
         drop(self.gossip);
         let until = Instant::now() + KEEPER_ENDS;
         while !self.keeper.is_finished() {
@@ -84,6 +87,7 @@ pub(crate) async fn open(
     ending: watch::Sender<Option<Ending>>,
 ) -> anyhow::Result<Parts> {
     check(&services(settings))?;
+    check_names(&settings.services)?;
     check_machines(&settings.services.machines)?;
     let (me, dir) = (&settings.name, &settings.data_dir);
     let mut identity = Identity::open(dir, me)?;
@@ -121,7 +125,8 @@ pub(crate) async fn open(
         secrets: Secrets::new(
             settings.secret.as_deref(),
             settings.client_secret.as_deref(),
-        ),
+        )
+        .with_verifier(settings.users.verifier()),
         tls: settings.tls.clone(),
         timings: Timings::default(),
         faults: switches.links.clone(),
@@ -130,6 +135,7 @@ pub(crate) async fn open(
     identity.moves_to(&settings.addresses.peer)?;
     let comeback = come_back(settings, &mut identity, &stored.ring, &storage_dir)?;
     let mut opened = rkv_storage::open(settings.backend, &storage_dir)?;
+    restrict_data_dir(dir).map_err(crate::files::FileError::io(dir))?;
     if let Some(aside) = &opened.set_aside {
         tracing::warn!(folder = %aside.display(), "storage did not open and was set aside; the copies are filled again from the other nodes");
     }
@@ -184,6 +190,10 @@ pub(crate) async fn open(
         anti_entropy_ms: ANTI_ENTROPY_MS,
         fault: Fault::None,
     };
+    let mut numbered = settings.clone();
+    let partitions = stored.ring.partitions;
+    let registry = ServiceRegistry::open(dir, store.clone(), partitions, &mut numbered.services)?;
+    let settings = &numbered;
     let host = Host::open(
         me.clone(),
         stored.ring.clone(),
@@ -245,14 +255,15 @@ pub(crate) async fn open(
     let machine = Cluster::new(who, stored, machine_config, world.now_ms());
     let facts = machine.facts();
     // Before clients can write what would be lost with the join.
-    engine.has_asked(machine.asks());
+    engine.resume_join(machine.asks(), !settings.seeds.is_empty());
     let ring_disk = RingDisk {
         file: ring_file,
         faults: switches.disk,
     };
     let keeper = Keeper::new(machine, Box::new(ring_disk));
     let pulse = Pulse::default();
-    let keeper = keep(keeper, inbox, Arc::downgrade(&engine), pulse.clone())?;
+    let driven = (Arc::downgrade(&engine), Arc::downgrade(&strong));
+    let keeper = keep(keeper, inbox, driven, pulse.clone())?;
     let from = Speaker {
         listen: listener.local_addr()?,
         generation: world.wall_ms(),
@@ -265,6 +276,7 @@ pub(crate) async fn open(
         store,
         engine,
         strong,
+        registry,
         transport,
         gossip,
         keeper,
@@ -276,7 +288,7 @@ pub(crate) async fn open(
 }
 
 /// All that was written so far is on the disk when this returns.
-fn synced(store: &dyn Store) -> Result<(), rkv_storage::Error> {
+pub(crate) fn synced(store: &dyn Store) -> Result<(), rkv_storage::Error> {
     let (tell, told) = mpsc::channel();
     store.sync(Box::new(move |result| drop(tell.send(result))));
     told.recv().unwrap_or(Err(rkv_storage::Error::Closed))

@@ -25,12 +25,17 @@ use rkv_types::{EventClasses, KeyEvent};
 use rkv_vnode::World;
 
 use crate::asides;
+use crate::join_gate::JoinGate;
 use crate::routine::TICK;
 use crate::services::led;
+use crate::stopped_replicas;
 use crate::world::RealWorld;
 
 /// How often the groups are told the time of the wall clock.
 const CLOCK_MS: u64 = 1_000;
+/// A reading of the wall clock that took longer is discarded. The process was paused in between, and
+/// the reading would advance the groups' clocks by the length of the pause.
+const MAX_READING_MS: u64 = 2;
 
 /// Told the events of a keyspace.
 type Listener = Box<dyn Fn(&str, &[KeyEvent]) + Send + Sync>;
@@ -43,6 +48,7 @@ pub struct Strong {
     seen: Mutex<Option<Arc<rkv_vnode::View>>>,
     told_at: AtomicU64,
     listener: OnceLock<Listener>,
+    pub(crate) join_gate: JoinGate,
 }
 
 /// What the groups' thread reaches of the node.
@@ -89,12 +95,15 @@ impl Strong {
             seen: Mutex::new(None),
             told_at: AtomicU64::new(0),
             listener: OnceLock::new(),
+            join_gate: JoinGate::new(),
         });
         let _ = myself.set(Arc::downgrade(&strong));
         let told = Arc::downgrade(&strong);
         let reports = move || told.upgrade().map_or(Vec::new(), |strong| strong.reports());
         engine.host().knows_groups(Box::new(reports));
         world.strong_is(&strong);
+        // Before the node can report ready.
+        stopped_replicas::report(engine.host(), &strong.carrier.told().stopped);
         strong.look(engine);
         Ok(strong)
     }
@@ -107,11 +116,18 @@ impl Strong {
             self.told_at.store(now, Ordering::Relaxed);
             // What it shows at first is believed: there is nothing better to begin with.
             let is_trusted = told_at == 0 || engine.drift().1;
-            self.carrier.clock(is_trusted.then(|| engine.wall_ms()));
+            let (before, unix_ms) = (engine.now_ms(), engine.wall_ms());
+            if !is_trusted {
+                self.carrier.clock(None);
+            } else if engine.now_ms() - before <= MAX_READING_MS || told_at == 0 {
+                self.carrier.clock_at(before, unix_ms);
+            }
             say_who_is_leaderless(engine, &self.carrier.told().leaderless);
+            stopped_replicas::report(engine.host(), &self.carrier.told().stopped);
         }
-        let view = engine.view();
+        // Read the view under the lock, so that two callers cannot deliver views out of order.
         let mut seen = self.seen.lock();
+        let view = engine.view();
         if seen.as_ref().is_none_or(|seen| !Arc::ptr_eq(seen, &view)) {
             self.carrier.sees(seen_by_groups(&view));
             *seen = Some(view);
@@ -131,6 +147,9 @@ impl Strong {
         until_ms: u64,
         done: impl FnOnce(Result<Bytes, Failure>) + Send + 'static,
     ) -> AskId {
+        if self.join_gate.is_closed() {
+            return self.join_gate.reject(done);
+        }
         let (request, done) = (request.into(), Box::new(done));
         if tokio::runtime::Handle::try_current().is_err() {
             return self.carrier.ask(keyspace, request, until_ms, done);
@@ -342,8 +361,8 @@ fn say_who_is_leaderless(engine: &Engine, all: &[Leaderless]) {
         )
     } else if nodes.is_empty() {
         (
-            format!("{which} has no leader, though all its replicas answer"),
-            "look at the logs of its nodes".to_owned(),
+            format!("{which} has no leader that this node can reach, though its replicas are up"),
+            "check the links between its nodes (TCP, listen.peer) and their logs".to_owned(),
         )
     } else {
         (

@@ -1,0 +1,206 @@
+//! Applies a keyspace's flush watermark ("floor") to an object.
+//!
+//! A value written at or below the watermark is deleted, and so is an expiry that belongs to it. An
+//! expiry for a later value that has not arrived yet is kept, without the old value. For a
+//! collection, the flush watermark acts as a second delete watermark: an element is deleted
+//! together with the collection version that it was written under.
+
+use bytes::Bytes;
+
+use super::collection::Link;
+use super::{Kind, Object, Version};
+use crate::clock::Stamp;
+
+impl Version {
+    /// Returns the registers above the hybrid time `floor`, or `None` if there are none.
+    pub fn above(&self, floor: u64) -> Option<Version> {
+        let birth = self.birth().filter(|birth| birth.time > floor);
+        if self.is_part() {
+            return birth.map(|_| *self);
+        }
+        let left = Version {
+            link: birth.map_or(Link::None, |_| self.link),
+            value: self.value.filter(|(stamp, _)| stamp.time > floor),
+            deadline: self.deadline.filter(|d| d.of.time > floor),
+        };
+        (left != Version::default()).then_some(left)
+    }
+
+    /// Returns the highest hybrid time in any register. A watermark at that time deletes
+    /// everything.
+    pub fn newest(&self) -> u64 {
+        let value = self.value.map(|(stamp, _)| stamp.time);
+        let deadline = self.deadline.map(|d| d.stamp.time.max(d.of.time));
+        let birth = self.birth().map(|birth| birth.time);
+        value.max(deadline).max(birth).unwrap_or(0)
+    }
+}
+
+impl Object {
+    /// Returns the registers above the hybrid time `floor`, or `None` if there are none.
+    pub fn above(mut self, floor: u64) -> Option<Object> {
+        self.version = self.version.above(floor)?;
+        if self.version.value.is_none() {
+            self.body = Bytes::new();
+        }
+        Some(self)
+    }
+
+    /// Applies [`Object::above`] to an encoded object. Invalid encodings are returned unchanged.
+    pub fn cut(encoded: &Bytes, floor: u64) -> Option<Bytes> {
+        let Ok(version) = Version::peek(encoded) else {
+            return Some(encoded.clone());
+        };
+        if version.above(floor)? == version {
+            return Some(encoded.clone());
+        }
+        let object = Object::decode(encoded.clone()).ok()?;
+        object.above(floor).map(|left| Bytes::from(left.encode()))
+    }
+
+    /// Restamps an encoded object with `stamp` if it was written at or below `floor`. This
+    /// preserves data that the flush did not apply to, such as that of a joining node. Returns
+    /// `None` if there is no readable value to preserve.
+    pub fn lifted(encoded: &Bytes, floor: u64, stamp: Stamp) -> Option<Bytes> {
+        let mut object = Object::decode(encoded.clone()).ok()?;
+        if object.version.is_part() || object.version.collection().is_some() {
+            return object.lifted_with_birth(floor, stamp);
+        }
+        object.version.link = Link::None;
+        let (old, kind) = object.version.value?;
+        if old.time > floor {
+            return Some(encoded.clone());
+        }
+        if kind != Kind::Value {
+            return None;
+        }
+        object.version.value = Some((stamp, kind));
+        object.version.deadline = object.version.deadline.filter(|d| d.of == old);
+        if let Some(deadline) = &mut object.version.deadline {
+            deadline.of = stamp;
+            deadline.stamp = deadline.stamp.max(stamp);
+        }
+        Some(Bytes::from(object.encode()))
+    }
+
+    /// Maps all collection versions at or below `floor` to one version at the time of `stamp`. A
+    /// metadata record loses its value register.
+    fn lifted_with_birth(mut self, floor: u64, stamp: Stamp) -> Option<Bytes> {
+        let is_part = self.version.is_part();
+        if is_part && self.version.kind() != Some(Kind::Value) {
+            return None;
+        }
+        let (Link::Head { birth, .. } | Link::Part(birth)) = &mut self.version.link else {
+            return None;
+        };
+        if birth.time > floor {
+            return self.above(floor).map(|left| Bytes::from(left.encode()));
+        }
+        birth.time = stamp.time;
+        let of = birth.as_stamp();
+        if is_part {
+            let lifted = |(old, kind): (Stamp, Kind)| (old.max(stamp), kind);
+            self.version.value = self.version.value.map(lifted);
+        } else {
+            self.version.value = None;
+            self.body = Bytes::new();
+            if let Some(deadline) = &mut self.version.deadline {
+                deadline.of = of;
+                deadline.stamp = deadline.stamp.max(stamp);
+            }
+        }
+        Some(Bytes::from(self.encode()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::object::{Collection, Deadline};
+
+    fn at(time: u64) -> Stamp {
+        Stamp {
+            time,
+            boot: 1,
+            seq: 0,
+        }
+    }
+
+    fn cut(object: &Object, floor: u64) -> Option<Object> {
+        let left = Object::cut(&Bytes::from(object.encode()), floor)?;
+        Some(Object::decode(left).unwrap())
+    }
+
+    #[test]
+    fn values_at_or_below_watermark_are_deleted() {
+        let value = Object::value(at(5), Bytes::from("v"));
+        assert_eq!(cut(&value, 4), Some(value.clone()));
+        assert_eq!(cut(&value, 5), None);
+        assert_eq!(cut(&Object::tombstone(at(5)), 6), None);
+        let until = Object::value_until(at(5), Bytes::from("v"), 99);
+        assert_eq!(
+            (cut(&until, 5), cut(&until, 4)),
+            (None, Some(until.clone()))
+        );
+        assert_eq!(until.version().newest(), 5);
+    }
+
+    #[test]
+    fn expiry_is_flushed_only_with_its_value() {
+        let deadline = Deadline {
+            at_ms: Some(99),
+            stamp: at(9),
+            of: at(7),
+        };
+        let mut early = Object::value(at(5), Bytes::from("old"));
+        early.merge(&Object::deadline(deadline));
+        assert_eq!(early.version().newest(), 9);
+        assert_eq!(cut(&early, 5), Some(Object::deadline(deadline)));
+        assert_eq!(
+            cut(&early, 7),
+            None,
+            "the expiry's own timestamp does not keep it"
+        );
+        assert_eq!(cut(&Object::deadline(deadline), 7), None);
+        assert_eq!(
+            Object::cut(&Bytes::from("no object"), 7),
+            Some("no object".into())
+        );
+    }
+
+    /// Verifies that a joining node keeps data that is older than the cluster's last flush.
+    #[test]
+    fn restamping_preserves_value_and_expiry_above_watermark() {
+        let old = Bytes::from(Object::value_until(at(5), Bytes::from("v"), 99).encode());
+        let lifted = Object::lifted(&old, 7, at(8)).unwrap();
+        let object = Object::decode(lifted).unwrap();
+        assert_eq!(object, Object::value_until(at(8), Bytes::from("v"), 99));
+        assert_eq!(Object::lifted(&old, 4, at(8)), Some(old));
+        let deleted = Bytes::from(Object::tombstone(at(5)).encode());
+        assert_eq!(Object::lifted(&deleted, 7, at(8)), None);
+    }
+
+    #[test]
+    fn element_is_flushed_and_restamped_with_its_collection_version() {
+        let head = Object::birth(Collection::Hash, at(5), None);
+        let birth = head.version().birth().unwrap();
+        let part = |stamp| Object::part(birth, at(stamp), Some(Bytes::from("v")));
+        assert_eq!(
+            (cut(&head, 4), cut(&part(9), 4)),
+            (Some(head.clone()), Some(part(9)))
+        );
+        assert_eq!((cut(&head, 5), cut(&part(9), 5)), (None, None));
+        assert_eq!(
+            (head.version().newest(), part(9).version().newest()),
+            (5, 9)
+        );
+        let lifted = |object: &Object| {
+            let encoded = Bytes::from(object.encode());
+            let lifted = Object::lifted(&encoded, 7, at(8));
+            Object::decode(lifted.unwrap()).unwrap()
+        };
+        let (head, part) = (lifted(&head), lifted(&part(6)));
+        assert!(head.version().holds(part.version(), 0));
+        assert_eq!((cut(&head, 7), cut(&part, 7)), (Some(head), Some(part)));
+    }
+}
