@@ -732,8 +732,10 @@ impl Coordinator {
                 self.suspect(now, group);
             }
         }
+        // A large request may still be in transit, to the leader or from there to its followers.
+        let allowance_ms = rkv_raft::message::transfer_allowance_ms(body.len());
         out.send(to, message, body);
-        self.wake(number, now + ANSWER_MS);
+        self.wake(number, now + ANSWER_MS + allowance_ms);
     }
 
     /// Nothing can be sent before the ring lists the group.

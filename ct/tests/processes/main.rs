@@ -27,6 +27,7 @@ mod namesakes;
 mod nemesis;
 mod no_node;
 mod outages;
+mod netns;
 mod overload;
 mod own_services;
 mod redis_users;
