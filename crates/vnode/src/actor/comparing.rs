@@ -282,6 +282,11 @@ impl Actor {
         let (found, refused) = match answered {
             Ok(found) => {
                 cx.spend(Urgency::Repair, found.items.len());
+                if found.spared {
+                    // Repair skips the entry, so only reaping can make the replicas equal. A
+                    // collection without elements is no tombstone and would not trigger that.
+                    self.holding.note_trace(Some(0));
+                }
                 (found, None)
             }
             Err(refused) => {
