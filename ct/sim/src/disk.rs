@@ -107,9 +107,9 @@ impl SimDisk {
         self.state.lock().is_full = is_full;
     }
 
-    /// Returns whether the store has only its reserve left.
+    /// Returns whether the store has no space for values, with or without a reserve.
     pub fn is_full(&self) -> bool {
-        self.state.lock().is_full
+        self.state.lock().is_full || self.takes() == Err(Error::Full)
     }
 
     /// Whether every crash loses all.
@@ -351,6 +351,10 @@ impl Store for SimDisk {
 
     fn sync(&self, done: Done) {
         self.enqueue(Batch::default(), None, true, Told::Done(done));
+    }
+
+    fn refusal(&self) -> Option<Error> {
+        self.is_full().then_some(Error::Full)
     }
 
     fn stats(&self) -> Stats {

@@ -65,6 +65,14 @@ pub const STRONG_FAULTS: [Fault; 4] = [
     Fault::SessionForgotten,
 ];
 
+/// Faults of strong groups that the checks must catch in runs with long outages.
+pub const OUTAGE_FAULTS: [rkv_raft::Fault; 4] = [
+    rkv_raft::Fault::EmptyWaitWithoutBarrier,
+    rkv_raft::Fault::BlockedStayWithOldLeader,
+    rkv_raft::Fault::NoRelay,
+    rkv_raft::Fault::FullStoreBlocksGroup,
+];
+
 /// Faults that show in less than one life of fifty: too long for every run of the tests.
 pub const RARE_FAULTS: [Fault; 7] = [
     Fault::VoteNotSynced,

@@ -17,8 +17,13 @@ use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use rkv_sim::occurrence::{self, ENOUGH_SEEDS};
-use rkv_sim::{Options, World, fault_named};
+use rkv_sim::{OUTAGE_FAULTS, Options, World, fault_named};
 use rkv_vnode::Fault;
+
+/// The values of [`Options::fault`] and [`Options::group_fault`].
+type Faults = (Fault, rkv_raft::Fault);
+
+const NO_FAULTS: Faults = (Fault::None, rkv_raft::Fault::None);
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -26,24 +31,23 @@ fn main() -> ExitCode {
         let at = args.iter().position(|arg| arg == flag)?;
         args.get(at + 1).cloned()
     };
-    let fault = match value("--fault").map(|name| fault_named(&name)) {
-        None => Fault::None,
-        Some(Some(fault)) => fault,
-        Some(None) => {
-            eprintln!("unknown fault; see rkv_vnode::Fault");
-            return ExitCode::from(2);
-        }
+    let Some(faults) = faults(value("--fault")) else {
+        eprintln!("unknown fault; the simulator's README lists them");
+        return ExitCode::from(2);
     };
+    let has_fault = faults != NO_FAULTS;
     if let Some(seed) = value("--seed").and_then(|seed| seed.parse().ok()) {
-        return one(seed, fault, &args);
+        return one(seed, faults, &args);
     }
     let count: u64 = args.first().and_then(|n| n.parse().ok()).unwrap_or(200);
     let from: u64 = value("--from").and_then(|n| n.parse().ok()).unwrap_or(0);
     let mut occurred = occurrence::none_yet();
     let (mut steps, mut acknowledged, mut amid_fault, mut excused, mut broken) = (0, 0, 0, 0, 0);
     for seed in from..from + count {
-        let options = options(seed, fault, &args);
-        if !options.may_show(fault) {
+        let options = options(seed, faults, &args);
+        if !options.may_show(options.fault)
+            || options.group_fault != NO_FAULTS.1 && !options.outages
+        {
             continue;
         }
         let outcome = World::new(options).live();
@@ -57,7 +61,7 @@ fn main() -> ExitCode {
         if let Some(violation) = outcome.violation {
             println!("seed {seed}: {violation}");
             broken += 1;
-            if fault != Fault::None {
+            if has_fault {
                 break;
             }
         }
@@ -72,7 +76,7 @@ fn main() -> ExitCode {
         .map(|(what, count)| format!("{what} {count}"))
         .collect();
     println!("occurred: {}", told.join(", "));
-    if fault != Fault::None {
+    if has_fault {
         return ExitCode::from(u8::from(broken == 0));
     }
     let is_enough = count < ENOUGH_SEEDS || tells_all(&occurred, amid_fault * 3 >= acknowledged);
@@ -95,11 +99,23 @@ fn tells_all(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
     never.is_empty() && is_third
 }
 
+/// Returns the faults that `--fault` selects, or `None` if the name is unknown.
+fn faults(name: Option<String>) -> Option<Faults> {
+    let Some(name) = name else {
+        return Some(NO_FAULTS);
+    };
+    let mut of_groups = OUTAGE_FAULTS.into_iter();
+    match of_groups.find(|fault| format!("{fault:?}") == name) {
+        Some(fault) => Some((Fault::None, fault)),
+        None => Some((fault_named(&name)?, rkv_raft::Fault::None)),
+    }
+}
+
 /// Returns the options of a seed, as the command line modifies them.
-fn options(seed: u64, fault: Fault, args: &[String]) -> Options {
+fn options(seed: u64, faults: Faults, args: &[String]) -> Options {
     let has = |flag: &str| args.iter().any(|arg| arg == flag);
     let mut options = Options::of_seed(seed);
-    options.fault = fault;
+    (options.fault, options.group_fault) = faults;
     if has("--outages") {
         options = options.with_outages();
     }
@@ -112,8 +128,8 @@ fn options(seed: u64, fault: Fault, args: &[String]) -> Options {
     options
 }
 
-fn one(seed: u64, fault: Fault, args: &[String]) -> ExitCode {
-    let options = options(seed, fault, args);
+fn one(seed: u64, faults: Faults, args: &[String]) -> ExitCode {
+    let options = options(seed, faults, args);
     let trace = args.iter().any(|arg| arg == "--trace");
     let told = Options {
         trace,

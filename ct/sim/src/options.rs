@@ -25,6 +25,8 @@ pub struct Options {
     pub landing: Landing,
     /// A fault built in on purpose.
     pub fault: Fault,
+    /// The same for faults that only Raft groups have; see [`crate::OUTAGE_FAULTS`].
+    pub group_fault: rkv_raft::Fault,
     /// How long faults go on, in virtual milliseconds; then everything heals.
     pub trouble_ms: u64,
     /// Within how long after the last fault everything must have settled.
@@ -193,6 +195,7 @@ impl Options {
                 _ => Landing::OneByOne,
             },
             fault: Fault::None,
+            group_fault: rkv_raft::Fault::None,
             trouble_ms: if long_absence { 28_000 } else { 14_000 },
             settle_within_ms: 90_000,
             late_one_in: if seed % 3 == 2 { 8 } else { 200 },

@@ -70,11 +70,6 @@ impl Strong {
         has_changed
     }
 
-    /// Returns whether the groups let the node report ready.
-    pub fn is_ready(&self, _now_ms: u64) -> bool {
-        true
-    }
-
     /// What the node around them may ask at any time. `is_lost`: no group will ever let a replica go any more.
     pub fn tell(&self, is_lost: bool) {
         let holds = !is_lost && !self.groups.may_go();
@@ -85,6 +80,14 @@ impl Strong {
 /// Returns the Raft groups' view of the cluster. Simulated nodes run no user-defined state machines.
 pub(crate) fn groups_view(view: &rkv_vnode::View) -> View {
     View::from_ring(view.ring(), view.me(), |node| view.known(node), |_, _| true)
+}
+
+/// Returns the fault that a run builds into its Raft groups.
+pub(crate) fn fault_of(options: &crate::Options) -> Fault {
+    match options.group_fault {
+        Fault::None => fault(options.fault),
+        fault => fault,
+    }
 }
 
 /// The raft machine's part of a fault built in on purpose.

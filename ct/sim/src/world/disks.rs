@@ -51,6 +51,7 @@ impl World {
                     self.stalls.0.insert(node, self.now() + lasts);
                 }
             }
+            self.note_space(node);
             self.push(lasts, Happening::DiskWorks { node });
         }
         let after = self.rng.random_range(100..PAUSE_MS);
@@ -78,8 +79,8 @@ impl World {
             self.disturb();
         }
         self.nodes[node].disk.set_full(false);
-        self.note_space(node);
         self.nodes[node].disk.refuse(None);
+        self.note_space(node);
     }
 
     /// After how long something that needs the disk of `node` may happen, if that stands still.

@@ -168,11 +168,11 @@ impl World {
         };
         let majority_exists = serves && !groups.is_empty() && groups.iter().all(has_candidate);
         let reaches = |group: &GroupId| self.reaches_majority(node, *group, replicas);
-        let strong = running.strong.as_ref();
+        let own = self.nodes[node].groups();
         Sample {
             majority_exists,
             reaches_majority: majority_exists && groups.iter().all(reaches),
-            is_ready: strong.is_some_and(|strong| strong.is_ready(self.now())),
+            is_ready: own.is_some_and(|groups| groups.unserved().is_empty()),
         }
     }
 

@@ -50,7 +50,7 @@ impl World {
         };
         let mut options = Options {
             keep_bytes: KEEP_BYTES,
-            fault: strong::fault(self.options.fault),
+            fault: strong::fault_of(&self.options),
             ..Options::default()
         };
         if self.options.outages {
