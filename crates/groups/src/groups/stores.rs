@@ -39,7 +39,9 @@ impl Groups {
         };
         let others = view.others.iter().filter(|(_, is_up)| **is_up);
         let others = others.map(|(node, _)| node);
-        let asked = others.filter(|node| all || !self.hellos.contains_key(*node));
+        // A hello may be lost, so a full store is announced and polled until it has space again.
+        let is_due = |node: &NodeName| self.hellos.get(node).is_none_or(|hello| hello.is_full);
+        let asked = others.filter(|node| all || self.is_full || is_due(node));
         let asked = asked.cloned().collect::<Vec<NodeName>>();
         // It names all groups: so it is made only for somebody.
         let hello = (!asked.is_empty()).then(|| self.hello(view, true));
