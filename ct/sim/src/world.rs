@@ -273,6 +273,8 @@ pub struct World {
     traffic: outages::Traffic,
     availability: Availability,
     full_stores: FullStores,
+    /// The last time at which a replica was seen asleep.
+    asleep_ms: Option<u64>,
     /// The lowest and the highest offset that any wall clock has had.
     clock_offsets_ms: Option<(i64, i64)>,
     observer: Observer,
@@ -335,6 +337,7 @@ impl World {
             traffic: outages::Traffic::default(),
             availability: Availability::default(),
             full_stores: FullStores::default(),
+            asleep_ms: None,
             clock_offsets_ms: None,
             observer: Observer::default(),
             operator: operator::Operator::default(),

@@ -45,6 +45,11 @@ impl Availability {
         self.disturbed_ms = now_ms;
     }
 
+    /// Returns the time of the last disturbance.
+    pub fn disturbed_ms(&self) -> u64 {
+        self.disturbed_ms
+    }
+
     /// Records the conditions at a node. Fails if it should have reported ready by now.
     pub fn sample(&mut self, node: usize, sample: Sample, now_ms: u64) -> Result<(), String> {
         let since = self.nodes.entry(node).or_default();

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use crate::commands::{Command, Deed, Pop};
 
 /// The time allowed for the groups to learn that a store has filled up, or has space again.
-const NOTICED_WITHIN_MS: u64 = 1_000;
+/// They announce it at once and repeat that every second.
+const NOTICED_WITHIN_MS: u64 = 2_500;
 
 /// Tracks which stores are full.
 #[derive(Debug, Default)]
@@ -29,11 +30,13 @@ impl FullStores {
         }
     }
 
-    /// Checks a command that has just been rejected with `-OOM`.
-    pub fn rejected(&self, command: &Command) -> Result<(), String> {
+    /// Checks a command that has just been rejected with `-OOM`. Messages may have been lost until
+    /// `disturbed_ms`.
+    pub fn rejected(&self, command: &Command, disturbed_ms: u64) -> Result<(), String> {
         // Redis rejects BLMOVE too, although it only moves an element.
         let is_move = matches!(command.deed, Deed::Dequeue { pop, .. } if pop == Pop::Blmove);
-        let was_full = |freed_ms| command.began_ms <= freed_ms + NOTICED_WITHIN_MS;
+        let was_full =
+            |freed_ms| command.began_ms <= disturbed_ms.max(freed_ms) + NOTICED_WITHIN_MS;
         if !adds_data(command.deed) && !is_move {
             Err(format!("{command:?} adds no data and gets -OOM"))
         } else if self.since_ms.is_empty() && !self.freed_ms.is_some_and(was_full) {
@@ -75,12 +78,15 @@ mod tests {
     fn unjustified_rejection_is_caught() {
         let mut stores = FullStores::default();
         stores.set(0, true, 1_000);
-        assert_eq!(stores.rejected(&command(Deed::Set(1))), Ok(()));
+        assert_eq!(stores.rejected(&command(Deed::Set(1)), 0), Ok(()));
         for deed in [Deed::Get, Deed::Delete, blpop(0)] {
-            assert_caught(stores.rejected(&command(deed)), "adds no data");
+            assert_caught(stores.rejected(&command(deed), 0), "adds no data");
         }
         stores.set(0, false, 2_000);
-        assert_caught(stores.rejected(&command(Deed::Set(1))), "no store is full");
+        assert_caught(
+            stores.rejected(&command(Deed::Set(1)), 0),
+            "no store is full",
+        );
     }
 
     #[test]

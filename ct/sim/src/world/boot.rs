@@ -42,6 +42,7 @@ impl World {
         self.nodes[node].boot += 1;
         self.disturb();
         self.observer.started(node);
+        self.note_space(node);
         self.observer.clocks_disturbed(self.now());
         let sim = &mut self.nodes[node];
         // As good as drawn: no two starts have the same.

@@ -66,10 +66,14 @@ impl World {
         self.note_space(node);
     }
 
-    /// Tells the check of full stores whether the store of `node` is full now.
+    /// Tells the checks whether the store of `node` is full now.
     pub(super) fn note_space(&mut self, node: usize) {
         let (is_full, now_ms) = (self.nodes[node].disk.is_full(), self.now());
         self.full_stores.set(node, is_full, now_ms);
+        if is_full {
+            // Its vnodes reject writes without submitting them.
+            self.observer.disk_failed(&self.nodes, node);
+        }
     }
 
     /// The disk of `node` works again.

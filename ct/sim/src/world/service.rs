@@ -27,7 +27,8 @@ const ARRIVAL_MS: u64 = 1_500;
 pub(super) struct Pending {
     pub(super) node: usize,
     pub(super) boot: u64,
-    /// The request timeout, beyond the time for which the command blocks.
+    /// The request timeout, beyond the time for which the command blocks or waits for a group to
+    /// wake up.
     pub(super) timeout_ms: u64,
 }
 
@@ -36,6 +37,13 @@ impl World {
     pub(super) fn disturb(&mut self) {
         let now_ms = self.now();
         self.availability.disturb(now_ms);
+    }
+
+    /// Returns the additional time that a request needs if it has to wake a group: a sleeping group
+    /// begins to detect a silent cut only then.
+    pub(super) fn wake_up_ms(&self) -> u64 {
+        let recovered_ms = self.asleep_ms.map_or(0, |at| at + SAMPLE_MS + RECOVERY_MS);
+        recovered_ms.saturating_sub(self.now())
     }
 
     /// Samples all nodes, checks the blocked requests and resumes idle workers.
@@ -47,6 +55,9 @@ impl World {
         let now_ms = self.now();
         self.commands.now_ms = now_ms;
         let replicas = self.working_replicas();
+        if replicas.iter().any(|(_, it)| it.status.is_asleep) {
+            self.asleep_ms = Some(now_ms);
+        }
         for node in 0..self.nodes.len() {
             let sample = self.sample(node, &replicas);
             if sample.majority_exists && !sample.is_ready {
@@ -98,7 +109,8 @@ impl World {
         let command = &self.commands.all[number];
         let (what, invariant, checked) = match result {
             _ if is_out_of_memory(result) => {
-                let checked = self.full_stores.rejected(command);
+                let disturbed_ms = self.availability.disturbed_ms();
+                let checked = self.full_stores.rejected(command, disturbed_ms);
                 ("command out of memory", "24 full", checked)
             }
             Ok(_) => {

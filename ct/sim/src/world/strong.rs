@@ -266,7 +266,8 @@ impl World {
             format!("{name} is asked for {deed:?} of {key}, command {number}")
         });
         let timeout_ms = TIMEOUTS_MS[self.rng.random_range(0..TIMEOUTS_MS.len())];
-        let until_ms = (self.now() + timeout_ms).saturating_add(request.waits_ms.unwrap_or(0));
+        let until_ms = self.now() + timeout_ms + self.wake_up_ms();
+        let until_ms = until_ms.saturating_add(request.waits_ms.unwrap_or(0));
         let pending = Pending {
             node,
             boot: self.nodes[node].boot,
