@@ -8,6 +8,7 @@
 //! - [`options`]: the configuration that a seed selects
 //! - [`world`]: the cluster, its network, its clients and the nemesis
 //! - [`node`]: one node; [`strong`]: its Raft groups
+//! - [`links`]: cuts and bandwidth between nodes
 //! - [`disk`]: what survives a crash; [`landing`]: which writes are persisted together
 //! - [`history`], [`collections`], [`commands`]: client operations on strings, on hashes and on the
 //!   strong keyspace
@@ -20,6 +21,7 @@ pub mod commands;
 pub mod disk;
 pub mod history;
 pub mod landing;
+pub mod links;
 pub mod node;
 pub mod occurrence;
 pub mod options;
@@ -61,6 +63,14 @@ pub const STRONG_FAULTS: [Fault; 4] = [
     Fault::NoStones,
     Fault::NumberReused,
     Fault::SessionForgotten,
+];
+
+/// Faults of strong groups that the checks must catch in runs with long outages.
+pub const OUTAGE_FAULTS: [rkv_raft::Fault; 4] = [
+    rkv_raft::Fault::EmptyWaitWithoutBarrier,
+    rkv_raft::Fault::BlockedStayWithOldLeader,
+    rkv_raft::Fault::NoRelay,
+    rkv_raft::Fault::FullStoreBlocksGroup,
 ];
 
 /// Faults that show in less than one life of fifty: too long for every run of the tests.

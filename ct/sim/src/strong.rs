@@ -82,6 +82,14 @@ pub(crate) fn groups_view(view: &rkv_vnode::View) -> View {
     View::from_ring(view.ring(), view.me(), |node| view.known(node), |_, _| true)
 }
 
+/// Returns the fault that a run builds into its Raft groups.
+pub(crate) fn fault_of(options: &crate::Options) -> Fault {
+    match options.group_fault {
+        Fault::None => fault(options.fault),
+        fault => fault,
+    }
+}
+
 /// The raft machine's part of a fault built in on purpose.
 pub fn fault(fault: rkv_vnode::Fault) -> Fault {
     match fault {

@@ -6,13 +6,16 @@
 //! Beside this file, one question each: `boot` how a node starts, acts and crashes · `network` what becomes of
 //! messages, and who is heard by whom · `nemesis` what goes wrong · `disks` what goes wrong with disks · `operator` who joins and leaves · `upheaval` who goes
 //! by force · `client` who reads and writes, `collections` who uses hashes, `counters` who counts, `siblings` who writes values side by side · `landing` when disks land what is queued · `mass` how many join at once · `strong` the strong keyspaces and their clients · `amid` whether a write is within a fault ·
-//! `tally` what is counted.
+//! `tally` what is counted · `outages` long faults · `blocking` clients of queues, streams and leases · `scans` clients that scan ·
+//! `service` whether nodes serve when they can · `deposed` reads at deposed leaders.
 
 mod amid;
+mod blocking;
 mod boot;
 mod client;
 mod collections;
 mod counters;
+mod deposed;
 mod disks;
 mod keyspaces;
 mod landing;
@@ -20,6 +23,9 @@ mod mass;
 mod nemesis;
 mod network;
 mod operator;
+mod outages;
+mod scans;
+mod service;
 mod shards;
 mod siblings;
 mod strong;
@@ -41,13 +47,16 @@ use rkv_ring::cluster::{Event, Facts};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::check::Observer;
+use crate::check::available::Availability;
 use crate::check::collections::Fields;
 use crate::check::counters::Counts;
+use crate::check::full::FullStores;
 use crate::check::siblings::Carts;
 use crate::collections::Collections;
 use crate::commands::Commands;
 use crate::disk::SimDisk;
 use crate::history::History;
+use crate::links::Links;
 use crate::node::SimNode;
 use crate::occurrence::written_amid;
 use crate::options::{Council, Options};
@@ -152,6 +161,18 @@ enum Happening {
     Sibling,
     /// A client uses the strong keyspace.
     Command,
+    /// A client scans, or writes an item.
+    Scan,
+    /// Connectivity, readiness and blocked requests are sampled.
+    Sample,
+    /// The clients of the strong keyspace are idle until the next outage.
+    ClientsIdle,
+    OutageBegins,
+    OutageEnds,
+    /// A client of this node pushes a job for every worker.
+    Jobs {
+        node: usize,
+    },
     Nemesis,
     Rumour,
     Operator,
@@ -177,7 +198,10 @@ impl Happening {
     /// Whether it only concerns strong groups.
     fn is_of_groups(&self) -> bool {
         match self {
-            Happening::Groups { .. } | Happening::GroupsDue { .. } | Happening::Command => true,
+            Happening::Groups { .. }
+            | Happening::GroupsDue { .. }
+            | Happening::Command
+            | Happening::Sample => true,
             Happening::Deliver { envelope, .. } => {
                 matches!(envelope.message, Message::Raft { .. })
             }
@@ -206,8 +230,7 @@ pub struct World {
     nodes: Vec<SimNode>,
     /// Nodes whose process stands still, and what waits for each, in order.
     paused: BTreeMap<usize, Vec<Happening>>,
-    /// Links that are cut, each in one direction.
-    cut: BTreeSet<(usize, usize)>,
+    links: Links,
     /// Disks that stand still.
     stalls: disks::Stalls,
     /// Who takes whom for dead without reason, and until when.
@@ -242,6 +265,18 @@ pub struct World {
     commands: Commands,
     /// How many there were when everything was read back.
     commands_before: usize,
+    /// The commands that clients still wait for, by number.
+    pending: BTreeMap<usize, service::Pending>,
+    workers: blocking::Workers,
+    scans: scans::Scans,
+    deposed: deposed::Deposed,
+    traffic: outages::Traffic,
+    availability: Availability,
+    full_stores: FullStores,
+    /// The last time at which a replica was seen asleep.
+    asleep_ms: Option<u64>,
+    /// The lowest and the highest offset that any wall clock has had.
+    clock_offsets_ms: Option<(i64, i64)>,
     observer: Observer,
     operator: operator::Operator,
     upheaval: upheaval::Stage,
@@ -273,7 +308,7 @@ impl World {
             sequence: 0,
             nodes: Vec::new(),
             paused: BTreeMap::new(),
-            cut: BTreeSet::new(),
+            links: Links::default(),
             stalls: disks::Stalls::default(),
             rumours: BTreeMap::new(),
             acted: BTreeSet::new(),
@@ -295,6 +330,15 @@ impl World {
             looks_before: 0,
             commands: Commands::default(),
             commands_before: 0,
+            pending: BTreeMap::new(),
+            workers: blocking::Workers::default(),
+            scans: scans::Scans::default(),
+            deposed: deposed::Deposed::default(),
+            traffic: outages::Traffic::default(),
+            availability: Availability::default(),
+            full_stores: FullStores::default(),
+            asleep_ms: None,
+            clock_offsets_ms: None,
             observer: Observer::default(),
             operator: operator::Operator::default(),
             upheaval: upheaval::Stage::default(),
@@ -305,7 +349,10 @@ impl World {
             options,
         };
         for node in 0..world.options.nodes {
-            let offset = world.rng.random_range(-200..200);
+            // Accurate clocks leave the check of TTLs almost no tolerance.
+            let max_offset = if world.options.outages { 5 } else { 200 };
+            let offset = world.rng.random_range(-max_offset..max_offset);
+            world.note_clock(offset);
             world.nodes.push(SimNode {
                 name: format!("n{}", node + 1).into(),
                 disk: Arc::new(SimDisk::new(world.options.volatile)),
@@ -327,11 +374,14 @@ impl World {
                 world.push(after, Happening::OwnKey { node, number });
             }
         }
-        world.loss_percent = world.rng.random_range(0..4);
         world.push(300, Happening::Gossip);
         world.push(500, Happening::Client);
         if world.options.strong {
             world.push(500, Happening::Command);
+            world.push(500, Happening::Sample);
+        }
+        if world.options.scans {
+            world.push(500, Happening::Scan);
         }
         if world.options.collections {
             world.push(500, Happening::Collection);
@@ -343,8 +393,13 @@ impl World {
             world.push(500, Happening::Sibling);
         }
         world.push(500, Happening::Operator);
-        world.push(TROUBLE_FROM_MS - 1_000, Happening::Nemesis);
-        world.push(TROUBLE_FROM_MS - 1_000, Happening::Rumour);
+        if world.options.outages {
+            world.plan_outage(outages::FIRST_OUTAGE_MS);
+        } else {
+            world.loss_percent = world.rng.random_range(0..4);
+            world.push(TROUBLE_FROM_MS - 1_000, Happening::Nemesis);
+            world.push(TROUBLE_FROM_MS - 1_000, Happening::Rumour);
+        }
         if world.options.disks_fail {
             world.push(TROUBLE_FROM_MS, Happening::DiskFails);
         }
@@ -387,7 +442,9 @@ impl World {
                 }
             }
         }
-        if violation.as_ref().is_none_or(|why| why.starts_with("10 ")) {
+        let is_of_liveness =
+            |why: &String| ["10 ", "22 ", "23 "].iter().any(|it| why.starts_with(it));
+        if violation.as_ref().is_none_or(is_of_liveness) {
             // What was not acknowledged rightly is worth more than that nothing comes to rest for it.
             violation = self.replies_are_right().err().or(violation);
         }
@@ -611,6 +668,12 @@ impl World {
             Happening::Counter => self.use_counter(),
             Happening::Sibling => self.use_siblings(),
             Happening::Command => self.command(),
+            Happening::Scan => self.use_scans(),
+            Happening::Sample => self.sample_service(),
+            Happening::ClientsIdle => self.traffic = outages::Traffic::Idle,
+            Happening::OutageBegins => self.begin_outage(),
+            Happening::Jobs { node } => self.push_jobs(node),
+            Happening::OutageEnds => self.end_outage(),
             Happening::Nemesis => self.nemesis(),
             Happening::Rumour => self.rumour(),
             Happening::Operator => self.operate(),
