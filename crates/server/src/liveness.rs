@@ -57,8 +57,10 @@ impl Liveness {
             heard: Some(up),
             is_refused: false,
         };
-        // Gossip's verdict also clears an earlier refused connection.
-        self.known.lock().insert(node.clone(), seen);
+        // Gossip's verdict also clears an earlier refused connection. The lock is held during the
+        // notification, so that concurrent updates reach the engine in the order of the table.
+        let mut known = self.known.lock();
+        known.insert(node.clone(), seen);
         notify(up);
     }
 
@@ -211,5 +213,15 @@ mod tests {
             *changes.lock(),
             [false, true, false, true, false, false, true]
         );
+    }
+
+    #[test]
+    fn gossip_verdict_is_reported_under_the_lock() {
+        let liveness = Liveness::default();
+        let mut was_locked = false;
+        liveness.heard(&"b".into(), true, |_| {
+            was_locked = liveness.known.is_locked()
+        });
+        assert!(was_locked);
     }
 }
