@@ -16,14 +16,14 @@ fn pipeline(request: &[&[u8]]) -> BytesMut {
     bytes
 }
 
-/// Parses to the last command; how many there were.
+/// Parses every request in `buffer` and returns the number of commands.
 fn parse(buffer: &mut BytesMut) -> usize {
     let mut parser = RequestParser::new(Limits::default());
     let mut commands = 0;
     while let Some(request) = parser.next(buffer).expect("well formed") {
-        let spec = command::find(&request).expect("a command of ours");
+        let spec = command::find(&request).expect("a known command");
         let arguments = Arguments::new(spec.name, request);
-        SetOptions::parse(arguments.from(3)).expect("with its options");
+        SetOptions::parse(arguments.from(3)).expect("valid options");
         commands += 1;
     }
     commands

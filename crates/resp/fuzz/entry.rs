@@ -1,7 +1,8 @@
-//! The functions that fuzzing calls, one for each target.
+//! Fuzzing entry points, one per target.
 //!
-//! The targets (`fuzz_targets`) and the test that replays their corpora (`tests/integration/corpus.rs`) share them. Each asserts what
-//! must hold whatever the bytes are; a panic is a finding.
+//! The targets (`fuzz_targets`) and the corpus replay test (`tests/integration/corpus.rs`) share
+//! these functions. Each asserts invariants that must hold for any input, so a panic indicates a
+//! bug.
 
 use bytes::{Bytes, BytesMut};
 use rkv_resp::answer::ReplyError;
@@ -16,7 +17,7 @@ use rkv_resp::slot::SlotKeys;
 use rkv_resp::{CommandError, Name, Protocol, ProtocolError, Reply, ReplyLimits, ReplyParser};
 use rkv_resp::{command, connection, describe, expire, node};
 
-/// A connection's bytes: the first picks its limits, the second how they are cut into reads.
+/// Fuzzes the request parser. The first byte selects the limits and the second the read size.
 pub(crate) fn requests(data: &[u8]) {
     let [limits, piece, stream @ ..] = data else {
         return;
@@ -34,22 +35,29 @@ pub(crate) fn requests(data: &[u8]) {
     };
     let (requests, end) = parse_requests(stream, stream.len(), limits);
     let cut = parse_requests(stream, usize::from(*piece), limits);
-    assert_eq!((&requests, &end), (&cut.0, &cut.1), "the cuts matter");
+    assert_eq!(
+        (&requests, &end),
+        (&cut.0, &cut.1),
+        "the result depends on read boundaries"
+    );
     let held: usize = requests
         .iter()
         .flat_map(|request| &request.args)
         .map(Bytes::len)
         .sum();
-    assert!(held <= stream.len(), "more came out than went in");
+    assert!(
+        held <= stream.len(),
+        "the arguments are larger than the input"
+    );
     if let Some(error) = end {
-        written(&error.reply());
+        check_reply(&error.reply());
     }
     for request in requests {
         assert!(
             request.args.len() <= limits.max_args,
             "more arguments than allowed"
         );
-        carried_out(request);
+        check_request(request);
     }
 }
 
@@ -72,7 +80,11 @@ fn parse_requests(
             });
             let next = parser.next(&mut buffer);
             if let Some(peeked) = peeked {
-                assert_eq!(peeked, (next.clone(), buffer.len()), "a peek shows another");
+                assert_eq!(
+                    peeked,
+                    (next.clone(), buffer.len()),
+                    "peek and next disagree"
+                );
             }
             match next {
                 Ok(Some(request)) => requests.push(request),
@@ -87,13 +99,13 @@ fn parse_requests(
         );
         assert!(
             parser.missing(&buffer) <= limits.max_bulk + 2,
-            "more is asked for than allowed"
+            "missing() exceeds the bulk limit"
         );
     }
     (requests, None)
 }
 
-/// A command with its arguments: the first byte picks the command, line feeds part the arguments.
+/// Fuzzes argument parsing. The first byte selects the command; line feeds separate the arguments.
 pub(crate) fn commands(data: &[u8]) {
     let [which, rest @ ..] = data else {
         return;
@@ -112,14 +124,14 @@ pub(crate) fn commands(data: &[u8]) {
         [] => name.collect(),
         _ => name.chain(args).collect(),
     };
-    carried_out(Request { args });
+    check_request(Request { args });
     if let Some(end) = rest.iter().position(|byte| *byte == b'\n') {
         matches_ignoring_case(&rest[..end], &rest[end + 1..]);
     }
 }
 
-/// What a connection does with a request before the store sees it.
-fn carried_out(request: Request) {
+/// Runs the steps that a connection performs on a request before it reaches the store.
+fn check_request(request: Request) {
     let mut bytes = BytesMut::new();
     write_request(&request.args, &mut bytes);
     let again = RequestParser::new(Limits::default()).next(&mut bytes);
@@ -129,28 +141,28 @@ fn carried_out(request: Request) {
         "a written request changed"
     );
     match describe::get_keys(&request) {
-        Ok(reply) => written(&reply),
-        Err(error) => written(&Reply::from(error)),
+        Ok(reply) => check_reply(&reply),
+        Err(error) => check_reply(&Reply::from(error)),
     }
     let spec = match command::find(&request) {
         Ok(spec) => spec,
-        Err(error) => return written(&Reply::from(error)),
+        Err(error) => return check_reply(&Reply::from(error)),
     };
     assert!(
         describe::keys(spec, &request).count() < request.args.len(),
         "a name counts as a key"
     );
-    written(&describe::info(&request.args));
-    written(&describe::docs(&request.args));
+    check_reply(&describe::info(&request.args));
+    check_reply(&describe::docs(&request.args));
     for from in 1..=request.args.len().min(3) {
         read(spec.name, &request.args[from..]);
     }
 }
 
-/// Reads arguments and forgets them.
+/// Parses arguments and discards the result.
 type Reader = fn(&[Bytes]) -> Result<(), CommandError>;
 
-/// Each reader gets what any command was sent with.
+/// Runs every argument parser on `args`, regardless of the command.
 fn read(name: Name, args: &[Bytes]) {
     let readers: [Reader; 13] = [
         |args| SetOptions::parse(args)?.check_eventual("default"),
@@ -159,7 +171,7 @@ fn read(name: Name, args: &[Bytes]) {
             _ => Ok(()),
         },
         |args| expire::condition(args).map(drop),
-        |args| ListFilter::parse(args).map(|filter| written(&describe::list(&filter))),
+        |args| ListFilter::parse(args).map(|filter| check_reply(&describe::list(&filter))),
         |args| Kill::parse(args).map(drop),
         |args| SlotKeys::count(args).map(drop),
         |args| SlotKeys::list(args).map(drop),
@@ -173,12 +185,12 @@ fn read(name: Name, args: &[Bytes]) {
     let results = readers.iter().map(|reader| reader(args));
     let own = Options::parse(name, args).map(drop);
     for error in results.chain([own]).filter_map(Result::err) {
-        written(&Reply::from(error));
+        check_reply(&Reply::from(error));
     }
 }
 
-/// A reply reaches a client as exactly one.
-fn written(reply: &Reply) {
+/// Asserts that `reply` encodes to exactly one reply in both protocols.
+fn check_reply(reply: &Reply) {
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut bytes = BytesMut::new();
         reply.write(protocol, &mut bytes);
@@ -191,7 +203,7 @@ fn written(reply: &Reply) {
     }
 }
 
-/// A server's bytes: the first picks the limits, the second how they are cut into reads.
+/// Fuzzes the reply parser. The first byte selects the limits and the second the read size.
 pub(crate) fn replies(data: &[u8]) {
     let [limits, piece, stream @ ..] = data else {
         return;
@@ -207,14 +219,14 @@ pub(crate) fn replies(data: &[u8]) {
     };
     let (replies, end) = parse_replies(stream, stream.len(), limits);
     let cut = parse_replies(stream, usize::from(*piece), limits);
-    // by their text: a double may be none that equals itself
+    // Compare the debug output, because NaN is not equal to itself.
     assert_eq!(
         format!("{replies:?} {end:?}"),
         format!("{:?} {:?}", cut.0, cut.1),
-        "the cuts matter"
+        "the result depends on read boundaries"
     );
     for reply in &replies {
-        written(reply);
+        check_reply(reply);
     }
 }
 

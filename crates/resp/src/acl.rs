@@ -1,8 +1,10 @@
-//! What a Redis user may do, in Redis's own words: `+get -@dangerous ~cache:* %R~shared:* &news.*`.
+//! Redis ACL rules, such as `+get -@dangerous ~cache:* %R~shared:* &news.*`.
 //!
-//! Rules are read in their order, as ACL SETUSER reads them, and begin with nothing allowed. Those in parentheses are further
-//! selectors: a request passes where one selector allows all of it. `keyspace=NAME` is rkv's own: with it, no other keyspace may be
-//! used.
+//! Rules are applied in order, as by ACL SETUSER, starting with nothing allowed. Rules in
+//! parentheses form additional selectors. A request is allowed if any one selector permits its
+//! command, all its keys and all its channels.
+//!
+//! `keyspace=NAME` is an rkv extension that restricts the user to the named keyspaces.
 
 mod account;
 mod commands;
@@ -18,41 +20,41 @@ use crate::{CommandError, Reply};
 pub use account::{Account, PasswordHash};
 use commands::{Access, Command};
 
-/// What an error of Redis says of a name that is none.
+/// Redis's error text for an unknown name in a rule.
 const UNKNOWN: &str = "Unknown command or category name in ACL";
 
-/// A user as his rules describe him.
+/// A user's credentials and permissions, parsed from ACL rules.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct User {
-    /// What he may do.
+    /// The user's permissions.
     pub rules: Rules,
-    /// `>password`: one of them proves him.
+    /// `>password`: any one of these authenticates the user.
     pub passwords: Vec<String>,
-    /// `#hash`: the hashes of further passwords.
+    /// `#hash`: hashes of additional passwords.
     pub password_hashes: Vec<PasswordHash>,
-    /// `nopass`: any does.
+    /// `nopass`: every password is accepted.
     pub needs_no_password: bool,
-    /// `off`: none does.
+    /// `off`: the user cannot authenticate.
     pub is_off: bool,
 }
 
-/// What he may do.
+/// A user's permissions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rules {
-    /// One at least: that of the rules outside of parentheses.
+    /// Never empty. The first selector holds the rules outside parentheses.
     selectors: Vec<Selector>,
-    /// The keyspaces that he may use; empty: all.
+    /// The keyspaces that the user may access. Empty means all.
     keyspaces: Vec<String>,
 }
 
-/// Rules that allow a request together.
+/// A set of rules that must permit a request as a whole.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 struct Selector {
-    /// By the number of the command.
+    /// Whether each command is allowed, by command index.
     allows: Vec<bool>,
-    /// `+select|1`: commands, by number, that are allowed with this first argument.
+    /// `+select|1`: commands, by index, that are allowed with a specific first argument.
     first_args: Vec<(usize, String)>,
-    /// The rules about commands that count, as they were given.
+    /// The command rules still in effect, in their original order.
     commands: Vec<String>,
     keys: Vec<KeyPattern>,
     channels: Vec<String>,
@@ -64,23 +66,23 @@ struct KeyPattern {
     access: Access,
 }
 
-/// Why a request is not allowed.
+/// The reason that a request was denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Denied {
-    /// There is no such command.
+    /// The command does not exist.
     Unknown(CommandError),
-    /// The command.
+    /// The user may not run this command.
     Command(&'static str),
-    /// One of its keys.
+    /// The user may not access this key.
     Key(Bytes),
-    /// One of its channels.
+    /// The user may not access this channel.
     Channel(Bytes),
-    /// The keyspace.
+    /// The user may not access this keyspace.
     Keyspace(String),
 }
 
 impl Denied {
-    /// What the client is told, as by Redis.
+    /// Returns the error reply for a client, worded as in Redis.
     pub fn reply(&self) -> Reply {
         let text = match self {
             Denied::Unknown(error) => return error.clone().into(),
@@ -92,7 +94,7 @@ impl Denied {
         Reply::error(format!("NOPERM this user has no permissions to {text}"))
     }
 
-    /// What a script is told.
+    /// Returns the error reply for a script.
     pub fn reply_to_script(&self) -> Reply {
         let text = match self {
             Denied::Unknown(error) => return error.clone().into(),
@@ -105,7 +107,7 @@ impl Denied {
         Reply::error(format!("ERR The user executing the script can't {text}"))
     }
 
-    /// What ACL DRYRUN answers.
+    /// Returns the reply of ACL DRYRUN.
     pub fn dry_run(&self) -> Reply {
         let shown = |what: &Bytes| String::from_utf8_lossy(what).into_owned();
         let text = match self {
@@ -118,7 +120,7 @@ impl Denied {
         Reply::bulk(format!("This user has no permissions to {text}"))
     }
 
-    /// What ACL LOG calls it: the kind, and what it was.
+    /// Returns the `reason` and `object` fields of the ACL LOG entry.
     pub fn logged(&self) -> (&'static str, Bytes) {
         match self {
             Denied::Unknown(_) => ("command", Bytes::new()),
@@ -129,7 +131,7 @@ impl Denied {
         }
     }
 
-    /// Redis tells of the selector that came the furthest.
+    /// Ranks denials: Redis reports the one from the selector that passed the most checks.
     fn weight(&self) -> u8 {
         match self {
             Denied::Unknown(_) | Denied::Keyspace(_) => 0,
@@ -160,14 +162,14 @@ impl User {
                 (rule, selector) = (first, Some(Selector::default()));
             }
             let result = match (&mut selector, rule.strip_suffix(')')) {
-                (None, _) => user.take(rule),
+                (None, _) => user.apply(rule),
                 (Some(_), None) if rule.is_empty() => Ok(()),
-                (Some(open), None) => open.take(rule),
+                (Some(open), None) => open.apply(rule),
                 (Some(open), Some(last)) => {
                     let result = if last.is_empty() {
                         Ok(())
                     } else {
-                        open.take(last)
+                        open.apply(last)
                     };
                     user.rules.selectors.extend(selector.take());
                     result
@@ -190,7 +192,7 @@ impl User {
         !self.passwords.is_empty() || !self.password_hashes.is_empty()
     }
 
-    fn take(&mut self, rule: &str) -> Result<(), String> {
+    fn apply(&mut self, rule: &str) -> Result<(), String> {
         let keyword = rule.to_ascii_lowercase();
         match (keyword.as_str(), rule.split_at_checked(1)) {
             ("on", _) => self.is_off = false,
@@ -217,7 +219,7 @@ impl User {
                 let names = rule["keyspace=".len()..].split(',');
                 self.rules.keyspaces.extend(names.map(str::to_owned));
             }
-            _ => self.rules.selectors[0].take(rule)?,
+            _ => self.rules.selectors[0].apply(rule)?,
         }
         Ok(())
     }
@@ -247,14 +249,14 @@ pub fn event_channel_suffix(channel: &[u8]) -> Option<&[u8]> {
     prefixes.iter().find_map(|it| channel.strip_prefix(*it))
 }
 
-/// Whether this one of the arguments follows STORE.
+/// Returns whether `key`, an element of `args`, directly follows STORE.
 fn is_stored(args: &[Bytes], key: &Bytes) -> bool {
     let mut pairs = args.windows(2);
     pairs.any(|pair| std::ptr::eq(&pair[1], key) && pair[0].eq_ignore_ascii_case(b"store"))
 }
 
 impl Selector {
-    fn take(&mut self, rule: &str) -> Result<(), String> {
+    fn apply(&mut self, rule: &str) -> Result<(), String> {
         let both = Access {
             reads: true,
             writes: true,
@@ -292,14 +294,14 @@ impl Selector {
         }
     }
 
-    /// `+name`, `-name`, `+@category`: `sign` says which.
+    /// Applies `+name`, `-name`, `+@category` or `-@category`.
     fn command(&mut self, sign: &str, name: &str) -> Result<(), String> {
         let name = name.to_ascii_lowercase();
         let all = commands::all();
         self.allows.resize(all.len(), false);
         let named: Vec<usize> = match name.strip_prefix('@') {
             Some("all") => {
-                // What was said before counts no more.
+                // `@all` overrides every earlier command rule.
                 self.commands.clear();
                 (0..all.len()).collect()
             }
@@ -319,7 +321,7 @@ impl Selector {
             self.allows[at] = sign == "+";
         }
         self.commands
-            .retain(|said| said.get(1..) != Some(name.as_str()));
+            .retain(|rule| rule.get(1..) != Some(name.as_str()));
         self.commands.push(format!("{sign}{name}"));
         Ok(())
     }
@@ -350,12 +352,12 @@ impl Selector {
         };
         let is_allowed =
             self.allows.get(at) == Some(&true) || self.first_args.iter().any(allows_first_arg);
-        if !command.is_free && !is_allowed {
+        if !command.needs_no_auth && !is_allowed {
             return Err(Denied::Command(command.text));
         }
         for (number, key) in keys.iter().enumerate() {
             let is_allowed = match command.text {
-                // SORT reads what its patterns stand for: any key, as Redis sees it.
+                // A BY or GET pattern can read any key, so Redis requires read access to all.
                 "sort" | "sort_ro" if number > 0 && !is_stored(args, key) => self.reads_all(),
                 _ => {
                     let access = command.access(args, number);
@@ -374,7 +376,7 @@ impl Selector {
         };
         let is_allowed = |channel: &Bytes| {
             self.channels.iter().any(|known| match are_patterns {
-                // One pattern within another is more than Redis looks for.
+                // Like Redis, compare patterns literally instead of testing containment.
                 true => known == "*" || known.as_bytes() == channel,
                 false => matches(known.as_bytes(), channel),
             })
@@ -391,7 +393,7 @@ impl Selector {
     }
 
     fn keys_text(&self) -> String {
-        let told = self.keys.iter().map(|it| {
+        let texts = self.keys.iter().map(|it| {
             let (pattern, access) = (&it.pattern, it.access);
             match (access.reads, access.writes) {
                 (true, true) => format!("~{pattern}"),
@@ -399,12 +401,12 @@ impl Selector {
                 _ => format!("%W~{pattern}"),
             }
         });
-        told.collect::<Vec<_>>().join(" ")
+        texts.collect::<Vec<_>>().join(" ")
     }
 
     fn channels_text(&self) -> String {
-        let told = self.channels.iter().map(|it| format!("&{it}"));
-        told.collect::<Vec<_>>().join(" ")
+        let texts = self.channels.iter().map(|it| format!("&{it}"));
+        texts.collect::<Vec<_>>().join(" ")
     }
 
     fn commands_text(&self) -> String {
@@ -415,7 +417,7 @@ impl Selector {
         }
     }
 
-    /// All its rules, as ACL LIST has them.
+    /// Formats the selector's rules as in ACL LIST.
     fn text(&self) -> String {
         let mut text = self.keys_text();
         let space = if text.is_empty() { "" } else { " " };
@@ -428,7 +430,7 @@ impl Selector {
         text
     }
 
-    /// Its part of ACL GETUSER.
+    /// Returns the selector's fields for ACL GETUSER.
     fn described(&self) -> Vec<(Reply, Reply)> {
         let texts = [
             ("commands", self.commands_text()),
@@ -449,18 +451,18 @@ impl KeyPattern {
 }
 
 impl Rules {
-    /// What a user without rules has.
+    /// Returns unrestricted permissions, the default for a user without rules.
     pub fn everything() -> Rules {
         let mut user = User::default();
         for rule in ["allkeys", "allchannels", "allcommands"] {
-            user.take(rule).expect("these are rules");
+            user.apply(rule).expect("the built-in rules are valid");
         }
         user.rules
     }
 
-    /// Whether a request may be carried out; `keys` are its keys in their order.
+    /// Checks that the rules permit a request. `keys` are its keys, in argument order.
     pub fn check(&self, args: &[Bytes], keys: &[&Bytes]) -> Result<(), Denied> {
-        let at = commands::asked(args).map_err(Denied::Unknown)?;
+        let at = commands::resolve(args).map_err(Denied::Unknown)?;
         // Subscribers could not tell such a message from an event of another keyspace.
         if self.has_keyspaces()
             && commands::all()[at].text == "publish"
@@ -481,7 +483,7 @@ impl Rules {
         denied.map_or(Ok(()), Err)
     }
 
-    /// Whether he may use the keyspace of this name.
+    /// Checks that the user may access the named keyspace.
     pub fn check_keyspace(&self, name: &str) -> Result<(), Denied> {
         match self.keyspaces.is_empty() || self.keyspaces.iter().any(|it| it == name) {
             true => Ok(()),
@@ -489,15 +491,15 @@ impl Rules {
         }
     }
 
-    /// Whether there are keyspaces that he may not use.
+    /// Returns whether the user is restricted to specific keyspaces.
     pub fn has_keyspaces(&self) -> bool {
         !self.keyspaces.is_empty()
     }
 
-    /// Whether a request is about what a keyspace holds.
+    /// Returns whether a request accesses the contents of a keyspace.
     pub fn is_about_keys(args: &[Bytes]) -> bool {
         let about = ["read", "write", "keyspace", "scripting"];
-        let command = commands::asked(args).map(|at| &commands::all()[at]);
+        let command = commands::resolve(args).map(|at| &commands::all()[at]);
         command.is_ok_and(|it| {
             it.categories
                 .iter()
@@ -505,7 +507,7 @@ impl Rules {
         })
     }
 
-    /// All of them, as [`User::parse`] reads them.
+    /// Formats the rules in the syntax that [`User::parse`] accepts.
     pub fn text(&self) -> String {
         let mut text = self.selectors[0].text();
         for selector in &self.selectors[1..] {
@@ -517,7 +519,7 @@ impl Rules {
         text
     }
 
-    /// What ACL GETUSER tells of them.
+    /// Returns the permission fields for ACL GETUSER.
     pub fn described(&self) -> Vec<(Reply, Reply)> {
         let mut fields = self.selectors[0].described();
         let others = self.selectors[1..].iter();
@@ -531,7 +533,8 @@ impl Rules {
     }
 }
 
-/// The categories, each once: those of strong keyspaces' commands too.
+/// Returns all distinct ACL categories, including those of commands that only strong keyspaces
+/// serve.
 pub fn categories() -> Vec<&'static str> {
     let mut found: Vec<&str> = Vec::new();
     for category in commands::all().iter().flat_map(|it| &it.categories) {
@@ -542,7 +545,7 @@ pub fn categories() -> Vec<&'static str> {
     found
 }
 
-/// The commands of a category; none: there is no such category.
+/// Returns the commands in a category, or `None` if the category does not exist.
 pub fn commands_of(category: &[u8]) -> Option<Vec<&'static str>> {
     let is_it = |known: &&str| category.eq_ignore_ascii_case(known.as_bytes());
     let all = commands::all().iter();
@@ -558,7 +561,8 @@ mod tests {
     use super::*;
     use crate::command::tests::request;
 
-    /// What redis-server 7.0.15 answers to ACL DRYRUN; the keys of these requests are their words that begin with `k:`.
+    /// Simulates ACL DRYRUN, treating arguments that start with `k:` as keys. The expected results
+    /// come from redis-server 7.0.15.
     fn dry_run(rules: &str, line: &str) -> String {
         let user = User::parse(rules).unwrap();
         let request = request(line);
@@ -578,9 +582,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a user reads or writes what he was not given.
     #[test]
-    fn requests_are_judged_as_by_redis() {
+    fn permission_checks_match_redis() {
         let ann = "~k:a* %R~k:r* %W~k:w* &news.* +get +set +incr +@hash -hdel +config|get +publish +subscribe +psubscribe +copy +sort \
                    (+getdel ~k:n)";
         for (line, expected) in [
@@ -619,10 +622,9 @@ mod tests {
         assert_eq!(dry_run("", "get k:a"), "run the 'get' command");
     }
 
-    /// Lost without it: rules that say nothing, or less than they seem to, or that change on their way to another node.
     #[test]
-    fn rules_are_told_as_they_were_given() {
-        for (rules, told) in [
+    fn rules_round_trip_through_text() {
+        for (rules, expected) in [
             ("", "resetchannels -@all"),
             ("allkeys allcommands allchannels", "~* &* +@all"),
             ("+get -get +get ~a ~a &x", "~a resetchannels &x -@all +get"),
@@ -633,8 +635,8 @@ mod tests {
             ),
         ] {
             let user = User::parse(rules).unwrap();
-            assert_eq!(user.rules.text(), told);
-            assert_eq!(User::parse(told).unwrap().rules.text(), told);
+            assert_eq!(user.rules.text(), expected);
+            assert_eq!(User::parse(expected).unwrap().rules.text(), expected);
         }
         for wrong in [
             "foo",
@@ -718,9 +720,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: ACL CAT leaves out what strong keyspaces serve.
     #[test]
-    fn categories_are_those_of_redis() {
+    fn categories_match_redis() {
         let mut all = categories();
         all.sort_unstable();
         let redis = "admin bitmap blocking connection dangerous fast geo hash hyperloglog keyspace list pubsub read scripting set \

@@ -1,7 +1,7 @@
-//! Parses replies, for clients.
+//! The reply parser, for clients.
 //!
-//! The client's side, for our tests and `rkv bench`: RESP2 and RESP3 as [`Reply`] can hold them. Pushes, attributes,
-//! big numbers and streamed types are absent: nothing of ours sends or asks for them.
+//! Used by tests and `rkv bench`. It accepts the RESP2 and RESP3 types that [`Reply`] can
+//! represent. Pushes, attributes, big numbers and streamed types are not supported.
 
 use bytes::{Buf, BytesMut};
 use memchr::memchr;
@@ -10,16 +10,16 @@ use thiserror::Error;
 use crate::reply::VERBATIM_FORMAT;
 use crate::{Reply, integer};
 
-/// What a server may send.
+/// Size limits for replies from a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplyLimits {
-    /// Bytes of a line, its type byte included.
+    /// Maximum bytes in a line, including its type byte.
     pub max_line: usize,
-    /// Bytes of one bulk string.
+    /// Maximum bytes in one bulk string.
     pub max_bulk: usize,
-    /// Elements of one reply, those of all its levels together.
+    /// Maximum elements in one reply, summed over all nesting levels.
     pub max_elements: usize,
-    /// Arrays in arrays.
+    /// Maximum nesting depth of aggregates.
     pub max_depth: usize,
 }
 
@@ -34,31 +34,32 @@ impl Default for ReplyLimits {
     }
 }
 
-/// Bytes that are no reply: the connection is of no more use.
+/// An invalid reply. The connection cannot be used afterwards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ReplyError {
-    /// No type that is known here.
+    /// An unsupported type byte.
     #[error("a reply cannot begin with byte {0}")]
     UnknownType(u8),
-    /// A line that is not what its type byte promised.
-    #[error("a reply's line is malformed")]
+    /// A line that is invalid for its type.
+    #[error("malformed line in reply")]
     Malformed,
-    /// Above one of [`ReplyLimits`].
+    /// The reply exceeds one of the [`ReplyLimits`].
     #[error("a reply is too large or too deep")]
     TooLarge,
 }
 
-/// Finds replies in a buffer that only grows at its end; takes each part from its front as soon as it is whole.
+/// An incremental reply parser. It consumes each element from the front of the buffer as soon as
+/// the element is complete. Between calls, the caller may only append to the buffer.
 #[derive(Debug)]
 pub struct ReplyParser {
     limits: ReplyLimits,
-    /// How far a line end has been looked for.
+    /// The offset up to which the buffer has been searched for a line end.
     searched: usize,
-    /// The bulk string whose body is awaited.
+    /// The type and length of the bulk body being read.
     body: Option<(Body, usize)>,
-    /// The arrays that are open, outermost first.
+    /// Incomplete aggregates, outermost first.
     open: Vec<Open>,
-    /// Elements claimed by the reply in progress.
+    /// The number of elements that the current reply has declared so far.
     elements: usize,
     failed: Option<ReplyError>,
 }
@@ -81,20 +82,20 @@ enum Kind {
 struct Open {
     kind: Kind,
     left: usize,
-    /// Keys and values of a map in turn.
+    /// For a map, keys and values alternate.
     items: Vec<Reply>,
 }
 
-/// A part of a reply.
+/// The result of parsing one line or bulk body.
 enum Part {
     Whole(Reply),
     Opened(Open),
-    /// The header of a body.
+    /// The header of a bulk body.
     Announced,
 }
 
 impl ReplyParser {
-    /// A parser for one connection.
+    /// Creates a parser for one connection.
     pub fn new(limits: ReplyLimits) -> ReplyParser {
         ReplyParser {
             limits,
@@ -106,7 +107,8 @@ impl ReplyParser {
         }
     }
 
-    /// The next reply in `buffer`; none until more has come. After an error every call gives that error.
+    /// Returns the next reply in `buffer`, or `None` if more input is needed. After an error, every
+    /// call returns that error.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Reply>, ReplyError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -127,7 +129,7 @@ impl ReplyParser {
                 Some(Part::Announced) => {}
                 Some(Part::Opened(open)) => self.open.push(open),
                 Some(Part::Whole(reply)) => {
-                    if let Some(reply) = self.place(reply) {
+                    if let Some(reply) = self.attach(reply) {
                         self.elements = 0;
                         return Ok(Some(reply));
                     }
@@ -136,8 +138,9 @@ impl ReplyParser {
         }
     }
 
-    /// Puts a whole part where it belongs; the answer is the reply that this completes.
-    fn place(&mut self, mut reply: Reply) -> Option<Reply> {
+    /// Adds a complete element to the innermost open aggregate. Returns the top-level reply if this
+    /// completes it.
+    fn attach(&mut self, mut reply: Reply) -> Option<Reply> {
         loop {
             let Some(innermost) = self.open.last_mut() else {
                 return Some(reply);
@@ -192,10 +195,10 @@ impl ReplyParser {
         let mut line = buffer.split_to(end + 2).freeze();
         line.truncate(end);
         self.searched = 0;
-        self.understand(&line).map(Some)
+        self.parse_line(&line).map(Some)
     }
 
-    fn understand(&mut self, line: &[u8]) -> Result<Part, ReplyError> {
+    fn parse_line(&mut self, line: &[u8]) -> Result<Part, ReplyError> {
         let (&kind, rest) = line.split_first().ok_or(ReplyError::Malformed)?;
         let text = || String::from_utf8_lossy(rest).into_owned();
         let reply = match kind {
@@ -312,7 +315,6 @@ mod tests {
 
     #[test]
     fn bad_replies_are_errors() {
-        // Lost without it: a client of ours would hang, or take memory that a server claims.
         let table: [(&[u8], ReplyError); 14] = [
             (b"?\r\n", ReplyError::UnknownType(b'?')),
             (b"\r\n", ReplyError::Malformed),
@@ -340,8 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn both_nulls_and_long_errors() {
-        // Lost without it: null arrays of a RESP2 server and blob errors of a RESP3 server would be refused.
+    fn parses_both_null_forms_and_blob_errors() {
         let (replies, error) = parse(
             b"$-1\r\n*-1\r\n_\r\n!5\r\nERR a\r\n*0\r\n",
             3,
@@ -369,7 +370,7 @@ mod tests {
             bytes().prop_map(Reply::Bulk),
             Just(Reply::Null),
             any::<f64>()
-                .prop_filter("nan is not itself", |n| !n.is_nan())
+                .prop_filter("NaN is not equal to itself", |n| !n.is_nan())
                 .prop_map(Reply::Double),
             bytes().prop_map(Reply::Verbatim),
             any::<bool>().prop_map(Reply::Bool),
@@ -384,7 +385,7 @@ mod tests {
         })
     }
 
-    /// What a RESP2 client sees of a reply.
+    /// Returns `reply` as a RESP2 client would parse it.
     fn in_resp2(reply: Reply) -> Reply {
         let all = |items: Vec<Reply>| Reply::Array(items.into_iter().map(in_resp2).collect());
         match reply {
@@ -407,8 +408,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn written_replies_are_read_back(all in prop::collection::vec(replies(), 0..5), piece in 1usize..40) {
-            // Lost without it: what the node writes and what our clients read could drift apart.
+        fn replies_round_trip(all in prop::collection::vec(replies(), 0..5), piece in 1usize..40) {
             let mut out = BytesMut::new();
             all.iter().for_each(|reply| reply.write(Protocol::Resp3, &mut out));
             prop_assert_eq!(parse(&out, piece, ReplyLimits::default()), (all.clone(), None));
@@ -419,11 +419,10 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(
+        fn result_is_independent_of_read_boundaries(
             pieces in prop::collection::vec(
                 prop::sample::select(vec!["*", "%", "~", "$", "=", "1", "2", "0", "-1", "\r\n", "\r", "+a", "x", ":3"]), 0..30)
         ) {
-            // Lost without it: a server's bytes could end a client, or mean another thing when cut elsewhere.
             let input = pieces.concat();
             let whole = parse(input.as_bytes(), input.len(), small());
             prop_assert_eq!(parse(input.as_bytes(), 1, small()), whole);

@@ -1,14 +1,16 @@
-//! The arguments of one request, as the function of its command takes them.
+//! The arguments of a request, as passed to a command handler.
 //!
-//! Arguments that are more than a key and a value have a reader beside this file, which tells Redis' own errors.
+//! Commands with more complex arguments have parsers in sibling modules, which return Redis's error
+//! texts.
 
 use bytes::Bytes;
 
 use crate::frame::Args;
 use crate::{CommandError, Name, Request, integer};
 
-/// A request whose command is known. Arguments are counted as Redis does: the name is 0, and a subcommand's name 1.
-/// Keys and values are slices of the receive buffer ([`crate::frame`]).
+/// The arguments of a request for a known command. As in Redis, index 0 is the command name and
+/// index 1 the subcommand name, if any. Keys and values are slices of the receive buffer (see
+/// [`crate::frame`]).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Arguments {
     name: Name,
@@ -16,7 +18,7 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// Those of a request in which [`crate::command::find`] has found this command.
+    /// Wraps a request that [`crate::command::find`] has resolved to `name`.
     pub fn new(name: Name, request: Request) -> Arguments {
         Arguments {
             name,
@@ -24,22 +26,23 @@ impl Arguments {
         }
     }
 
-    /// Whose they are.
+    /// Returns the command.
     pub fn name(&self) -> Name {
         self.name
     }
 
-    /// All of them, the name among them.
+    /// Returns all arguments, including the command name.
     pub fn all(&self) -> &[Bytes] {
         &self.args
     }
 
-    /// Those from there on.
+    /// Returns the arguments from index `at` onwards.
     pub fn from(&self, at: usize) -> &[Bytes] {
         self.args.get(at..).unwrap_or(&[])
     }
 
-    /// Moves one out. That it is there was checked by arity; a caller who skipped that gets the error here.
+    /// Moves out the argument at `at`. Fails with an arity error if it is missing, which the arity
+    /// check normally rules out.
     pub fn take(&mut self, at: usize) -> Result<Bytes, CommandError> {
         match self.args.get_mut(at) {
             Some(arg) => Ok(std::mem::take(arg)),
@@ -47,7 +50,7 @@ impl Arguments {
         }
     }
 
-    /// Moves out all from there on.
+    /// Moves out the arguments from index `at` onwards, and drops the others.
     pub fn rest(&mut self, at: usize) -> Args {
         std::mem::take(&mut self.args)
             .into_iter()
@@ -55,13 +58,13 @@ impl Arguments {
             .collect()
     }
 
-    /// An argument that is an integer.
+    /// Parses the argument at `at` as an integer.
     pub fn integer(&self, at: usize) -> Result<i64, CommandError> {
         let arg = self.args.get(at).ok_or_else(|| self.wrong_number())?;
         integer::parse(arg).ok_or(CommandError::NotInteger)
     }
 
-    /// That there are too few or too many, where the row's arity cannot say it.
+    /// Returns the arity error, for argument counts that the table's arity cannot express.
     pub fn wrong_number(&self) -> CommandError {
         CommandError::WrongArity(self.name.spec().text)
     }

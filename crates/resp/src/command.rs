@@ -1,18 +1,18 @@
-//! Finds the command that a request names.
+//! Command lookup.
 //!
-//! One table ([`TABLE`]) has the names, the arity, who may call before authentication, and all ten fields of COMMAND's
-//! replies. What a command does is found by its [`Name`]. A command that is not in it does not exist.
+//! [`TABLE`] holds each command's name, its arity, whether it is allowed before authentication, and
+//! the ten fields of the COMMAND reply. Requests are dispatched by [`Name`].
 
 use crate::error::{shown, shown_within};
 use crate::table::TABLE;
 use crate::{CommandError, Request, refusals};
 
-/// A command, or a subcommand of one: the place of its row in the table.
+/// Identifies a command or subcommand by its index in the table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(pub(crate) u16);
 
-/// The names that code outside a command's own function asks for.
-#[allow(missing_docs, reason = "the table says what each is")]
+/// Commands that are referred to outside their own handlers.
+#[allow(missing_docs, reason = "documented in the command table")]
 impl Name {
     pub const GET: Name = Name::of("get");
     pub const SET: Name = Name::of("set");
@@ -29,7 +29,9 @@ impl Name {
 }
 
 impl Name {
-    /// That of the row with this text. In a constant, a text without a row does not compile.
+    /// Returns the command with this lowercase name.
+    ///
+    /// Panics if there is none, which is a compile error in a constant.
     pub const fn of(text: &str) -> Name {
         let mut at = 0;
         while at < TABLE.len() {
@@ -38,15 +40,15 @@ impl Name {
             }
             at += 1;
         }
-        panic!("no row of the table has this text")
+        panic!("no such command in the table")
     }
 
-    /// Its row of the table.
+    /// Returns the command's table row.
     pub fn spec(self) -> &'static Spec {
         &TABLE[self.index()]
     }
 
-    /// The place of its row among [`all`].
+    /// Returns the command's index in [`all`].
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
@@ -72,72 +74,74 @@ const fn is_same(one: &[u8], other: &[u8]) -> bool {
     true
 }
 
-/// A row of the table.
+/// The specification of one command: a row of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spec {
-    /// What it is dispatched by; the table gives it.
+    /// The dispatch key, assigned when the table is built.
     pub name: Name,
-    /// In lower case; a subcommand's after its command's and a bar: `client|id`.
+    /// The lowercase name. Subcommands have the form `client|id`.
     pub text: &'static str,
-    /// How many arguments, the name counted (both names of a subcommand); negative: at least so many.
+    /// The number of arguments, including the command and subcommand names. A negative value is a
+    /// minimum.
     pub arity: i32,
-    /// How it behaves.
+    /// Redis command flags, such as `write` or `fast`.
     pub flags: &'static [&'static str],
     /// Which arguments are keys.
     pub keys: Option<Keys>,
-    /// Access control's categories.
+    /// ACL categories.
     pub categories: &'static [&'static str],
-    /// How clients fan it out over nodes, and what is uncertain in its reply.
+    /// Command tips: how clients fan the command out, and whether its reply is nondeterministic.
     pub tips: &'static [&'static str],
-    /// What follows the name, as people write it.
+    /// The argument syntax, without the command name.
     pub usage: &'static str,
-    /// What it does, in a line.
+    /// A one-line description.
     pub summary: &'static str,
-    /// The version that brought it: of Redis, or of rkv for our own.
+    /// The Redis version that introduced the command, or the rkv version for `RKV.` commands.
     pub since: &'static str,
-    /// Redis' group of it, or `rkv`.
+    /// The Redis command group, or `rkv`.
     pub group: &'static str,
-    /// How it differs from Redis' command of that name, in sentences; empty: not at all that is known.
+    /// Known differences from Redis, as sentences. Empty if there are none.
     pub differences: &'static str,
-    /// The same on strong keyspaces, of a command about keys.
+    /// Differences from Redis on strong keyspaces, for commands that access keys.
     pub on_strong: &'static str,
-    /// Those of a command of several, without their names: [`Spec::subcommands`] has them with these.
+    /// Subcommand rows before a `name` is assigned. [`Spec::subcommands`] returns the final rows.
     pub(crate) subcommand_rows: &'static [Spec],
 }
 
-/// The keys among a command's arguments, as Redis counts them: the name is 0, and a subcommand's name 1.
+/// The positions of keys among a command's arguments. As in Redis, index 0 is the command name and
+/// index 1 the subcommand name, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Keys {
-    /// Where the first stands.
+    /// The index of the first key.
     pub first: i32,
-    /// Where the last stands; -1: the last argument.
+    /// The index of the last key, or -1 for the last argument.
     pub last: i32,
-    /// How far one is from the next.
+    /// The distance between consecutive keys.
     pub step: i32,
-    /// What is done with them.
+    /// Key specification flags, such as `RW` or `update`.
     pub access: &'static [&'static str],
-    /// What is particular about that.
+    /// An explanation of unusual flags.
     pub notes: Option<&'static str>,
 }
 
 impl Spec {
-    /// Whether a connection may ask for it before it gave the password.
+    /// Returns whether the command is allowed before authentication.
     pub fn is_free_of_auth(&self) -> bool {
         self.flags.contains(&"no_auth")
     }
 
-    /// Those of a command of several.
+    /// Returns the subcommands of a container command.
     pub fn subcommands(&self) -> &'static [Spec] {
         let first = self.name.index() + 1;
         &TABLE[first..first + self.subcommand_rows.len()]
     }
 
-    /// Whether it is one of another command's: `client|id`.
+    /// Returns whether this is a subcommand, such as `client|id`.
     pub fn is_subcommand(&self) -> bool {
         self.text.contains('|')
     }
 
-    /// The command's name without its container's: `id` of `client|id`.
+    /// Returns the name without its container: `id` for `client|id`.
     pub(crate) fn own_text(&self) -> &'static str {
         self.text.split_once('|').map_or(self.text, |(_, own)| own)
     }
@@ -152,9 +156,9 @@ impl Spec {
     }
 }
 
-/// The row of the command that the request names, subcommands resolved, with arity checked. Allocates on errors only.
+/// Resolves a request to its command or subcommand and checks the arity. Allocates only on failure.
 pub fn find(request: &Request) -> Result<&'static Spec, CommandError> {
-    let spec = find_whatever_its_arity(request)?;
+    let spec = find_ignoring_arity(request)?;
     if spec.takes(request.args.len()) {
         Ok(spec)
     } else if spec.name == Name::EXEC {
@@ -164,8 +168,8 @@ pub fn find(request: &Request) -> Result<&'static Spec, CommandError> {
     }
 }
 
-/// The same without a look at how many arguments there are.
-pub(crate) fn find_whatever_its_arity(request: &Request) -> Result<&'static Spec, CommandError> {
+/// Like [`find`], but does not check the arity.
+pub(crate) fn find_ignoring_arity(request: &Request) -> Result<&'static Spec, CommandError> {
     let args = &request.args;
     let spec = args
         .first()
@@ -181,7 +185,7 @@ pub(crate) fn find_whatever_its_arity(request: &Request) -> Result<&'static Spec
     }
 }
 
-/// The row of this name, in any letter case; a subcommand's is `client|id`.
+/// Looks up a command by name, ignoring case. Subcommands have the form `client|id`.
 pub fn by_text(text: &[u8]) -> Option<&'static Spec> {
     match text.iter().position(|&byte| byte == b'|') {
         None => named(text),
@@ -189,17 +193,17 @@ pub fn by_text(text: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// All rows, each command's before those of its subcommands.
+/// Returns all rows, with each command followed by its subcommands.
 pub fn all() -> impl Iterator<Item = &'static Spec> {
     TABLE.iter()
 }
 
-/// The rows of commands alone, without those of subcommands.
+/// Returns the rows of top-level commands.
 pub fn commands() -> impl Iterator<Item = &'static Spec> {
     all().filter(|spec| !spec.is_subcommand())
 }
 
-/// The table has the frequent commands first.
+/// Finds a top-level command by linear search. The table lists frequent commands first.
 fn named(text: &[u8]) -> Option<&'static Spec> {
     let is = |spec: &&Spec| spec.text.as_bytes().eq_ignore_ascii_case(text);
     TABLE.iter().find(is).filter(|_| !text.contains(&b'|'))
@@ -221,8 +225,8 @@ fn not_served(request: &Request) -> CommandError {
     }
 }
 
-/// The error for a command that nobody knows, its name first. As Redis: the arguments are shown until they fill 128 bytes,
-/// and the last of them is cut to what is left.
+/// Returns the "unknown command" error for `args`, which start with the command name. As in Redis,
+/// arguments are quoted until they fill 128 bytes, and the last one is truncated to fit.
 pub fn unknown(args: &[bytes::Bytes]) -> CommandError {
     let mut shown_args = String::new();
     for arg in args.iter().skip(1) {
@@ -244,7 +248,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A request of the words in `line`.
+    /// Builds a request from the words in `line`.
     pub(crate) fn request(line: &str) -> Request {
         let args = line
             .split_ascii_whitespace()
@@ -259,11 +263,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn every_row_is_found_by_its_name_alone() {
-        // Lost without it: a command could be listed and not answer, or two rows answer to one name.
+    fn every_row_is_found_by_its_unique_name() {
         let mut seen = BTreeSet::new();
         for spec in all() {
-            assert!(seen.insert(spec.text), "{} stands twice", spec.text);
+            assert!(seen.insert(spec.text), "duplicate command {}", spec.text);
             assert_eq!(Name::of(spec.text).spec(), spec);
             assert_eq!(
                 by_text(spec.text.to_ascii_uppercase().as_bytes()),
@@ -276,8 +279,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn names_in_any_case() {
-        // Lost without it: redis-cli's upper case and ioredis' lower case would not both work.
+    fn lookup_ignores_case() {
         for (line, name) in [
             ("get a", Name::GET),
             ("GeT a", Name::GET),
@@ -292,8 +294,8 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn errors_are_redis_own() {
-        // Lost without it: clients that match error texts; the texts are from redis-server 7.0.15.
+    fn errors_match_redis() {
+        // The texts come from redis-server 7.0.15.
         let table = [
             ("get", "ERR wrong number of arguments for 'get' command"),
             ("GET a b", "ERR wrong number of arguments for 'get' command"),
@@ -332,8 +334,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn unknown_commands_are_shown_in_part_and_clean() {
-        // Lost without it: an error could carry a megabyte, or line ends that pose as another reply.
+    fn unknown_command_error_is_truncated_and_sanitized() {
         let (a, b) = ("a".repeat(200), "b".repeat(100));
         let cut = |n: usize, s: &str| s[..n].to_owned();
         assert_eq!(
@@ -364,8 +365,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn before_a_password_only_what_gives_one() {
-        // Lost without it: a stranger could read, or nobody could log in.
+    fn only_handshake_commands_are_allowed_before_auth() {
         let free: Vec<_> = all()
             .filter(|spec| spec.is_free_of_auth())
             .map(|spec| spec.text)

@@ -1,4 +1,4 @@
-//! Reads the arguments of commands about the connection: HELLO, AUTH, SELECT and CLIENT.
+//! Argument parsers for connection commands: HELLO, AUTH, SELECT and CLIENT.
 
 use bytes::Bytes;
 
@@ -6,21 +6,21 @@ use crate::error::shown;
 use crate::kill::is_normal_kind;
 use crate::{CommandError, Protocol, integer};
 
-/// What HELLO asks for besides an introduction.
+/// The options of HELLO.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hello {
-    /// The protocol to speak from its reply on; none leaves it.
+    /// The protocol to use, starting with the reply to HELLO. `None` keeps the current one.
     pub protocol: Option<Protocol>,
-    /// AUTH
+    /// The AUTH option.
     pub credentials: Option<Credentials>,
-    /// SETNAME; an empty name takes it away.
+    /// The SETNAME option. An empty name clears the connection's name.
     pub name: Option<Bytes>,
 }
 
-/// A user's name and password, shown by nothing.
+/// A username and password. The `Debug` output redacts both.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// None where the password alone was given: the user `default`.
+    /// `None` if only a password was given, which means the user `default`.
     pub user: Option<Bytes>,
     /// The password.
     pub password: Bytes,
@@ -32,29 +32,29 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// Whether replies are sent.
+/// The argument of CLIENT REPLY.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplyMode {
-    /// From here on, this one's included.
+    /// Send replies, starting with the reply to this command.
     On,
-    /// None from here on, this one's included.
+    /// Suppress replies, starting with the reply to this command.
     Off,
-    /// Not the next one's, nor this one's.
+    /// Suppress the replies to this command and the next.
     Skip,
 }
 
 /// Which connections CLIENT LIST shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClientFilter {
-    /// All.
+    /// All connections.
     All,
-    /// Those with these numbers.
+    /// The connections with these IDs.
     Ids(Vec<u64>),
-    /// None: those of a kind that is never there (replicas, subscribers).
+    /// No connections: the filter names a client type other than `normal`.
     None,
 }
 
-/// What CLIENT SETINFO tells of a client.
+/// The attribute that CLIENT SETINFO sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Attribute {
     /// LIB-NAME
@@ -63,7 +63,7 @@ pub enum Attribute {
     LibraryVersion,
 }
 
-/// Reads what follows HELLO.
+/// Parses the arguments of HELLO.
 pub fn hello(args: &[Bytes]) -> Result<Hello, CommandError> {
     let mut hello = Hello::default();
     let Some((version, mut options)) = args.split_first() else {
@@ -94,7 +94,7 @@ pub fn hello(args: &[Bytes]) -> Result<Hello, CommandError> {
     Ok(hello)
 }
 
-/// Reads what follows AUTH.
+/// Parses the arguments of AUTH.
 pub fn auth(args: &[Bytes]) -> Result<Credentials, CommandError> {
     match args {
         [password] => Ok(Credentials {
@@ -109,13 +109,14 @@ pub fn auth(args: &[Bytes]) -> Result<Credentials, CommandError> {
     }
 }
 
-/// Reads what follows SELECT.
+/// Parses the database index of SELECT.
 pub fn select(index: &[u8]) -> Result<usize, CommandError> {
     let index = integer::parse(index).ok_or(CommandError::NotInteger)?;
     usize::try_from(index).map_err(|_| CommandError::DbIndex)
 }
 
-/// Reads what follows CLIENT SETNAME. Names stand in CLIENT LIST between spaces and line ends.
+/// Validates the argument of CLIENT SETNAME. Only printable ASCII without spaces is allowed,
+/// because CLIENT LIST uses spaces and newlines as separators.
 pub fn client_name(name: &Bytes) -> Result<Bytes, CommandError> {
     if is_printable(name) {
         Ok(name.clone())
@@ -128,7 +129,7 @@ fn is_printable(text: &[u8]) -> bool {
     text.iter().all(|byte| (b'!'..=b'~').contains(byte))
 }
 
-/// Reads what follows CLIENT SETINFO.
+/// Parses the arguments of CLIENT SETINFO.
 pub fn client_info(attribute: &[u8], value: &[u8]) -> Result<Attribute, CommandError> {
     let is = |text: &str| attribute.eq_ignore_ascii_case(text.as_bytes());
     let (name, attribute) = if is("LIB-NAME") {
@@ -145,7 +146,7 @@ pub fn client_info(attribute: &[u8], value: &[u8]) -> Result<Attribute, CommandE
     }
 }
 
-/// Reads what follows CLIENT LIST.
+/// Parses the arguments of CLIENT LIST.
 pub fn client_filter(args: &[Bytes]) -> Result<ClientFilter, CommandError> {
     match args {
         [] => Ok(ClientFilter::All),
@@ -168,7 +169,7 @@ pub fn client_filter(args: &[Bytes]) -> Result<ClientFilter, CommandError> {
     }
 }
 
-/// Reads what follows CLIENT REPLY.
+/// Parses the argument of CLIENT REPLY.
 pub fn reply_mode(mode: &[u8]) -> Result<ReplyMode, CommandError> {
     let modes = [
         ("ON", ReplyMode::On),
@@ -187,8 +188,7 @@ mod tests {
     use crate::command::tests::request;
 
     #[test]
-    fn options_of_hello() {
-        // Lost without it: a password could be taken for a name, or a client could go on in a protocol that it did not ask for.
+    fn hello_parses_protocol_credentials_and_name() {
         let of = |line: &str| hello(&request(line).args);
         assert_eq!(of(""), Ok(Hello::default()));
         let expected = Hello {
@@ -207,8 +207,8 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_redis_own() {
-        // Lost without it: clients that match error texts; the texts are from redis-server 7.0.15 (SETINFO: 7.2).
+    fn errors_match_redis() {
+        // The texts come from redis-server 7.0.15, and from 7.2 for SETINFO.
         let of_hello = |line: &str| hello(&request(line).args).unwrap_err().to_string();
         for (line, expected) in [
             ("4", "NOPROTO unsupported protocol version"),
@@ -245,8 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_not_shown() {
-        // Lost without it: a log line of a command would hold a password.
+    fn debug_output_redacts_passwords() {
         let shown = format!("{:?}", hello(&request("3 auth me hunter2").args));
         assert!(!shown.contains("hunter2"));
     }

@@ -1,6 +1,7 @@
-//! The replies of COMMAND, made from the table.
+//! Builds the replies of COMMAND from the command table.
 //!
-//! The shapes are Redis 7's: a row has ten fields, and RESP3 clients get sets and maps where Redis gives them.
+//! The format is that of Redis 7: each row has ten fields, and RESP3 clients receive sets and maps
+//! wherever Redis sends them.
 
 use bytes::Bytes;
 
@@ -9,19 +10,20 @@ use crate::glob::matches_ignoring_case;
 use crate::refusals::{self, Refused};
 use crate::{CommandError, Name, Reply, Request};
 
-/// COMMAND: every command with its ten fields, those that are refused last.
+/// COMMAND: returns a row for every command, with the [`refusals`] last.
 pub fn table() -> Reply {
     let refused = refusals::all().iter().map(refused_row);
     Reply::Array(commands().map(row).chain(refused).collect())
 }
 
-/// COMMAND COUNT: how many commands there are, subcommands not counted.
+/// COMMAND COUNT: returns the number of commands, excluding subcommands.
 pub fn count() -> Reply {
     let all = commands().count() + refusals::all().len();
     Reply::Integer(i64::try_from(all).unwrap_or(i64::MAX))
 }
 
-/// COMMAND INFO: the rows of these names, null where there is none; all rows if no name is given.
+/// COMMAND INFO: returns the row for each name, or null for an unknown name. Returns all rows if
+/// `names` is empty.
 pub fn info(names: &[Bytes]) -> Reply {
     if names.is_empty() {
         return table();
@@ -37,7 +39,8 @@ pub fn info(names: &[Bytes]) -> Reply {
     )
 }
 
-/// COMMAND DOCS: name to documentation, for those of these names that exist; for all if no name is given.
+/// COMMAND DOCS: returns a map from name to documentation, skipping unknown names. Covers all
+/// commands if `names` is empty.
 pub fn docs(names: &[Bytes]) -> Reply {
     let entry = |spec: &Spec| (Reply::bulk(spec.text), documentation(spec));
     let refused = |row: &Refused| {
@@ -60,21 +63,21 @@ pub fn docs(names: &[Bytes]) -> Reply {
     })
 }
 
-/// Which names COMMAND LIST gives.
+/// The FILTERBY option of COMMAND LIST.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ListFilter {
-    /// All.
+    /// No filter.
     None,
-    /// A module's: there are none.
+    /// The commands of a module. Always empty, because rkv has no modules.
     Module,
-    /// Those of a category of access control, subcommands too.
+    /// Commands and subcommands in an ACL category.
     Category(Bytes),
-    /// Those that match, subcommands too.
+    /// Commands and subcommands that match a glob pattern.
     Pattern(Bytes),
 }
 
 impl ListFilter {
-    /// Reads what follows COMMAND LIST.
+    /// Parses the arguments of COMMAND LIST.
     pub fn parse(args: &[Bytes]) -> Result<ListFilter, CommandError> {
         let (kind, value) = match args {
             [] => return Ok(ListFilter::None),
@@ -94,7 +97,7 @@ impl ListFilter {
     }
 }
 
-/// COMMAND LIST
+/// COMMAND LIST: returns the names that pass `filter`.
 pub fn list(filter: &ListFilter) -> Reply {
     let is_of = |category: &&str, wanted: &[u8]| {
         wanted.eq_ignore_ascii_case(category.trim_start_matches('@').as_bytes())
@@ -124,10 +127,10 @@ pub fn list(filter: &ListFilter) -> Reply {
     Reply::bulks(specs.into_iter().map(|spec| spec.text).chain(refused))
 }
 
-/// COMMAND GETKEYS: the keys among a command and its arguments.
+/// COMMAND GETKEYS: returns the keys among the arguments of `command`.
 pub fn get_keys(command: &Request) -> Result<Reply, CommandError> {
     let spec =
-        crate::command::find_whatever_its_arity(command).map_err(|_| CommandError::NotACommand)?;
+        crate::command::find_ignoring_arity(command).map_err(|_| CommandError::NotACommand)?;
     if spec.keys.is_none() {
         return Err(CommandError::NoKeys);
     }
@@ -142,7 +145,7 @@ pub fn get_keys(command: &Request) -> Result<Reply, CommandError> {
     }
 }
 
-/// COMMAND GETKEYSANDFLAGS: the same, each with what is done with it.
+/// COMMAND GETKEYSANDFLAGS: returns each key with its access flags.
 pub fn get_keys_and_flags(command: &Request) -> Result<Reply, CommandError> {
     let Reply::Array(keys) = get_keys(command)? else {
         return Err(CommandError::NoKeys);
@@ -152,7 +155,7 @@ pub fn get_keys_and_flags(command: &Request) -> Result<Reply, CommandError> {
     Ok(Reply::Array(keys.into_iter().map(row).collect()))
 }
 
-/// What a request does with its keys: of one command it depends on the options.
+/// Returns the access flags of a request's keys. For SET they depend on the GET option.
 fn access(spec: &Spec, request: &Request) -> &'static [&'static str] {
     let gets = |arg: &Bytes| arg.eq_ignore_ascii_case(b"GET");
     match spec.keys {
@@ -168,9 +171,9 @@ fn access(spec: &Spec, request: &Request) -> &'static [&'static str] {
     }
 }
 
-/// The keys of a request of this command, as they stand in it.
+/// Returns the keys of `request`, in argument order.
 pub fn keys<'a>(spec: &Spec, request: &'a Request) -> impl Iterator<Item = &'a Bytes> {
-    let places = spec.keys.map_or(0..0, |keys| {
+    let indexes = spec.keys.map_or(0..0, |keys| {
         let end = match usize::try_from(keys.last) {
             Ok(last) => last + 1,
             Err(_) => request.args.len(),
@@ -178,12 +181,13 @@ pub fn keys<'a>(spec: &Spec, request: &'a Request) -> impl Iterator<Item = &'a B
         keys.first.unsigned_abs() as usize..end
     });
     let step = spec.keys.map_or(1, |keys| keys.step.unsigned_abs().max(1));
-    places
+    indexes
         .step_by(step as usize)
-        .filter_map(|place| request.args.get(place))
+        .filter_map(|index| request.args.get(index))
 }
 
-/// HELP of a command of several, or of the one that a subcommand belongs to, in Redis' form.
+/// Returns the HELP reply, in Redis's format, for a container command or for the container of a
+/// subcommand.
 pub fn help(name: Name) -> Reply {
     let text = name.spec().text;
     let container = text.split('|').next().unwrap_or(text);
@@ -228,9 +232,9 @@ fn row(spec: &Spec) -> Reply {
     ])
 }
 
-/// The same of a command that is refused: no more than a client needs to send it.
+/// Builds the row of a [`Refused`] command, with only the fields that a client needs to route it.
 fn refused_row(row: &Refused) -> Reply {
-    let [first, last, step] = row.keys.map(|place| Reply::Integer(place.into()));
+    let [first, last, step] = row.keys.map(|index| Reply::Integer(index.into()));
     let flags = row.flag.iter().map(|flag| Reply::simple(*flag));
     let none = || Reply::Set(Vec::new());
     Reply::Array(vec![
@@ -251,7 +255,7 @@ fn simple_set(texts: &'static [&'static str]) -> Reply {
     Reply::Set(texts.iter().map(|text| Reply::simple(*text)).collect())
 }
 
-/// Where the keys begin and how far they go, counted from there.
+/// Builds a key specification: the first key's index, and the range relative to it.
 fn key_specification(keys: &Keys) -> Reply {
     let begin = map([
         ("type", Reply::bulk("index")),
@@ -318,8 +322,8 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_byte_for_byte_those_of_redis() {
-        // Lost without it: cluster clients that parse COMMAND would fail on connect. From redis-server 7.0.15.
+    fn rows_match_redis_byte_for_byte() {
+        // Cluster clients parse these rows on connect. The bytes come from redis-server 7.0.15.
         let row = info(&["SET".into(), "nosuch".into()]);
         assert_eq!(
             written(&row, Protocol::Resp2),
@@ -337,8 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_whole_table_is_told() {
-        // Lost without it: a client would refuse a command that it did not find in COMMAND.
+    fn command_lists_every_row() {
         let Reply::Array(rows) = table() else {
             panic!("an array")
         };
@@ -356,8 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_and_help() {
-        // Lost without it: redis-cli's completion and `CLIENT HELP`, which an error text names.
+    fn list_filters_names_and_help_lists_subcommands() {
         let list_of = |line: &str| list(&ListFilter::parse(&request(line).args).unwrap());
         assert_eq!(
             list_of("filterby pattern *|ID"),
@@ -388,8 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_a_request() {
-        // Lost without it: clients that ask where the keys are would send a command to the wrong node.
+    fn getkeys_returns_key_arguments() {
         let of = |line: &str| get_keys(&request(line));
         assert_eq!(of("get a"), Ok(Reply::bulks(["a"])));
         assert_eq!(of("set a b EX 1"), Ok(Reply::bulks(["a"])));

@@ -1,27 +1,27 @@
-//! The errors of malformed requests.
+//! Errors for invalid requests.
 //!
-//! The texts are Redis 7's own, letter by letter, since clients and their test suites match them. Failures of a quorum are
-//! reported elsewhere.
+//! Where Redis 7 has the same error, the text matches byte for byte, because clients and their test
+//! suites match on it. Quorum failures are reported elsewhere.
 
 use thiserror::Error;
 
 use crate::Reply;
 
-/// Why a request asks for nothing that can be done. Its text begins with the error's code.
+/// The reason that a request was rejected. The text starts with the Redis error code.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum CommandError {
-    /// No such command; `args` is as Redis shows them.
+    /// The command does not exist.
     #[error("ERR unknown command '{name}', with args beginning with: {args}")]
     UnknownCommand {
-        /// The first 128 bytes of what was asked for.
+        /// The first 128 bytes of the command name.
         name: String,
-        /// Each in quotes and followed by a space, about 128 bytes in all.
+        /// The arguments, each quoted and followed by a space; about 128 bytes in total.
         args: String,
     },
-    /// A command of several, and none of this name.
+    /// The container command has no such subcommand.
     #[error("ERR unknown subcommand '{subcommand}'. Try {container} HELP.")]
     UnknownSubcommand {
-        /// The first 128 bytes of what was asked for.
+        /// The first 128 bytes of the subcommand name.
         subcommand: String,
         /// The command, in upper case.
         container: String,
@@ -29,18 +29,19 @@ pub enum CommandError {
     /// Too few or too many arguments for the command of this name.
     #[error("ERR wrong number of arguments for '{0}' command")]
     WrongArity(&'static str),
-    /// EXEC with arguments: it ends the transaction, as in Redis.
+    /// EXEC with arguments. This aborts the transaction, as in Redis.
     #[error(
         "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command"
     )]
     ExecArity,
-    /// EXEC of a transaction in which a command was refused when it was queued.
+    /// EXEC of a transaction in which a command was rejected when it was queued.
     #[error("EXECABORT Transaction discarded because of previous errors.")]
     ExecAbort,
-    /// EXEC of a transaction that may rely on a WATCH; clients that share connections meet it in another's place.
+    /// EXEC of a transaction that may depend on a rejected WATCH. On a shared connection, the WATCH
+    /// may have come from another caller.
     #[error(
-        "EXECABORT Transaction discarded because this connection asked for a WATCH before, which does not hold on this \
-         keyspace; send it again if it does not rely on that"
+        "EXECABORT Transaction discarded because this connection asked for a WATCH earlier, which is not supported on this \
+         keyspace; retry if the transaction does not depend on WATCH"
     )]
     ExecBehindWatch,
     /// EXEC or DISCARD outside of a transaction.
@@ -52,163 +53,161 @@ pub enum CommandError {
     /// WATCH in a transaction.
     #[error("ERR WATCH inside MULTI is not allowed")]
     WatchInMulti,
-    /// WATCH
+    /// WATCH on an eventual keyspace.
     #[error(
-        "ERR WATCH works on strong keyspaces alone, which SELECT 1 chooses: on this one no node can tell at EXEC whether another \
-         client has changed the key meanwhile; the next transaction of this connection is discarded, unless UNWATCH comes first"
+        "ERR WATCH works on strong keyspaces only (use SELECT 1): this keyspace cannot detect \
+         concurrent changes; the next transaction is discarded unless you send UNWATCH first"
     )]
     NoWatch,
     /// A command that would leave a gap in EXEC's reply.
-    #[error("ERR {0} inside MULTI is not allowed: each command in it has a reply")]
+    #[error("ERR {0} inside MULTI is not allowed: every queued command must produce a reply")]
     NotInMulti(&'static str),
-    /// More between MULTI and EXEC than a connection may hold.
-    #[error(
-        "ERR a transaction holds at most {0} bytes, and none of it is carried out: send it in several"
-    )]
+    /// The queued commands exceed this many bytes.
+    #[error("ERR a transaction holds at most {0} bytes, so none of it is executed: split it up")]
     LargeTransaction(usize),
-    /// Options that are none, or that exclude one another.
+    /// Unknown or mutually exclusive options.
     #[error("ERR syntax error")]
     Syntax,
-    /// An option of a command of our own that is none; the second says what the command takes.
+    /// An invalid option of an `RKV.` command.
     #[error("ERR syntax error at '{option}', usage: {usage}")]
     Usage {
-        /// What was met, its first 128 bytes.
+        /// The first 128 bytes of the option.
         option: String,
         /// The command's name and arguments.
         usage: String,
     },
-    /// What should be an integer.
+    /// An argument is not a valid integer.
     #[error("ERR value is not an integer or out of range")]
     NotInteger,
-    /// A number would leave 64 bits.
+    /// The result would overflow a signed 64-bit integer.
     #[error("ERR increment or decrement would overflow")]
     Overflow,
-    /// DECRBY of the one number that cannot be negated.
+    /// DECRBY with `i64::MIN`, which cannot be negated.
     #[error("ERR decrement would overflow")]
     DecrementOverflow,
-    /// A timeout that is no positive number of milliseconds.
+    /// A timeout is not a valid number of milliseconds.
     #[error("ERR timeout is not an integer or out of range")]
     NotTimeout,
-    /// A time to live that is not positive, or ends beyond what can be told, for the command of this name.
+    /// The named command was given a TTL that is not positive or that overflows.
     #[error("ERR invalid expire time in '{0}' command")]
     InvalidExpire(&'static str),
-    /// EXPIRE with an option that is none.
+    /// EXPIRE with an unknown option.
     #[error("ERR Unsupported option {0}")]
     ExpireOption(String),
-    /// EXPIRE with options that exclude one another.
+    /// EXPIRE with NX and one of XX, GT or LT.
     #[error("ERR NX and XX, GT or LT options at the same time are not compatible")]
     ExpireNx,
-    /// Likewise.
+    /// EXPIRE with both GT and LT.
     #[error("ERR GT and LT options at the same time are not compatible")]
     ExpireGtLt,
-    /// A command of Redis that is not served, and what to do instead.
+    /// A Redis command that this keyspace does not support.
     #[error("ERR {name} {text}")]
     Refused {
-        /// In upper case.
+        /// The command name, in upper case.
         name: String,
-        /// Why, and the remedy.
+        /// The reason and the remedy.
         text: &'static str,
     },
     /// A database that is not configured.
     #[error("ERR DB index is out of range")]
     DbIndex,
-    /// What is no slot.
+    /// An invalid slot number.
     #[error("ERR Invalid slot")]
     Slot,
-    /// What is no slot, or no number of keys.
+    /// An invalid slot number or key count.
     #[error("ERR Invalid slot or number of keys")]
     SlotOrNumber,
-    /// HELLO of a protocol that is neither 2 nor 3.
+    /// HELLO with a protocol version other than 2 or 3.
     #[error("NOPROTO unsupported protocol version")]
     NoProtocol,
-    /// HELLO of no number.
+    /// HELLO with a protocol version that is not an integer.
     #[error("ERR Protocol version is not an integer or out of range")]
     ProtocolNotInteger,
-    /// HELLO with an option that is none or lacks its values.
+    /// HELLO with an unknown or incomplete option.
     #[error("ERR Syntax error in HELLO option '{0}'")]
     HelloOption(String),
-    /// A name that would spoil CLIENT LIST.
+    /// A client name with characters that would corrupt the output of CLIENT LIST.
     #[error("ERR Client names cannot contain spaces, newlines or special characters.")]
     ClientName,
-    /// CLIENT SETINFO with such a value.
+    /// A CLIENT SETINFO value with characters that would corrupt the output of CLIENT LIST.
     #[error("ERR {0} cannot contain spaces, newlines or special characters.")]
     ClientInfo(&'static str),
-    /// CLIENT SETINFO of an attribute that is none.
+    /// CLIENT SETINFO with an unknown attribute.
     #[error("ERR Unrecognized option '{0}'")]
     ClientOption(String),
-    /// CLIENT LIST of a kind of clients that is none.
+    /// CLIENT LIST or CLIENT KILL with an unknown client type.
     #[error("ERR Unknown client type '{0}'")]
     ClientKind(String),
-    /// CLIENT LIST ID with what is no id.
+    /// CLIENT LIST ID with an invalid ID.
     #[error("ERR Invalid client ID")]
     ClientId,
-    /// CLIENT KILL ID of what is no id.
+    /// CLIENT KILL ID with an invalid ID.
     #[error("ERR client-id should be greater than 0")]
     KillId,
-    /// CLIENT KILL of a user that is none.
+    /// CLIENT KILL with an unknown user.
     #[error("ERR No such user '{0}'")]
     UnknownUser(String),
-    /// CLIENT KILL of an address from which nobody is connected.
+    /// CLIENT KILL with an address that matches no connection.
     #[error("ERR No such client")]
     NoSuchClient,
-    /// Too many arguments for a subcommand that counts them itself.
+    /// Too many arguments for a subcommand that checks its own argument count.
     #[error(
         "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {container} HELP."
     )]
     SubcommandArity {
-        /// In upper case.
+        /// The subcommand, in upper case.
         subcommand: &'static str,
-        /// Likewise.
+        /// The container command, in upper case.
         container: &'static str,
     },
-    /// SLOWLOG GET of what is no number of entries.
+    /// SLOWLOG GET with an invalid count.
     #[error("ERR count should be greater than or equal to -1")]
     SlowLogCount,
-    /// A timeout below 0.
+    /// A negative timeout.
     #[error("ERR timeout is negative")]
     NegativeTimeout,
-    /// FUNCTION FLUSH with another option.
+    /// FUNCTION FLUSH with an option other than SYNC or ASYNC.
     #[error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option")]
     FunctionFlush,
-    /// SCRIPT FLUSH with another option.
+    /// SCRIPT FLUSH with an option other than SYNC or ASYNC.
     #[error("ERR SCRIPT FLUSH only support SYNC|ASYNC option")]
     ScriptFlush,
-    /// ACL CAT of a category that is none.
+    /// ACL CAT with an unknown category.
     #[error("ERR Unknown category '{0}'")]
     UnknownCategory(String),
-    /// A question about a node that is no member.
+    /// The node ID does not belong to a cluster member.
     #[error("ERR Unknown node {0}")]
     UnknownNode(String),
-    /// A command of Redis Cluster that changes members or slots.
+    /// A Redis Cluster command that changes membership or slot ownership.
     #[error(
-        "ERR {0} is not for clients here: stage a change with 'rkv cluster join' or 'rkv cluster leave', \
-         look at it with 'rkv cluster plan', carry it out with 'rkv cluster commit'"
+        "ERR {0} is not supported: stage a change with 'rkv cluster join' or 'rkv cluster leave', \
+         review it with 'rkv cluster plan', and apply it with 'rkv cluster commit'"
     )]
     ChangedByPlan(String),
-    /// DEBUG
+    /// DEBUG is never allowed.
     #[error(
-        "ERR DEBUG command not allowed: look with RKV.REPLICAS, INFO and 'rkv status', break things with 'rkv start --faults'"
+        "ERR DEBUG command not allowed: inspect with RKV.REPLICAS, INFO and 'rkv status', inject faults with 'rkv start --faults'"
     )]
     NoDebug,
-    /// OBJECT FREQ, where nobody counts reads.
+    /// OBJECT FREQ: access frequency is not tracked.
     #[error(
         "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching \
          between policies at runtime LRU and LFU data will take some time to adjust."
     )]
     NoFrequency,
-    /// COMMAND GETKEYS of what is no command.
+    /// COMMAND GETKEYS with an unknown command.
     #[error("ERR Invalid command specified")]
     NotACommand,
     /// COMMAND GETKEYS with too few or too many arguments for the command.
     #[error("ERR Invalid number of arguments specified for command")]
     GetKeysArity,
-    /// COMMAND GETKEYS of a command that takes none.
+    /// COMMAND GETKEYS with a command that has no keys.
     #[error("ERR The command has no key arguments")]
     NoKeys,
-    /// An option whose answer all must agree on, where answers are eventual.
+    /// An option that requires consensus, used on an eventual keyspace.
     #[error(
-        "ERR {what} needs a consistent answer and keyspace '{keyspace}' is eventual: use a strong keyspace, which SELECT 1 \
-         chooses"
+        "ERR {what} needs a consistent answer and keyspace '{keyspace}' is eventual: use a strong keyspace \
+         (SELECT 1)"
     )]
     NeedsConsistency {
         /// The command and its option: `SET NX`.
@@ -216,10 +215,10 @@ pub enum CommandError {
         /// The connection's keyspace.
         keyspace: String,
     },
-    /// INCR and its kin, where numbers do not merge.
+    /// INCR or a related command on a keyspace without counters.
     #[error(
-        "ERR {what} would lose counts in keyspace '{keyspace}': SELECT 1 chooses one that loses none, and \
-         'rkv keyspace set {keyspace} counters=true' lets them merge here"
+        "ERR {what} would lose counts in keyspace '{keyspace}': use SELECT 1 for a strong keyspace, or enable \
+         mergeable counters with 'rkv keyspace set {keyspace} counters=true'"
     )]
     NotCounted {
         /// The command.
@@ -227,10 +226,10 @@ pub enum CommandError {
         /// The connection's keyspace.
         keyspace: String,
     },
-    /// What is no plain value, where values lie side by side.
+    /// A collection or counter command on a keyspace that keeps siblings.
     #[error(
-        "ERR {what} is refused in keyspace '{keyspace}', which keeps values that were written side by side: use one of rule lww, or \
-         a strong keyspace, which SELECT 1 chooses"
+        "ERR {what} is refused in keyspace '{keyspace}', which keeps concurrent writes as siblings: use a keyspace with rule=lww, or \
+         a strong keyspace (SELECT 1)"
     )]
     OnlyValues {
         /// The command.
@@ -238,10 +237,10 @@ pub enum CommandError {
         /// The connection's keyspace.
         keyspace: String,
     },
-    /// Anything but HELLO, AUTH, QUIT and RESET before a password was given.
+    /// A command other than HELLO, AUTH, QUIT or RESET before authentication.
     #[error("NOAUTH Authentication required.")]
     NoAuth,
-    /// HELLO without AUTH before a password was given.
+    /// HELLO without AUTH on an unauthenticated connection.
     #[error(
         "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
          <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time"
@@ -259,7 +258,8 @@ pub enum CommandError {
 }
 
 impl CommandError {
-    /// Whether the command is refused whatever its other arguments say and whatever the keys hold.
+    /// Returns whether the command is unsupported here, regardless of its other arguments and of
+    /// the stored data.
     pub fn is_refusal(&self) -> bool {
         matches!(
             self,
@@ -279,12 +279,13 @@ impl From<CommandError> for Reply {
     }
 }
 
-/// At most the first 128 bytes of `argument`, up to a zero byte, as an error shows it.
+/// Formats `argument` for an error message: at most 128 bytes, up to the first NUL, with line
+/// breaks replaced by spaces.
 pub fn shown(argument: &[u8]) -> String {
     shown_within(argument, 128)
 }
 
-/// Likewise, with a limit of its own.
+/// Like [`shown`], with a custom byte limit.
 pub(crate) fn shown_within(argument: &[u8], limit: usize) -> String {
     let end = argument
         .iter()

@@ -1,4 +1,4 @@
-//! Reads the deadlines of EXPIRE, its variants and GETEX.
+//! Parses the expiry times and conditions of EXPIRE, its variants and GETEX.
 
 use bytes::Bytes;
 
@@ -8,14 +8,15 @@ use crate::{CommandError, integer};
 /// A point in time, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum At {
-    /// So long from now; negative: so long ago.
+    /// Relative to now. Negative values are in the past.
     In(i64),
-    /// Since 1970; negative: before.
+    /// Relative to the Unix epoch. May be negative.
     Unix(i64),
 }
 
 impl At {
-    /// In unix milliseconds, where now is `now_ms`. What lies before 1970 is 1970: long ago either way.
+    /// Converts to Unix milliseconds, given the current time. Times before 1970 are clamped to 0,
+    /// which is equally in the past.
     pub fn unix_ms(self, now_ms: u64) -> u64 {
         match self {
             At::In(ms) => now_ms.saturating_add_signed(ms),
@@ -24,40 +25,41 @@ impl At {
     }
 }
 
-/// On which condition a deadline is set.
+/// The condition under which an expiry time is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ExpireIf {
-    /// On none.
+    /// Unconditionally.
     #[default]
     Always,
-    /// NX: only where none is.
+    /// NX: only if the key has no expiry time.
     Unset,
-    /// XX: only where one is.
+    /// XX: only if the key has an expiry time.
     Set,
-    /// GT, also with XX: only where an earlier one is.
+    /// GT, with or without XX: only if the key has an earlier expiry time.
     Later,
-    /// LT: only where a later one is, or none.
+    /// LT: only if the key has a later expiry time, or none.
     Sooner,
-    /// XX and LT: only where a later one is.
+    /// XX and LT: only if the key has a later expiry time.
     SetAndSooner,
 }
 
-/// How a command counts time.
+/// How a command interprets its time argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Unit {
-    /// Its name, for errors.
+    /// The command name, for error messages.
     pub command: &'static str,
-    /// Or else in milliseconds.
+    /// Whether the unit is seconds rather than milliseconds.
     pub in_seconds: bool,
-    /// Or else since 1970.
+    /// Whether the time is relative to now rather than to the Unix epoch.
     pub from_now: bool,
 }
 
-/// Redis refuses a deadline beyond `i64::MAX` ms. This file has no clock: it leaves room for any now until the year 10889.
+/// Redis rejects an expiry time beyond `i64::MAX` ms. This module has no clock, so the limit leaves
+/// headroom for any current time up to the year 10889.
 const MAX_IN_MS: i64 = i64::MAX - (1 << 48);
 
 impl Unit {
-    /// The time that the argument names.
+    /// Parses a time argument. Fails if it is not an integer or overflows.
     pub fn at(self, number: &[u8]) -> Result<At, CommandError> {
         let invalid = || CommandError::InvalidExpire(self.command);
         let number = integer::parse(number).ok_or(CommandError::NotInteger)?;
@@ -72,7 +74,7 @@ impl Unit {
         }
     }
 
-    /// Where only what lies ahead of zero is taken, as by SET and GETEX.
+    /// Like [`Unit::at`], but rejects zero and negative values, as SET and GETEX do.
     pub fn positive(self, number: &[u8]) -> Result<At, CommandError> {
         match self.at(number)? {
             At::In(..=0) | At::Unix(..=0) => Err(CommandError::InvalidExpire(self.command)),
@@ -81,7 +83,7 @@ impl Unit {
     }
 }
 
-/// Reads what follows key and number of EXPIRE. As Redis, all options are looked at before the number is.
+/// Parses the options of EXPIRE. Redis validates these before the time argument.
 pub fn condition(options: &[Bytes]) -> Result<ExpireIf, CommandError> {
     let (mut nx, mut xx, mut gt, mut lt) = (false, false, false, false);
     for option in options {
@@ -109,19 +111,20 @@ pub fn condition(options: &[Bytes]) -> Result<ExpireIf, CommandError> {
     }
 }
 
-/// What GETEX does besides reading.
+/// The effect of GETEX on the key's expiry time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum GetEx {
-    /// Nothing.
+    /// Leave it unchanged.
     Read,
-    /// PERSIST
+    /// PERSIST: remove it.
     Persist,
-    /// EX, PX, EXAT, PXAT. An error is told only if the key is there, as Redis does.
+    /// EX, PX, EXAT or PXAT: set it. As in Redis, an invalid time is reported only if the key
+    /// exists.
     Expire(Result<At, CommandError>),
 }
 
 impl GetEx {
-    /// Reads what follows the key.
+    /// Parses the arguments after the key.
     pub fn parse(options: &[Bytes]) -> Result<GetEx, CommandError> {
         let mut parsed = GetEx::Read;
         let mut before = None;
@@ -162,8 +165,8 @@ mod tests {
     use crate::command::tests::request;
 
     #[test]
-    fn conditions_as_redis_takes_them() {
-        // Lost without it: a lease that is to be prolonged only is cut short; the texts are from redis-server 7.0.15.
+    fn conditions_match_redis() {
+        // The texts come from redis-server 7.0.15.
         let of = |options: &str| condition(&request(options).args).map_err(|e| e.to_string());
         let nx = "ERR NX and XX, GT or LT options at the same time are not compatible";
         let gt_lt = "ERR GT and LT options at the same time are not compatible";
@@ -187,8 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn times_as_redis_takes_them() {
-        // Lost without it: a key that is to end in a week ends at once, or a number that overflows means another time.
+    fn time_arguments_match_redis() {
         let unit = |in_seconds, from_now| Unit {
             command: "expire",
             in_seconds,
@@ -220,19 +222,18 @@ mod tests {
     }
 
     #[test]
-    fn getex_as_redis_takes_it() {
-        // Lost without it: a session that is read and prolonged ends at once, or never.
+    fn getex_options_match_redis() {
         let of = |options: &str| GetEx::parse(&request(options).args);
         let expire = |at| Ok(GetEx::Expire(Ok(at)));
-        let told_later = |error| Ok(GetEx::Expire(Err(error)));
+        let deferred = |error| Ok(GetEx::Expire(Err(error)));
         let table = [
             ("", Ok(GetEx::Read)),
             ("persist", Ok(GetEx::Persist)),
             ("EX 5", expire(At::In(5_000))),
             ("EX 5 EX 6", expire(At::In(6_000))),
             ("pxat 5", expire(At::Unix(5))),
-            ("EX 0", told_later(CommandError::InvalidExpire("getex"))),
-            ("EX x", told_later(CommandError::NotInteger)),
+            ("EX 0", deferred(CommandError::InvalidExpire("getex"))),
+            ("EX x", deferred(CommandError::NotInteger)),
             ("EX", Err(CommandError::Syntax)),
             ("EX 5 PERSIST", Err(CommandError::Syntax)),
             ("PERSIST EX 5", Err(CommandError::Syntax)),

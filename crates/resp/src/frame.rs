@@ -1,11 +1,20 @@
-//! Parses received bytes into requests.
+//! The incremental request parser.
 //!
-//! A request is an array of bulk strings, or an inline line as people type it. Empty lines and empty arrays are skipped.
-//! The parser keeps its place between reads, so a large value that arrives in many pieces costs each byte once.
+//! A request is an array of bulk strings or an inline command. Empty lines and empty arrays are
+//! skipped. The parser keeps its position between reads, so a large value that arrives in many
+//! pieces is scanned only once.
 //!
-//! **Arguments are slices** of the receive buffer: nothing is copied on the way to the store. The price is that a slice
-//! keeps alive the whole allocation that it was read into (a 16-byte value may hold 64 KiB). Whoever keeps an argument
-//! beyond its request calls [`detach`], which copies unless the argument is most of what was read.
+//! ```text
+//!           *N             $len
+//!  Start ────────▶ Header ──────▶ Body ── last argument ──▶ Request
+//!    │               ▲              │                          ▲
+//!    │               └──── more ────┘                          │
+//!    └───────────────────── inline command ────────────────────┘
+//! ```
+//!
+//! **Arguments are slices** of the receive buffer, so nothing is copied on the way to the store.
+//! However, a slice keeps its whole allocation alive: a 16-byte value may pin 64 KiB. Code that
+//! retains an argument beyond its request should copy it with [`detach`].
 
 use bytes::{Buf, Bytes, BytesMut};
 use memchr::memchr;
@@ -14,38 +23,40 @@ use thiserror::Error;
 
 use crate::{inline, integer};
 
-/// The arguments of a request, the command's name first. Five fit without the heap: `SET key value EX 10`.
+/// The arguments of a request, starting with the command name. Five are stored inline, enough for
+/// `SET key value EX 10`.
 pub type Args = SmallVec<[Bytes; 5]>;
 
-/// [`RequestParser::peek`] shows requests of so many arguments at most.
+/// The maximum number of arguments that [`RequestParser::peek`] handles.
 pub const PEEKED_ARGS: usize = 8;
 
-/// One request as it came, with at least one argument.
+/// A parsed request with at least one argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// The command's name and what follows it: slices of the receive buffer.
+    /// The command name and its arguments, as slices of the receive buffer.
     pub args: Args,
 }
 
-/// What a connection may send. Beyond it the connection ends, but for arguments and requests that are merely too large: these are
-/// dropped as they come, and the connection goes on.
+/// Size limits for requests. Exceeding one closes the connection, except that an oversized argument
+/// or request within `max_dropped` is discarded as it arrives and the connection stays open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Arguments of one request.
+    /// Maximum number of arguments in one request.
     pub max_args: usize,
-    /// Bytes of one argument. Above the largest value that is stored, so that a value which is a little too large gets
-    /// the store's own error and keeps its connection.
+    /// Maximum bytes in one argument. This is above the maximum value size, so that a slightly
+    /// oversized value gets the store's error and the connection stays open.
     pub max_bulk: usize,
-    /// Bytes of an inline line.
+    /// Maximum bytes in an inline command.
     pub max_inline: usize,
-    /// Bytes of one request in all; at most 4 GiB.
+    /// Maximum total bytes in one request. Capped at 4 GiB.
     pub max_request_bytes: usize,
-    /// Bytes of a request that is too large and is dropped as it comes; 0: its connection ends at once.
+    /// Maximum bytes of an oversized request to discard. With 0, such a request closes the
+    /// connection immediately.
     pub max_dropped: usize,
 }
 
 impl Limits {
-    /// What Redis grants a connection that has yet to prove itself: enough for HELLO and AUTH.
+    /// Redis's limits for an unauthenticated connection: enough for HELLO and AUTH.
     pub const UNAUTHENTICATED: Limits = Limits {
         max_args: 10,
         max_bulk: 16384,
@@ -62,52 +73,56 @@ impl Default for Limits {
             max_bulk: 16 << 20,
             max_inline: 64 << 10,
             max_request_bytes: 64 << 20,
-            // What Redis takes for an argument.
+            // Redis's limit for one argument.
             max_dropped: 512 << 20,
         }
     }
 }
 
-/// Bytes that are no request. The connection gets [`ProtocolError::reply`] and ends: its place in the stream is lost, unless the
-/// request [was dropped](ProtocolError::is_of_dropped).
+/// Invalid input. The server sends [`ProtocolError::reply`] and closes the connection, because the
+/// next request boundary is unknown. The exception is a request that [was
+/// discarded](ProtocolError::is_of_dropped).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum ProtocolError {
-    /// A count of arguments that is no number, or above the limit.
+    /// The argument count is not a number or exceeds the limit.
     #[error("Protocol error: invalid multibulk length")]
     InvalidMultibulkLength,
-    /// A length of an argument that is no number, negative, above the limit, or not that of what follows.
+    /// An argument length is not a number, is negative, exceeds the limit, or does not match the
+    /// data.
     #[error("Protocol error: invalid bulk length")]
     InvalidBulkLength,
-    /// An argument that is no bulk string.
+    /// An argument is not a bulk string.
     #[error("Protocol error: expected '$', got '{}'", printable(*.0))]
     ExpectedBulk(u8),
-    /// A line too long, or with too many words.
+    /// An inline command is too long or has too many words.
     #[error("Protocol error: too big inline request")]
     TooBigInline,
-    /// The sum of the arguments is above the limit.
+    /// The total size of the arguments exceeds the limit.
     #[error("Protocol error: too big mbulk request")]
     TooBigRequest,
-    /// An argument was above the limit, and its whole request is dropped.
+    /// An argument of this size exceeded the limit, and its request was discarded.
     #[error("an argument of {0} bytes is too large")]
     DroppedArgument(usize),
-    /// The arguments together were above this limit, and the whole request is dropped.
+    /// The total size exceeded this limit, and the request was discarded.
     #[error("a request has at most {0} bytes in all: send fewer values at a time")]
     DroppedRequest(usize),
-    /// A line with a quote that does not close, or closes inside a word.
+    /// An inline command has an unclosed quote, or a closing quote inside a word.
     #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
-    /// A line that looks like HTTP: a web page that was made to talk to this port, as Redis guards against.
+    /// The line looks like HTTP. As in Redis, this guards against cross-protocol attacks from a web
+    /// page.
     #[error("Protocol error: HTTP is not spoken here")]
     Http,
 }
 
 impl ProtocolError {
-    /// What the client is told before its connection ends.
+    /// Returns the error reply for the client.
     pub fn reply(self) -> crate::Reply {
         crate::Reply::error(format!("ERR {self}"))
     }
 
-    /// Whether only this request is lost: the connection goes on after [`RequestParser::forget_dropped`].
+    /// Returns whether only this request was discarded. If so, parsing can resume after
+    /// [`RequestParser::forget_dropped`].
     pub fn is_of_dropped(self) -> bool {
         matches!(
             self,
@@ -124,18 +139,20 @@ fn printable(byte: u8) -> char {
     }
 }
 
-/// Finds requests in a buffer that only grows at its end.
+/// An incremental request parser. Between calls, the caller may only append to the buffer.
 #[derive(Debug)]
 pub struct RequestParser {
     limits: Limits,
-    /// How much of the front of the buffer is understood of the request in progress.
+    /// The number of bytes of the current request that have been parsed.
     at: usize,
-    /// How far the end of the line that begins at `at` has been looked for.
+    /// The offset up to which the line starting at `at` has been searched for its end.
     searched: usize,
     state: State,
-    /// Start and length of each argument so far: grows with what came, never with what was claimed.
+    /// The offset and length of each argument so far. Grows with the received data, never with the
+    /// declared count.
     arguments: SmallVec<[(u32, u32); 5]>,
-    /// The request in progress is too large: why, and how many bytes of arguments it has claimed.
+    /// Set while an oversized request is being discarded: the error to report, and the argument
+    /// bytes declared so far.
     dropping: Option<(ProtocolError, usize)>,
     failed: Option<ProtocolError>,
 }
@@ -144,17 +161,17 @@ pub struct RequestParser {
 enum State {
     /// Between requests.
     Start,
-    /// At the header of an argument; so many are to come, this one among them.
+    /// Expecting an argument header. `left` arguments remain, including this one.
     Header { left: usize },
-    /// In an argument of this length.
+    /// Expecting an argument body of `length` bytes.
     Body { left: usize, length: usize },
 }
 
-/// A line with its length claim takes `*` or `$`, 20 digits and the line end.
+/// Maximum bytes in a length line: enough for `*` or `$`, 20 digits and CRLF.
 const MAX_LENGTH_LINE: usize = 32;
 
 impl RequestParser {
-    /// A parser for one connection.
+    /// Creates a parser for one connection.
     pub fn new(limits: Limits) -> RequestParser {
         RequestParser {
             limits: bounded(limits),
@@ -167,15 +184,16 @@ impl RequestParser {
         }
     }
 
-    /// Other limits from here on: when a client has proved itself. What it pipelined behind its AUTH is parsed only
-    /// after AUTH was carried out, else it would meet the limits of before.
+    /// Replaces the limits, typically after authentication. Requests pipelined after AUTH must be
+    /// parsed only once AUTH has been executed, or the old limits would apply to them.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = bounded(limits);
     }
 
-    /// The next request in `buffer`, which is taken from its front; none until more has come.
+    /// Consumes and returns the next request in `buffer`, or `None` if more input is needed.
     ///
-    /// Between calls the buffer may only grow at its end. After an error every call gives that error.
+    /// Between calls, the caller may only append to the buffer. After an error, every call returns
+    /// that error.
     pub fn next(&mut self, buffer: &mut BytesMut) -> Result<Option<Request>, ProtocolError> {
         if let Some(error) = self.failed {
             return Err(error);
@@ -185,8 +203,11 @@ impl RequestParser {
         result
     }
 
-    /// Shows the next request where it lies, if it is short and has wholly come, and says how many arguments and bytes it has. The
-    /// caller takes the bytes off the buffer, or leaves the request to [`RequestParser::next`], which also knows all other cases.
+    /// Parses the next request in place, if it is short and complete. Fills `args` and returns the
+    /// number of arguments and the request's size in bytes.
+    ///
+    /// The caller either removes those bytes from the buffer or leaves the request to
+    /// [`RequestParser::next`], which also handles every case in which this returns `None`.
     #[inline]
     pub fn peek<'a>(
         &self,
@@ -203,8 +224,8 @@ impl RequestParser {
         };
         let (count, mut rest) = length(b'*', buffer)?;
         for arg in args.get_mut(..count)? {
-            let (length, behind) = length(b'$', rest)?;
-            (*arg, rest) = behind.split_at_checked(length)?;
+            let (length, after) = length(b'$', rest)?;
+            (*arg, rest) = after.split_at_checked(length)?;
             rest = rest.strip_prefix(b"\r\n")?;
         }
         let (bytes, limits) = (buffer.len() - rest.len(), &self.limits);
@@ -213,14 +234,15 @@ impl RequestParser {
         is_within.then_some((count, bytes))
     }
 
-    /// Goes on behind a request that was dropped.
+    /// Clears the error of a discarded request so that parsing can resume.
     pub fn forget_dropped(&mut self) {
         self.failed = self.failed.filter(|error| !error.is_of_dropped());
     }
 
-    /// At least so many bytes are missing in `buffer` before the argument in progress is complete; 0 when unknown.
+    /// Returns the number of bytes still needed to complete the current argument, or 0 if unknown.
     ///
-    /// A claim of the client's: a reader may size its next read by it, bounded by what it is ready to lose.
+    /// The value is based on a length declared by the client. A caller that uses it to size a read
+    /// must apply its own cap.
     pub fn missing(&self, buffer: &BytesMut) -> usize {
         match self.state {
             State::Body { length, .. } => (self.at + length + 2).saturating_sub(buffer.len()),
@@ -231,7 +253,7 @@ impl RequestParser {
     fn advance(&mut self, buffer: &mut BytesMut) -> Result<Option<Request>, ProtocolError> {
         loop {
             if self.dropping.is_some() {
-                match self.drop_on(buffer)? {
+                match self.discard_oversized(buffer)? {
                     Some(error) => return Err(error),
                     None => return Ok(None),
                 }
@@ -257,7 +279,8 @@ impl RequestParser {
         }
     }
 
-    /// `*3\r\n`. False: more must come first, here and below.
+    /// Parses the argument count, `*3\r\n`. Like `header` and `body`, returns `false` if more input
+    /// is needed.
     fn count(&mut self, buffer: &mut BytesMut) -> Result<bool, ProtocolError> {
         let Some(count) = self.length_line(buffer, ProtocolError::InvalidMultibulkLength)? else {
             return Ok(false);
@@ -274,7 +297,7 @@ impl RequestParser {
         Ok(true)
     }
 
-    /// `$5\r\n`
+    /// Parses an argument header, `$5\r\n`.
     fn header(&mut self, buffer: &[u8], left: usize) -> Result<bool, ProtocolError> {
         match buffer.get(self.at) {
             None => return Ok(false),
@@ -304,16 +327,20 @@ impl RequestParser {
         Ok(true)
     }
 
-    /// Drops what has come of a request that is too large. Its error, when that was all of it.
-    fn drop_on(&mut self, buffer: &mut BytesMut) -> Result<Option<ProtocolError>, ProtocolError> {
+    /// Discards the buffered part of an oversized request. Returns its error once the whole request
+    /// has been discarded.
+    fn discard_oversized(
+        &mut self,
+        buffer: &mut BytesMut,
+    ) -> Result<Option<ProtocolError>, ProtocolError> {
         buffer.advance(self.at);
         (self.at, self.searched) = (0, 0);
         loop {
             match self.state {
                 State::Body { left, length } => {
-                    let came = length.min(buffer.len());
-                    buffer.advance(came);
-                    let length = length - came;
+                    let received = length.min(buffer.len());
+                    buffer.advance(received);
+                    let length = length - received;
                     self.state = State::Body { left, length };
                     match buffer.get(..2) {
                         Some(b"\r\n") if length == 0 => buffer.advance(2),
@@ -351,8 +378,8 @@ impl RequestParser {
         }
     }
 
-    /// The argument and its line end. Redis does not look at the line end; but when it is none the length was wrong,
-    /// and what follows would be read as commands that nobody sent.
+    /// Parses an argument body and its CRLF. Redis does not check the CRLF, but if it is missing
+    /// the length was wrong, and the remaining data would be misread as commands.
     fn body(&mut self, buffer: &[u8], left: usize, length: usize) -> Result<bool, ProtocolError> {
         let end = self.at + length;
         let Some(line_end) = buffer.get(end..end + 2) else {
@@ -406,7 +433,7 @@ impl RequestParser {
         }
     }
 
-    /// The number behind the type byte at `at`; moves behind its line.
+    /// Parses the number after the type byte at `at`, and advances past its line.
     fn length_line(
         &mut self,
         buffer: &[u8],
@@ -439,12 +466,13 @@ impl RequestParser {
         self.at = 0;
         self.searched = 0;
         self.state = State::Start;
-        // a request of many arguments shall not leave its memory with an idle connection
+        // Free the heap allocation of a large request, so that an idle connection does not keep it.
         self.arguments = SmallVec::new();
     }
 }
 
-/// The number of a line of up to three digits, as most have, and what the line takes, type byte and end included.
+/// Fast path for length lines of up to three digits. Returns the number and the size of the line,
+/// including the type byte and CRLF.
 fn short_line(line: &[u8]) -> Option<(i64, usize)> {
     let number = |digits: &[u8]| {
         let digits = digits.iter().map(|digit| i64::from(digit - b'0'));
@@ -473,12 +501,12 @@ fn bounded(limits: Limits) -> Limits {
     }
 }
 
-/// A copy that keeps nothing else alive.
+/// Copies an argument so that it no longer keeps the receive buffer alive.
 pub fn detach(argument: &Bytes) -> Bytes {
     Bytes::copy_from_slice(argument)
 }
 
-/// Writes one request as clients do: an array of bulk strings.
+/// Encodes a request as an array of bulk strings.
 pub fn write_request<A: AsRef<[u8]>>(args: &[A], out: &mut BytesMut) {
     crate::reply::write_length(b'*', args.len(), out);
     for arg in args {
@@ -494,7 +522,7 @@ mod tests {
 
     type Outcome = (Vec<Vec<Vec<u8>>>, Option<ProtocolError>);
 
-    /// All requests of `input` when it comes in pieces that end at `cuts`.
+    /// Parses `input`, delivered in pieces that end at the offsets in `cuts`.
     fn parse_in_pieces(input: &[u8], cuts: &[usize], limits: Limits) -> Outcome {
         let mut parser = RequestParser::new(limits);
         let mut buffer = BytesMut::new();
@@ -510,7 +538,7 @@ mod tests {
                     }
                     Ok(None) => break,
                     Err(error) => {
-                        assert_eq!(parser.next(&mut buffer), Err(error), "an error stays");
+                        assert_eq!(parser.next(&mut buffer), Err(error), "errors are sticky");
                         return (requests, Some(error));
                     }
                 }
@@ -534,8 +562,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_dropped_as_it_comes() {
-        // Lost without it: a value of 16 MiB costs its client the connection, and all that it had sent behind it.
+    fn oversized_request_is_discarded_and_parsing_resumes() {
         let limits = Limits {
             max_dropped: 100,
             ..small()
@@ -564,13 +591,17 @@ mod tests {
                             Ok(None) => break,
                             Ok(Some(request)) => seen.push(Ok(request.args[0].clone())),
                             Err(error) => {
-                                assert_eq!(parser.next(&mut buffer), Err(error), "it stays");
+                                assert_eq!(
+                                    parser.next(&mut buffer),
+                                    Err(error),
+                                    "errors are sticky"
+                                );
                                 parser.forget_dropped();
                                 seen.push(Err(error));
                             }
                         }
                     }
-                    assert!(buffer.len() <= piece.len() + 48, "nothing of it is kept");
+                    assert!(buffer.len() <= piece.len() + 48, "data was retained");
                 }
                 assert_eq!(seen, [Err(expected), Ok(Bytes::from_static(b"PING"))]);
             }
@@ -587,15 +618,16 @@ mod tests {
             let (requests, end) = parse_in_pieces(bytes, &[], limits);
             assert!(requests.is_empty());
             match error {
-                ProtocolError::DroppedArgument(_) => assert_eq!(end, None, "more is to come"),
+                ProtocolError::DroppedArgument(_) => {
+                    assert_eq!(end, None, "more input is expected")
+                }
                 error => assert_eq!(end, Some(error)),
             }
         }
     }
 
     #[test]
-    fn requests_in_all_their_forms() {
-        // Lost without it: a pipeline, redis-cli --pipe's empty lines or telnet would not be understood.
+    fn parses_arrays_and_inline_commands_and_skips_empty_ones() {
         let input = b"\r\n*2\r\n$3\r\nGET\r\n$1\r\na\r\nSET b 'c d'\n\r\n*0\r\n*-1\r\n*1\r\n$0\r\n\r\n  \r\n*2\r\n$4\r\nECHO\r\n$4\r\n\r\n\x00\xff\r\n";
         let (requests, error) = parse(input);
         assert_eq!(error, None);
@@ -609,8 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn protocol_errors_say_what_redis_says() {
-        // Lost without it: clients and test suites that match the text, and connections that go on after a bad frame.
+    fn protocol_errors_match_redis() {
         let table: [(&[u8], &str); 17] = [
             (b"*1\r\n:3\r\n", "expected '$', got ':'"),
             (b"*1\r\n\r\n$4\r\nPING\r\n", "expected '$', got ' '"),
@@ -647,8 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_hold_at_their_edge() {
-        // Lost without it: one connection could take the node's memory.
+    fn limits_are_enforced_at_the_boundary() {
         let none: (&[u8], Option<ProtocolError>) = (
             b"*4\r\n$1\r\na\r\n$1\r\na\r\n$1\r\na\r\n$8\r\n12345678\r\n",
             None,
@@ -675,8 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_take_no_memory() {
-        // Lost without it: a few bytes that claim a million arguments would allocate for them.
+    fn declared_lengths_do_not_allocate() {
         let mut parser = RequestParser::new(Limits::default());
         let mut buffer = BytesMut::from(&b"*1000000\r\n$16000000\r\nabc"[..]);
         assert_eq!(parser.next(&mut buffer), Ok(None));
@@ -685,8 +714,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_value_in_pieces_is_read_once() {
-        // Lost without it: an 8 MiB value in 64 KiB reads would be searched from its start at every read.
+    fn large_value_in_pieces_is_scanned_once() {
         let value = vec![b'\n'; 8 << 20];
         let mut input = BytesMut::new();
         write_request(&[&b"SET"[..], b"key", &value], &mut input);
@@ -708,19 +736,18 @@ mod tests {
     }
 
     #[test]
-    fn arguments_are_slices() {
-        // Lost without it: each value would be copied once more on its way to the store.
+    fn arguments_are_slices_of_the_buffer() {
         let mut buffer = BytesMut::from(&b"*2\r\n$3\r\nGET\r\n$5\r\nabcde\r\n"[..]);
-        let place = buffer.as_ptr() as usize;
+        let address = buffer.as_ptr() as usize;
         let request = RequestParser::new(Limits::default())
             .next(&mut buffer)
             .unwrap()
             .unwrap();
-        assert_eq!(request.args[1].as_ptr() as usize, place + 17);
+        assert_eq!(request.args[1].as_ptr() as usize, address + 17);
         assert_ne!(detach(&request.args[1]).as_ptr(), request.args[1].as_ptr());
     }
 
-    /// Bytes that are near to requests, so that random ones get far into the parser.
+    /// Generates almost valid requests, so that random input reaches deep into the parser.
     fn near_requests() -> impl Strategy<Value = Vec<u8>> {
         let pieces: Vec<&'static [u8]> = vec![
             b"*",
@@ -753,8 +780,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn cuts_do_not_matter(input in near_requests(), seed in prop::collection::vec(0usize..1000, 0..6)) {
-            // Lost without it: what a client means would depend on how the network cut its bytes.
+        fn result_is_independent_of_read_boundaries(input in near_requests(), seed in prop::collection::vec(0usize..1000, 0..6)) {
             let whole = parse_in_pieces(&input, &[], small());
             let every: Vec<usize> = (0..input.len()).collect();
             prop_assert_eq!(&parse_in_pieces(&input, &every, small()), &whole);
@@ -764,11 +790,10 @@ mod tests {
         }
 
         #[test]
-        fn written_requests_are_read_back(
+        fn requests_round_trip(
             requests in prop::collection::vec(
                 prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 1..9), 0..9)
         ) {
-            // Lost without it: a binary key or value could be changed between a client and the node.
             let mut input = BytesMut::new();
             for request in &requests {
                 write_request(request, &mut input);
@@ -778,8 +803,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_survived(input in prop::collection::vec(any::<u8>(), 0..200)) {
-            // Lost without it: a stranger's bytes could end the node.
+        fn arbitrary_bytes_do_not_panic(input in prop::collection::vec(any::<u8>(), 0..200)) {
             let whole = parse_in_pieces(&input, &[], Limits::default());
             let every: Vec<usize> = (0..input.len()).collect();
             prop_assert_eq!(parse_in_pieces(&input, &every, Limits::default()), whole);

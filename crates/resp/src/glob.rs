@@ -1,24 +1,25 @@
-//! Matches names against glob patterns, as CONFIG GET, COMMAND LIST and SCAN do.
+//! Glob matching for CONFIG GET, COMMAND LIST and SCAN.
 //!
-//! `*` matches any bytes, `?` one, `[a-c]` and `[^a]` one of a class, `\` the next byte as it is. Redis' own matcher recurses at each `*` and can be made to run for ever; this one takes at most pattern times
-//! name steps.
+//! `*` matches any bytes, `?` matches one byte, `[a-c]` and `[^a]` match one byte of a class, and
+//! `\` escapes the next byte. Redis's matcher recurses at each `*` and can take exponential time.
+//! This one takes O(pattern length × name length) steps.
 
-/// Whether the whole of `name` matches `pattern`.
+/// Returns whether all of `name` matches `pattern`.
 pub fn matches(pattern: &[u8], name: &[u8]) -> bool {
     matches_folded(pattern, name, |byte| byte)
 }
 
-/// The same whatever the letter case.
+/// Like [`matches()`], but ignores ASCII case.
 pub fn matches_ignoring_case(pattern: &[u8], name: &[u8]) -> bool {
     matches_folded(pattern, name, |byte| byte.to_ascii_lowercase())
 }
 
-/// What makes bytes alike that count as the same.
+/// Normalizes a byte before comparison.
 type Fold = fn(u8) -> u8;
 
 fn matches_folded(pattern: &[u8], name: &[u8], fold: Fold) -> bool {
     let (mut p, mut n) = (0, 0);
-    // behind the last `*`, and where in the name its match ends so far
+    // The pattern offset after the last `*`, and the name offset where its match currently ends.
     let mut star = None;
     loop {
         if pattern.get(p) == Some(&b'*') {
@@ -29,16 +30,16 @@ fn matches_folded(pattern: &[u8], name: &[u8], fold: Fold) -> bool {
         } else if let Some(taken) = match_one(&pattern[p..], name[n], fold) {
             p += taken;
             n += 1;
-        } else if let Some((behind, end)) = star {
-            (p, n) = (behind, end + 1);
-            star = Some((behind, end + 1));
+        } else if let Some((after_star, end)) = star {
+            (p, n) = (after_star, end + 1);
+            star = Some((after_star, end + 1));
         } else {
             return false;
         }
     }
 }
 
-/// How much of the pattern the byte takes, if it matches.
+/// Returns the number of pattern bytes consumed if `byte` matches.
 fn match_one(pattern: &[u8], byte: u8, fold: Fold) -> Option<usize> {
     let same = |a: u8| fold(a) == fold(byte);
     match pattern {
@@ -73,7 +74,7 @@ fn match_class(class: &[u8], byte: u8, fold: Fold) -> Option<usize> {
             }
         }
     }
-    // an open class ends with the pattern
+    // An unclosed class extends to the end of the pattern.
     (is_in != is_negated).then_some((at + 1).min(class.len()))
 }
 
@@ -84,8 +85,7 @@ mod tests {
     use super::{matches, matches_ignoring_case};
 
     #[test]
-    fn patterns() {
-        // Lost without it: CONFIG GET of an exporter would miss what it asks for.
+    fn wildcards_classes_and_escapes_match() {
         let table = [
             ("*", "", true),
             ("*", "maxmemory", true),
@@ -116,17 +116,15 @@ mod tests {
         }
     }
 
-    /// Lost without it: SCAN returns keys that were not asked for.
     #[test]
-    fn letter_case_matters_to_keys() {
+    fn key_matching_is_case_sensitive() {
         assert!(matches(b"user:[A-C]?", b"user:Bx"));
         assert!(!matches(b"user:[A-C]?", b"user:bx"));
         assert!(!matches(b"User:*", b"user:1"));
     }
 
     #[test]
-    fn stars_do_not_multiply() {
-        // Lost without it: one CONFIG GET could hold a thread for minutes.
+    fn many_stars_do_not_take_exponential_time() {
         let pattern = "a*".repeat(1000) + "b";
         assert!(!matches_ignoring_case(
             pattern.as_bytes(),
@@ -137,7 +135,6 @@ mod tests {
     proptest! {
         #[test]
         fn never_panics(pattern in "[\\\\\\[\\]^a-c*?-]{0,12}", name in "[a-c]{0,8}") {
-            // Lost without it: a pattern could end the node.
             matches_ignoring_case(pattern.as_bytes(), name.as_bytes());
         }
     }

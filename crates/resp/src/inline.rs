@@ -1,13 +1,15 @@
-//! Splits an inline line into words.
+//! Splits an inline command into words.
 //!
-//! As Redis' `sdssplitargs`: words parted by white space; "double quotes" know `\n \r \t \b \a \xHH` and `\` before any
-//! other byte; 'single quotes' know `\'` alone. A closing quote ends its word, so `"a"b` is an error.
+//! Follows Redis's `sdssplitargs`. Words are separated by whitespace. Double quotes support the
+//! escapes `\n \r \t \b \a \xHH` and `\` before any other byte; single quotes support only `\'`. A
+//! closing quote must end its word, so `"a"b` is an error.
 
 use bytes::Bytes;
 
 use crate::frame::{Args, ProtocolError};
 
-/// The words of `line` (without its line end), at most `max` of them. Words without quotes are slices of it.
+/// Splits `line`, which excludes the line end. Fails if there are more than `max` words. Unquoted
+/// words are slices of `line`.
 pub(crate) fn words(line: &Bytes, max: usize) -> Result<Args, ProtocolError> {
     let mut args = Args::new();
     let mut at = 0;
@@ -35,7 +37,7 @@ pub(crate) fn words(line: &Bytes, max: usize) -> Result<Args, ProtocolError> {
     }
 }
 
-/// Goes on with a word that has a quote at `at`; the answer is where it ends.
+/// Continues a word that has a quote at `at`. Returns the offset at which the word ends.
 fn quoted_word(line: &[u8], mut at: usize, word: &mut Vec<u8>) -> Result<usize, ProtocolError> {
     while at < line.len() {
         match line[at] {
@@ -113,12 +115,12 @@ fn is_quote(byte: u8) -> bool {
     matches!(byte, b'"' | b'\'')
 }
 
-/// C's `isspace`: what is skipped between words.
+/// C's `isspace`: the bytes that are skipped between words.
 fn is_space(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t'..=b'\r')
 }
 
-/// What ends a word: narrower than `isspace`, as in Redis.
+/// Returns whether `byte` ends a word. As in Redis, this is narrower than `isspace`.
 fn ends_word(byte: u8) -> bool {
     matches!(byte, b' ' | b'\t' | b'\n' | b'\r')
 }
@@ -133,9 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn words_as_redis_splits_them() {
-        // Lost without it: what people type into telnet would reach the store with its quotes, or cut at them.
-        // The expectations were taken from redis-server 7.0.15.
+    fn splitting_matches_redis() {
+        // The expected results come from redis-server 7.0.15.
         let table: [(&[u8], &[&[u8]]); 14] = [
             (b"", &[]),
             (b" \t ", &[]),

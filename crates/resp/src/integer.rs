@@ -1,8 +1,9 @@
 //! Parses integers as Redis does.
 //!
-//! Stricter than Rust's own parser, as `string2ll`: no sign but a minus, no leading zero, no space, no `-0`.
+//! Like `string2ll`, this is stricter than Rust's parser: it rejects `+`, leading zeros, spaces and
+//! `-0`.
 
-/// The integer that `text` is, the whole of it.
+/// Parses all of `text`. Returns `None` if it is not a canonical `i64`.
 pub fn parse(text: &[u8]) -> Option<i64> {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
     match digits {
@@ -11,7 +12,7 @@ pub fn parse(text: &[u8]) -> Option<i64> {
         [b'0', ..] => return None,
         _ => {}
     }
-    // Below zero, where there is one number more.
+    // Accumulate as a negative number, because `i64::MIN` has no positive counterpart.
     let negated = digits.iter().try_fold(0_i64, |number, byte| {
         let digit = byte.is_ascii_digit().then(|| i64::from(byte - b'0'))?;
         number.checked_mul(10)?.checked_sub(digit)
@@ -28,8 +29,7 @@ mod tests {
     use super::parse;
 
     #[test]
-    fn as_strict_as_redis() {
-        // Lost without it: lengths and options that Redis refuses would be taken here, and the reverse.
+    fn parsing_is_as_strict_as_redis() {
         let table: [(&str, Option<i64>); 16] = [
             ("0", Some(0)),
             ("7", Some(7)),

@@ -1,31 +1,32 @@
-//! Reads the filters of CLIENT KILL.
+//! Parses the filters of CLIENT KILL.
 
 use bytes::Bytes;
 
 use crate::error::shown;
 use crate::{CommandError, integer};
 
-/// What a connection must be for CLIENT KILL to end it: all that is given.
+/// The filters of CLIENT KILL. A connection is closed if it matches all of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kill {
-    /// `CLIENT KILL ip:port`: the reply is no count but OK, or an error when there is none.
+    /// The `CLIENT KILL ip:port` form, which replies OK, or an error if nothing matches, instead of
+    /// a count.
     pub is_by_address: bool,
-    /// Its number.
+    /// ID: the client ID.
     pub id: Option<u64>,
-    /// Of a kind of which there is none here: replicas, subscribers.
+    /// TYPE is not `normal`, so no connection matches.
     pub is_of_absent_kind: bool,
-    /// Its user.
+    /// USER: the authenticated user.
     pub user: Option<Bytes>,
-    /// Where it comes from.
+    /// ADDR: the client's address.
     pub address: Option<Bytes>,
-    /// Which address of this node it came to.
+    /// LADDR: the local address that the client connected to.
     pub local_address: Option<Bytes>,
-    /// Whether the connection that asks is left alone.
+    /// SKIPME: whether the calling connection is exempt.
     pub skips_me: bool,
 }
 
 impl Kill {
-    /// Reads what follows CLIENT KILL.
+    /// Parses the arguments of CLIENT KILL.
     pub fn parse(args: &[Bytes]) -> Result<Kill, CommandError> {
         let mut kill = Kill {
             is_by_address: false,
@@ -74,7 +75,8 @@ impl Kill {
     }
 }
 
-/// Whether a kind of clients is that of ordinary ones; the others that Redis knows are never there.
+/// Returns whether a client type is `normal`. Redis's other types match no connection here. Fails
+/// for an unknown type.
 pub(crate) fn is_normal_kind(kind: &[u8]) -> Result<bool, CommandError> {
     let is = |text: &&str| kind.eq_ignore_ascii_case(text.as_bytes());
     if is(&"normal") {
@@ -96,8 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_as_redis_takes_them() {
-        // Lost without it: a mistyped filter would end every connection there is.
+    fn filters_match_redis() {
         let all = Kill::parse(&[]).unwrap();
         let given = |text: &'static str| Some(Bytes::from_static(text.as_bytes()));
         let by_address = Kill {

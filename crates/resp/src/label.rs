@@ -1,5 +1,5 @@
-//! What statistics call a command: by its row of the table, or, where only strong keyspaces serve it, by its line of
-//! `refused.txt`.
+//! Command labels for statistics. They cover both the command table and `refused.txt`, which lists
+//! the commands that only strong keyspaces serve.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,7 @@ use crate::names::Names;
 use crate::table::TABLE;
 use crate::{Name, refusals};
 
-/// A command that can be counted.
+/// Identifies a command in statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Label(u16);
 
@@ -24,7 +24,7 @@ impl From<Name> for Label {
 }
 
 impl Label {
-    /// That of the command that the arguments begin with, if anybody serves it.
+    /// Returns the label of the command that `args` start with, or `None` if it is unknown.
     pub fn of(args: &[Bytes]) -> Option<Label> {
         let label = BY_TEXT.find(args.first()?)?;
         let spec = TABLE.get(label.index());
@@ -33,7 +33,7 @@ impl Label {
         Some(part.map_or(label, |part| part.name.into()))
     }
 
-    /// In lower case; a subcommand's after its command's and a bar.
+    /// Returns the lowercase name. Subcommands have the form `client|id`.
     pub fn text(self) -> &'static str {
         match self.index().checked_sub(TABLE.len()) {
             None => TABLE[self.index()].text,
@@ -41,16 +41,16 @@ impl Label {
         }
     }
 
-    /// Its place among [`all`].
+    /// Returns the label's index in [`all`].
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
 }
 
-/// All of them, in order.
+/// Returns all labels in index order.
 pub fn all() -> impl Iterator<Item = Label> {
     let count = TABLE.len() + refusals::all().len();
-    let count = u16::try_from(count).expect("there are some hundred commands");
+    let count = u16::try_from(count).expect("the command count fits in u16");
     (0..count).map(Label)
 }
 
@@ -59,7 +59,6 @@ mod tests {
     use super::*;
     use crate::command::tests::request;
 
-    /// Lost without it: a command's calls are counted as another's, or not at all.
     #[test]
     fn each_command_has_its_label() {
         let text = |line: &str| Label::of(&request(line).args).map(Label::text);

@@ -1,24 +1,26 @@
-//! The Redis protocol as values: parses requests, writes replies.
+//! The Redis protocol: request parsing, command metadata and reply encoding.
 //!
-//! Pure: no socket, no clock, no state of a store. **Invariant:** whatever the bytes are and however they were cut into
-//! reads, a parser gives the same requests or the same error, never panics, never trusts an announced length with memory,
-//! and looks at each byte a bounded number of times.
+//! The crate is pure: it has no sockets, clock or store.
 //!
-//! In the order in which a request passes:
+//! **Invariant:** for any input, a parser yields the same requests or the same error however the
+//! bytes are split into reads. It never panics, never allocates based on a declared length, and
+//! examines each byte a bounded number of times.
 //!
-//! - [`frame`] bytes to [`Request`]s (arrays of bulk strings, and inline lines)
-//! - [`command`] which command a request names; [`table`] is the one table of all of them, [`names`] how others find what they know
-//!   of one
-//! - [`arguments`] what a command's function gets; [`set`], [`expire`], [`range`], [`own`], [`connection`], [`kill`], [`slot`] and
-//!   [`node`] read those that are more than a key and a value
-//! - [`acl`] what a user may ask for
-//! - [`scan`] cursors and what follows them
-//! - [`integer`] numbers as strictly as Redis reads them
-//! - [`refusals`] errors for Redis commands that are not served
-//! - [`error`] errors for malformed requests
-//! - [`describe`] the replies of COMMAND, from the table; [`glob`] their patterns; [`markdown`] the same for people
-//! - [`reply`] a [`Reply`] to bytes, RESP2 or RESP3
-//! - [`answer`] the other side: bytes to [`Reply`]s, for clients
+//! Modules, in the order in which a request passes through them:
+//!
+//! - [`frame`]: parses bytes into [`Request`]s.
+//! - [`command`]: resolves a request to a row of the command [`table`].
+//! - [`names`], [`label`]: fast lookup by command name, and labels for statistics.
+//! - [`acl`]: access control rules.
+//! - [`arguments`]: the input of a command handler.
+//! - [`set`], [`expire`], [`range`], [`scan`], [`own`], [`connection`], [`kill`], [`slot`],
+//!   [`node`]: argument parsers for specific commands.
+//! - [`integer`], [`glob`]: Redis's integer syntax and glob patterns.
+//! - [`refusals`]: Redis commands that eventual keyspaces reject.
+//! - [`error`]: errors for invalid requests.
+//! - [`describe`], [`markdown`]: the COMMAND replies and the command reference.
+//! - [`reply`]: encodes a [`Reply`] in RESP2 or RESP3.
+//! - [`answer`]: parses replies, for clients.
 
 pub mod acl;
 pub mod answer;

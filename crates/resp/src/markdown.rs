@@ -1,6 +1,7 @@
-//! Writes `crates/redis/COMMANDS.md` from the table of commands.
+//! Generates `crates/redis/COMMANDS.md` from the command table.
 //!
-//! A test compares the file with this; `cargo run -p rkv-resp --example commands > crates/redis/COMMANDS.md` writes it anew.
+//! A test checks that the file is current. To regenerate it, run
+//! `cargo run -p rkv-resp --example commands > crates/redis/COMMANDS.md`.
 
 use std::fmt::Write as _;
 
@@ -10,95 +11,137 @@ use crate::refusals;
 const HEAD: &str = "\
 # Commands
 
-Made from the table of commands (`crates/resp/src/table`); do not edit. To make it anew:
+Generated from the command table (`crates/resp/src/table`); do not edit. To regenerate:
 
     cargo run -p rkv-resp --example commands > crates/redis/COMMANDS.md
 
-RESP2 and RESP3, inline commands, and the errors of Redis 7 letter by letter. `scripts/replies` holds the replies against
-those of a real redis-server.
+rkv supports RESP2, RESP3 and inline commands, and uses the error texts of Redis 7.
+`scripts/replies` compares its replies with those of a real redis-server.
 
-What is different everywhere:
+Database 0 is an eventually consistent keyspace that uses quorums. [Database 1](#database-1) is a
+strong keyspace that uses Raft.
 
-- Any node takes any key: `MOVED`, `ASK` and `CROSSSLOT` are never sent. A command of several keys does each by itself.
-- A failure of a quorum begins with its remedy. `TRYAGAIN`: not applied anywhere, or a read without a quorum; retry freely.
-  `UNKNOWN k of w answered; the write may have been applied`: look before writing again. `CLUSTERDOWN` and `NOREPLICAS`:
-  nothing was sent. `BUSY`: too much to do, nothing was applied. `OOM`: disk or memory is full, nothing was applied.
-- What needs an answer that all replicas agree on (NX, XX, GETSET, APPEND, scripts, ...) is refused on database 0: of two writers who
-  race, both would believe that they won. Database 1 serves it. Such errors name the remedy, whatever the arguments; COMMAND lists these
-  commands too, so that cluster clients send them and their users read why.
-- A value above `limits.value_bytes` gets an error and the connection goes on: up to 512 MiB of a request that is too large are read
-  and dropped. What claims to be larger ends the connection.
-- Arity: a negative number is the least number of words, the name counted.
+## General differences from Redis
 
-Of several keys (MGET, MSET, DEL) each is read or written by itself, with its own quorum. When one fails the reply is its error, with how
-many of how many failed; the others of an MSET are written. FLUSHALL empties the whole cluster whichever node is asked, and answers when
-every reachable node knows, within a second or two; what absent nodes still hold stays deleted when they come back.
+- Any node serves any key, so `MOVED` and `ASK` are never sent. `CROSSSLOT` is sent only by strong
+  keyspaces with several shards.
+- Database 0 rejects commands that require consensus (NX, XX, GETSET, APPEND, scripts and others),
+  because two racing writers would both appear to win. Database 1 serves them. The error names the
+  remedy, whatever the arguments. COMMAND lists these commands too, so that cluster clients send
+  them and their users see that error.
+- A value larger than `limits.value_bytes` gets an error, and the connection stays open. The node
+  reads and discards up to 512 MiB of an oversized request. A request that declares a larger size
+  closes the connection.
+- In the tables below, arity includes the command name, and a negative arity is a minimum.
+
+When a quorum request fails, the error code tells the client what to do:
+
+| error | meaning |
+|---|---|
+| `TRYAGAIN` | The write was not applied anywhere, or a read had no quorum. Safe to retry. |
+| `UNKNOWN` | The write may have been applied; the text says how many replicas answered. Read before writing again. |
+| `CLUSTERDOWN`, `NOREPLICAS` | Nothing was sent to any replica. |
+| `BUSY` | The node is overloaded. Nothing was applied. |
+| `OOM` | Disk or memory is full. Nothing was applied. |
+
+On database 0, multi-key commands (MGET, MSET, DEL) handle each key separately, with its own quorum.
+If a key fails, the reply is its error, with the number of keys that failed. The other keys of an
+MSET are still written.
+
+FLUSHALL on any node empties the whole cluster. It replies once every reachable node knows of the
+flush, within a second or two. Data on unreachable nodes stays deleted when they rejoin.
 
 ## Hashes, sets and sorted sets on database 0
 
-They merge. Each field or member is written by itself, so a write costs as much in a large hash as in a small one, and:
+Concurrent updates to a collection merge. Each field or member is written separately, so the cost of
+a write does not depend on the size of the collection.
 
-- Of two clients that set different fields at once both are there, also where they began the hash. Of two that set one field the later write holds.
-- DEL, SET and EXPIRE take all that was there. What is written at the same time is lost with it, or begins a new hash: there is never one of which a
-  rest lives on.
-- Where two clients begin one key at once as different types, it becomes one of them.
-- Nothing that names several fields, members or keys is atomic.
-- HGETALL, SMEMBERS, the ranges of sorted sets, HLEN, SCARD and ZCARD read all of it. What takes more than `limits.value_bytes` is refused there: HSCAN, SSCAN
-  and ZSCAN return it in pages. They need r owners of the key that are up, while GET can do with nodes that stand in for them.
-- Older versions would drop them. So the first one is written only when all members run a version that has them, and none that has not can come back then:
-  `rkv cluster status` says so.
+- Concurrent writes to different fields are all kept, even if each of them created the hash. For the
+  same field, the last write wins.
+- DEL, SET and EXPIRE apply to the whole collection. A concurrent write is either deleted with it or
+  starts a new one. A collection is never partly deleted.
+- If two clients concurrently create a key with different types, one type wins.
+- Commands that name several fields, members or keys are not atomic.
+- HGETALL, SMEMBERS, sorted set ranges, HLEN, SCARD and ZCARD read the whole collection, and fail if
+  it exceeds `limits.value_bytes`. HSCAN, SSCAN and ZSCAN return it in pages. These reads need r
+  live owners of the key, whereas GET can also use fallback nodes.
+- Older versions of rkv would drop collections. The first collection can therefore be written only
+  when all members support them, and older versions cannot rejoin afterwards. `rkv cluster status`
+  reports this.
 
 ## Counters on database 0
 
-`rkv keyspace set default counters=true` lets INCR, DECR, INCRBY and DECRBY merge; the same for any other keyspace of rule `lww`. Every node then
-counts for itself, and the number is the sum:
+`rkv keyspace set default counters=true` enables INCR, DECR, INCRBY and DECRBY as mergeable
+counters. This works for any keyspace with rule `lww`. Each node keeps its own subtotal, and the
+value is their sum.
 
-- No acknowledged count is lost, and none is counted twice, whichever nodes die or are cut off. After `UNKNOWN` it was counted once or not at all.
-- A reply is what one node sees at that moment. Two callers at once may be told the same number, so it is no id and no lock: database 1 gives those.
-- SET, DEL and EXPIRE take all that was counted before. What is counted at the same time is gone with it, or counts from there.
-- Each count reads and writes a majority of the replicas, whatever r and w the keyspace has.
-- A key keeps 60 to 100 bytes for each start of a node that has counted there since its last SET, DEL or end, and for each count that ended in `UNKNOWN`
-  or needed a node to stand in for an owner. GET reads them all. A hundred restarts make 10 KB of a key that is never set, deleted or ended; to fold them
-  stop counting, GET the number, and SET it.
-- All members must run a version that knows such numbers, and none that does not can come back. `counters=true` stays.
+- No acknowledged increment is lost or applied twice, whichever nodes fail or are partitioned. After
+  `UNKNOWN`, the increment was applied once or not at all.
+- A reply is one node's current view. Concurrent callers may receive the same number, so do not use
+  it as an ID or a lock. Use database 1 for those.
+- SET, DEL and EXPIRE apply to all earlier increments. A concurrent increment is either discarded
+  with them or applied on top of the result.
+- Each increment reads and writes a majority of the replicas, regardless of the keyspace's r and w.
+- A key stores 60 to 100 bytes for each node boot that has incremented it since its last SET, DEL or
+  expiry. It stores the same for each increment that ended in `UNKNOWN` or used a fallback node. GET
+  reads all of these, and a hundred restarts grow a long-lived key to 10 KB. To compact it, stop
+  incrementing, GET the value and SET it.
+- All members must run a version that supports counters, and older versions cannot rejoin.
+  `counters=true` cannot be turned off.
 
-## Values side by side
+## Siblings
 
-`rkv keyspace create carts rule=siblings` makes a keyspace that keeps what was written at the same time, for applications that merge it themselves.
-`RKV.USE carts` or `redis.databases` leads there.
+`rkv keyspace create carts rule=siblings` creates a keyspace that keeps concurrent writes as
+siblings, for applications that merge them. Select it with `RKV.USE carts` or through
+`redis.databases`.
 
-- `RKV.GET key` returns all values, the latest first, and their context. `RKV.PUT key value CONTEXT c` takes the place of those, and of no others;
-  without a context the value lies beside all that are there. `RKV.DELETE key CONTEXT c` deletes those, without a context all.
-- GET answers the latest. SET and DEL take the place of all that a majority shows; what is written at the same moment stays beside them.
-- A key has at most 100 values. One more is refused with the remedy: read them all, and write one with their context.
-- EXPIRE is for the key with all its values. DBSIZE counts deleted keys until their traces go (`delete.grace_s`). Hashes, sets, sorted sets and counters are refused there.
+- `RKV.GET key` returns all values, newest first, and their causal context.
+- `RKV.PUT key value CONTEXT c` replaces exactly the values that the context covers. Without a
+  context, it adds a sibling.
+- `RKV.DELETE key CONTEXT c` deletes the values that the context covers. Without a context, it
+  deletes all values.
+- GET returns the newest value. SET and DEL replace all values that a majority of the replicas
+  returns. Concurrent writes remain as siblings.
+- A key has at most 100 siblings, and a write that would add another is rejected. Read them all and
+  write one value with their context.
+- EXPIRE applies to the key with all its values. DBSIZE counts deleted keys until their tombstones
+  are reaped (`delete.grace_s`).
+- Hashes, sets, sorted sets and counters are rejected.
 
 ## Database 1
 
-`SELECT 1`, or `redis-cli -n 1`, chooses the keyspace `strong` (`redis.databases`). What this page says of quorums is about database 0. There:
+`SELECT 1`, or `redis-cli -n 1`, selects the keyspace `strong` (see `redis.databases`). The quorum
+rules on this page apply only to database 0. On database 1:
 
-- Every command takes effect at one moment, on all of its keys, and a reply means that a majority of the replicas has it on disk. With three
-  nodes any one may die.
-- All of Redis's types work, with the options that database 0 refuses. MULTI and EXEC are atomic, and WATCH works.
-- BLPOP and its like wait, first come first served. When a leader changes those who wait come in any order.
-- Small hashes and sets are returned in the order of their hashes, not in that of insertion.
-- The commands of a pipeline take effect in their order. What PUBLISH tells behind writes is heard once these hold.
-- A strong keyspace with several shards (`rkv keyspace create accounts rule=strong shards=1..16`) answers `CROSSSLOT` to a command, transaction or
-  script whose keys do not share a slot. DBSIZE, KEYS, RANDOMKEY and FLUSHDB ask each shard, and are not one atomic command there.
-- FLUSHALL empties database 1 alone there, and leaves it alone when it is asked of database 0.
-- While the node reaches no leader, commands wait up to 10 seconds. Then the error is `LOADING`, and nothing was applied: clients know
-  that code and retry. If a command may have been applied and no reply came, the connection closes, as it does when Redis dies.
-- After 10 seconds without a leader, new commands fail with `LOADING` immediately and blocked clients are disconnected. Subscribers of any
-  database are disconnected after 10 seconds without most of the members.
-- When no majority of the replicas has free space, a command, transaction or script that adds data fails as a whole with `OOM`. Reads,
-  deletes, pops, list moves and expiry keep working.
-- The first request begins the keyspace, once all members run a version that has it. Older versions cannot come back into the cluster from then on.
-  That one takes up to three seconds longer, until a second node has a copy.
+- Every command takes effect atomically on all its keys. A reply means that a majority of the
+  replicas has the write on disk. A three-node cluster tolerates the loss of any one node.
+- All Redis data types work, including the options that database 0 rejects. MULTI and EXEC are
+  atomic, and WATCH works.
+- BLPOP and the other blocking commands serve clients in arrival order. A leader change may reorder
+  the blocked clients.
+- Small hashes and sets are returned in hash order, not insertion order.
+- Pipelined commands take effect in order. A PUBLISH that follows writes is delivered after they
+  commit.
+- A strong keyspace with several shards (`rkv keyspace create accounts rule=strong shards=1..16`)
+  replies `CROSSSLOT` to a command, transaction or script whose keys do not share a slot. DBSIZE,
+  KEYS, RANDOMKEY and FLUSHDB query each shard and are not atomic there.
+- FLUSHALL on database 1 empties only database 1. FLUSHALL on database 0 does not affect it.
+- If the node cannot reach a leader, commands wait up to 10 seconds and then fail with `LOADING`.
+  Nothing was applied, and clients know to retry on that code. If a command may have been applied
+  but no reply arrived, the connection closes, as it does when Redis crashes.
+- After 10 seconds without a leader, new commands fail with `LOADING` immediately and blocked
+  clients are disconnected. Subscribers of any database are disconnected after 10 seconds without
+  contact to a majority of the members.
+- When no majority of the replicas has free space, a command, transaction or script that adds data
+  fails as a whole with `OOM`. Reads, deletes, pops, list moves and expiry keep working.
+- The first request creates the keyspace, once all members run a version that supports it. Older
+  versions cannot rejoin afterwards. That request takes up to three seconds longer, because it waits
+  for a second replica.
 
 ## Differences from Redis on database 1
 
-`rkv-ct differential` compares replies and data with redis-server 7.0.15 on generated commands. Apart
-from the entries in the tables below, these are the differences:
+`rkv-ct differential` compares replies and data with redis-server 7.0.15 on generated commands.
+Apart from the entries in the tables below, these are the differences:
 
 | subject | on database 1 |
 |---|---|
@@ -109,82 +152,99 @@ from the entries in the tables below, these are the differences:
 | representation | OBJECT describes the current value, regardless of its history. MEMORY USAGE, the bytes of a HyperLogLog and the digits of a score in ZSCAN can differ. |
 | numbers | INCRBYFLOAT and HINCRBYFLOAT add exactly in decimal, to 17 places. A score of `-0` is stored as `0`. Hexadecimal floats are rejected. |
 | approximate trimming | `~` removes batches of 100 entries, or all entries. Redis removes nodes, which can hold fewer. |
-| lexicographic ranges | Where the scores differ, the result is unspecified, as in Redis, and may be another. |
+| lexicographic ranges | Where the scores differ, the result is unspecified, as in Redis, and may differ. |
 | error texts | A value that is too long names `limits.value_bytes`. A timeout that is too long is `out of range`. Quoted arguments that are not UTF-8 are altered. |
 | overflow | The counters of streams, the RANK of LPOS and `#` offsets of BITFIELD do not wrap around at 2^63. |
-| DBSIZE | An expired key counts until a write or the background walk removes it. A read does not. |
-| faults of Redis | Geo searches find members at the highest longitude and latitude. MEMORY USAGE of an expired key is null. SORT does not fail because of an earlier number out of range. |
+| DBSIZE | An expired key counts until a write or the background sweep removes it. A read does not. |
+| Redis bugs | Geo searches find members at the highest longitude and latitude. MEMORY USAGE of an expired key is null. SORT does not fail because of an earlier number out of range. |
 | SORT | With several shards, a BY or GET pattern needs the key's hashtag before its `*`. |
 
 ## Scripts
 
-EVAL, EVALSHA and their read-only forms run Lua 5.1 on strong keyspaces, with the libraries that Redis has: `cjson`, `cmsgpack`, `bit`, `struct`.
+EVAL, EVALSHA and their read-only forms run Lua 5.1 on strong keyspaces, with Redis's libraries:
+`cjson`, `cmsgpack`, `bit` and `struct`. [The sandbox](../scripts/README.md) has its own page.
 
-[The sandbox](../scripts/README.md) has its own page.
-
-- A script is atomic. It may use keys that it did not declare if the keyspace cannot split, as on database 1. If `shards` allows more than one, a
-  script that leaves the slot of its declared keys is aborted without effect, even while there is only one shard.
-- It is ended after 5 seconds, 2,000,000,000 steps or 64 MiB of memory, and by SCRIPT KILL. Nothing of it holds then, and the error says which it
-  was. Other writes to its keyspace wait while it runs, reads do not.
-- A script whose leader dies is sent to the next one, and is carried out once. Should that die as well, as it would of a script that brings nodes
-  down, the caller's connection ends.
-- All nodes find a script that one was given. SCRIPT LOAD gives it to all that are up, so it outlives the node that was told. A script that
-  only EVAL brought may be lost with its node, or evicted: a node caches the most recently used 64 MiB of them.
-  Clients that are told `NOSCRIPT` send it again by themselves.
+- A script is atomic. It may use undeclared keys if the keyspace cannot split, as on database 1. If
+  `shards` allows more than one shard, a script that leaves the slot of its declared keys is aborted
+  without effect, even while there is only one shard.
+- A script is aborted after 5 seconds, 2,000,000,000 steps or 64 MiB of memory, or by SCRIPT KILL.
+  Its writes are discarded, and the error names the cause.
+- While a script runs, other writes to its keyspace wait. Reads do not.
+- If the leader fails, the script is resent to the next leader and is executed exactly once. If that
+  leader also fails, as it would if the script itself crashes nodes, the caller's connection closes.
+- Any node can run a script that another node has cached. SCRIPT LOAD sends it to all live nodes, so
+  it survives the loss of the node that received it. A script that arrived only by EVAL may be lost
+  with its node or evicted: each node caches the most recently used 64 MiB of them. Clients resend a
+  script automatically on `NOSCRIPT`.
 
 ## Keyspace events
 
     redis-cli config set notify-keyspace-events Ex
     redis-cli subscribe __keyevent@1__:expired
 
-Strong keyspaces that have a number in `redis.databases` publish Redis's events, with its letters and channels. Database 0 publishes none: its
-replicas agree on no order of writes.
+Strong keyspaces that have a number in `redis.databases` publish Redis's keyspace events, with the
+same flags and channels. Database 0 publishes none, because its replicas do not agree on an order of
+writes.
 
-- A subscriber of any node hears of all keys, once the write is committed, in the order of each shard's log.
+- A subscriber on any node receives events for all keys, after the write commits, in the order of
+  each shard's log.
 - A user with a `keyspace=` rule receives only the events of those keyspaces.
-- An event is sent at most once. It may be lost when its leader changes or a node is cut off. Nodes of versions without events publish none.
-- CONFIG SET holds for all nodes as long as one of them runs; one that starts learns it within seconds. `redis.notify_keyspace_events` holds from the
-  start.
-- `expired` comes when the key is deleted: by the next write to it, or by its leader, which walks 1,000 keys a second, and 10,000 where many have expired.
-- There is no `keymiss`, and no `xgroup-createconsumer` for a consumer that a read or claim brings. SMOVE reports `sadd` also for a member that was there.
+- An event is sent at most once. It may be lost during a leader change or a network partition. Nodes
+  that run a version without events publish none.
+- CONFIG SET applies to all nodes and lasts as long as one of them keeps running. A node that starts
+  learns the setting within seconds. `redis.notify_keyspace_events` sets it at startup.
+- `expired` is published when the key is deleted, either by the next write to it or by the leader's
+  sweep. The sweep checks 1,000 keys a second, or 10,000 when many have expired.
+- There is no `keymiss` event, and no `xgroup-createconsumer` for a consumer that a read or claim
+  creates. SMOVE reports `sadd` even if the destination already had the member.
 
 ## Transactions
 
-On database 1 they are atomic. What follows is about database 0.
+Transactions on database 1 are atomic. The rest of this section is about database 0.
 
-MULTI, EXEC and DISCARD work as in Redis for plain reads and writes: commands are queued, and EXEC carries them out. What one must know:
+MULTI, EXEC and DISCARD work as in Redis for plain reads and writes: commands are queued, and EXEC
+executes them. However:
 
-- Not isolated: each command is one request with its own quorum. Those on one key take effect in their order; those on different keys go
-  side by side, and other clients may see some of them before the others.
-- A command that is refused, unknown, or has the wrong number of arguments is told when it is queued; EXEC then answers `EXECABORT` and
-  carries out nothing.
-- SELECT, RKV.USE and AUTH are rejected when queued if they could switch to a strong keyspace. Send them before MULTI.
-- When a command fails at EXEC, for want of a quorum for example, its place in the reply holds the error. The others stand, as in Redis.
-- EXEC is carried out to its end although the client is gone, for up to 10 seconds; not if the node dies meanwhile.
-- WATCH is refused, and so is the transaction behind it: nothing here can tell whether a watched key was changed.
+- Transactions are not isolated. Each command is a separate request with its own quorum. Commands on
+  one key take effect in order. Commands on different keys run concurrently, and other clients may
+  see some of them before the others.
+- A command that is unsupported, unknown or has the wrong number of arguments fails when it is
+  queued. EXEC then replies `EXECABORT` and executes nothing.
+- SELECT, RKV.USE and AUTH are rejected when queued if they could switch to a strong keyspace. Send
+  them before MULTI.
+- If a command fails during EXEC, for example without a quorum, its element of the reply is the
+  error. The other commands still take effect, as in Redis.
+- If the client disconnects, EXEC continues for up to 10 seconds. It does not complete if the node
+  fails.
+- WATCH is rejected, and so is the following transaction, because database 0 cannot detect changes
+  to a watched key.
 
 ## Client libraries
 
-Plain clients talk to any node. Cluster clients learn the ring from CLUSTER SLOTS, SHARDS or NODES and go straight to the first live replica
-of a key; keys have the same slots as in Redis Cluster. Members change by `rkv cluster join`, `plan` and `commit`, never by CLUSTER MEET.
+Standalone clients can connect to any node. Cluster clients learn the ring from CLUSTER SLOTS,
+SHARDS or NODES and send each request to the key's first live replica. Keys map to the same slots as
+in Redis Cluster. Change membership with `rkv cluster join`, `plan` and `commit`, not with CLUSTER
+MEET.
 
-| when a node dies | client |
+| when a node fails | client |
 |---|---|
 | at most one of 300 reads fails | redis-py, ioredis, redis-rs |
-| some reads of the dead node's keys fail until it is back | those that ask for the slots again only after a MOVED (go-redis, node-redis 4, the blocking cluster connection of redis-rs), or wait for the dead node first (node-redis 6) |
+| some reads of the failed node's keys fail until it returns | clients that refresh the slot map only after a MOVED (go-redis, node-redis 4, the blocking cluster connection of redis-rs), or that wait for the failed node first (node-redis 6) |
 
-Applications on database 1 are given the address of one node, or one that leads to any. When another node dies they go on; while their own is
-away their connections break, as with one Redis that restarts.
+For database 1, give the application the address of one node, or an address that routes to any node.
+It keeps working when another node fails. While its own node is down, its connections break, as they
+do when a single Redis server restarts.
 
-- Redlock takes one address as well: the nodes are one Redis, and would never grant a lock several times.
-- Celery and RQ may lose the job that a worker takes just when its connection breaks, as on any Redis. RQ's worker ends if that happens within a
-  job: something is to start it again.
+- Give Redlock a single address too. The nodes act as one Redis server, so they would never grant
+  the same lock several times.
+- Celery and RQ may lose a job that a worker fetches just as its connection breaks, as on any Redis.
+  An RQ worker exits if that happens during a job, so run it under a supervisor.
 
-`scripts/clients` tries them all.
+`scripts/clients` tests all of these clients.
 ";
 
-/// Groups of commands about keys, which both kinds of keyspace serve, each in its way.
-const OF_KEYS: [&str; 12] = [
+/// Command groups that access keys. Their tables have a column for each kind of keyspace.
+const KEY_GROUPS: [&str; 12] = [
     "string",
     "bitmap",
     "generic",
@@ -199,29 +259,29 @@ const OF_KEYS: [&str; 12] = [
     "scripting",
 ];
 
-/// The whole file.
+/// Returns the contents of `COMMANDS.md`.
 pub fn markdown() -> String {
     let mut text = HEAD.to_owned();
-    for group in OF_KEYS {
+    for group in KEY_GROUPS {
         // Writing to a String cannot fail.
         let _ = write!(
             text,
-            "\n## {group}\n\n| command | arity | does | on database 0 | on database 1 |\n|---|---|---|---|---|\n"
+            "\n## {group}\n\n| command | arity | description | on database 0 | on database 1 |\n|---|---|---|---|---|\n"
         );
         each(group, |spec| {
-            let ways = [spec.differences, spec.on_strong].map(as_redis);
-            row(spec, &ways, &mut text);
+            let notes = [spec.differences, spec.on_strong].map(as_redis);
+            row(spec, &notes, &mut text);
         });
         for refused in refusals::all().iter().filter(|it| it.group == group) {
             let on_strong = match refused.summary {
                 Some(_) => as_redis(refused.differences),
-                None => "refused",
+                None => "rejected",
             };
             let name = refused.name.to_ascii_uppercase();
             let usage = format!("{name} {}", refused.usage);
             let _ = writeln!(
                 text,
-                "| `{}` | {} | {} | refused: {} | {} |",
+                "| `{}` | {} | {} | rejected: {} | {} |",
                 cell(usage.trim_end()),
                 refused.arity,
                 refused.summary.unwrap_or_default(),
@@ -232,14 +292,14 @@ pub fn markdown() -> String {
     }
     let mut groups: Vec<&str> = Vec::new();
     for spec in commands() {
-        if !groups.contains(&spec.group) && !OF_KEYS.contains(&spec.group) {
+        if !groups.contains(&spec.group) && !KEY_GROUPS.contains(&spec.group) {
             groups.push(spec.group);
         }
     }
     for group in groups {
         let _ = write!(
             text,
-            "\n## {group}\n\n| command | arity | does | differs from Redis |\n|---|---|---|---|\n"
+            "\n## {group}\n\n| command | arity | description | differences from Redis |\n|---|---|---|---|\n"
         );
         each(group, |spec| row(spec, &[spec.differences], &mut text));
     }
@@ -247,7 +307,7 @@ pub fn markdown() -> String {
     text
 }
 
-/// Shows the rows of a group, subcommands too.
+/// Calls `show` for each command and subcommand in `group`.
 fn each(group: &str, mut show: impl FnMut(&Spec)) {
     for spec in commands().filter(|spec| spec.group == group) {
         show(spec);
@@ -257,36 +317,38 @@ fn each(group: &str, mut show: impl FnMut(&Spec)) {
 
 fn as_redis(differences: &'static str) -> &'static str {
     match differences {
-        "" => "as Redis",
+        "" => "same as Redis",
         differences => differences,
     }
 }
 
-/// What is refused everywhere and is not about keys.
+/// Appends the table of unsupported commands outside `KEY_GROUPS`.
 fn refused(text: &mut String) {
-    text.push_str("\n## Refused\n\n| command | told: the name, and |\n|---|---|\n");
+    text.push_str(
+        "\n## Unsupported commands\n\n| command | error text after the command name |\n|---|---|\n",
+    );
     let others = refusals::all().iter();
-    for refused in others.filter(|it| !OF_KEYS.contains(&it.group)) {
+    for refused in others.filter(|it| !KEY_GROUPS.contains(&it.group)) {
         let name = refused.name.to_ascii_uppercase();
         let _ = writeln!(text, "| `{name}` | {} |", cell(refused.text));
     }
 }
 
-fn row(spec: &Spec, ways: &[&str], text: &mut String) {
+fn row(spec: &Spec, notes: &[&str], text: &mut String) {
     let name = spec.text.replace('|', " ").to_ascii_uppercase();
     let usage = format!("{name} {}", spec.usage).trim_end().to_owned();
     let (usage, summary) = (cell(&usage), cell(spec.summary));
     let _ = write!(text, "| `{usage}` | {} | {summary} |", spec.arity);
-    for way in ways {
-        let _ = match way {
+    for note in notes {
+        let _ = match note {
             &"" => write!(text, "  |"),
-            way => write!(text, " {} |", cell(way)),
+            note => write!(text, " {} |", cell(note)),
         };
     }
     text.push('\n');
 }
 
-/// A bar would begin the next cell.
+/// Escapes `|`, which would start a new table cell.
 fn cell(text: &str) -> String {
     text.replace('|', "\\|")
 }

@@ -1,24 +1,26 @@
-//! Finds what belongs to a command's name, in any letter case and without an allocation: it is asked some times for each command.
+//! A case-insensitive map keyed by command name. Lookups do not allocate, because each request
+//! needs several.
 
-/// Rows by the names of commands.
+/// A hash table from command names to values.
 #[derive(Debug)]
 pub struct Names<T> {
-    /// A row stands in the cell that its name's ends tell, or in the next free one. At least half are free.
+    /// Open addressing with linear probing, hashed by `Ends`. At least half the cells are empty.
     cells: Vec<Option<Cell<T>>>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct Cell<T> {
     text: &'static str,
-    /// The name's ends in lower and in upper case, as most clients write it.
+    /// The name's `Ends` in lower and in upper case, the two spellings that most clients use.
     usual: [Ends; 2],
     row: T,
 }
 
-/// The first four bytes of a name and the last four; of most names that is all. A shorter one stands there whole.
+/// The first four and last four bytes of a name, which cover most names completely. A name shorter
+/// than four bytes is packed into the first word.
 type Ends = [u32; 2];
 
-/// The bits that tell upper from lower case.
+/// The bits that distinguish ASCII lower case from upper case.
 const CASES: u32 = 0x2020_2020;
 
 fn ends_of(name: &[u8]) -> Ends {
@@ -41,7 +43,7 @@ impl<T: Copy> Cell<T> {
 }
 
 impl<T: Copy> Names<T> {
-    /// Rows with their names in lower case, each once.
+    /// Builds the table. Names must be lowercase and unique.
     pub fn new(rows: impl IntoIterator<Item = (&'static str, T)>) -> Names<T> {
         let rows: Vec<_> = rows.into_iter().collect();
         let mut names = Names {
@@ -52,7 +54,7 @@ impl<T: Copy> Names<T> {
             let upper = ends_of(text.to_ascii_uppercase().as_bytes());
             let mut at = names.first(text.len(), lower);
             while names.cells[at].is_some() {
-                at = names.behind(at);
+                at = names.next_cell(at);
             }
             names.cells[at] = Some(Cell {
                 text,
@@ -63,7 +65,7 @@ impl<T: Copy> Names<T> {
         names
     }
 
-    /// The row of this name.
+    /// Returns the value for `name`, ignoring case.
     pub fn find(&self, name: &[u8]) -> Option<T> {
         let ends = ends_of(name);
         let mut at = self.first(name.len(), ends);
@@ -71,12 +73,12 @@ impl<T: Copy> Names<T> {
             if cell.is_of(name, ends) {
                 return Some(cell.row);
             }
-            at = self.behind(at);
+            at = self.next_cell(at);
         }
         None
     }
 
-    /// Where a name stands at the earliest, in any letter case.
+    /// Returns the first cell to probe. The hash ignores case.
     fn first(&self, length: usize, ends: Ends) -> usize {
         const MIX: u64 = 0x9e37_79b9_7f4a_7c15;
         let [first, last] = ends.map(|bytes| u64::from(bytes | CASES));
@@ -84,7 +86,7 @@ impl<T: Copy> Names<T> {
         (sum.wrapping_mul(MIX) >> 32) as usize & (self.cells.len() - 1)
     }
 
-    fn behind(&self, at: usize) -> usize {
+    fn next_cell(&self, at: usize) -> usize {
         (at + 1) & (self.cells.len() - 1)
     }
 }
@@ -94,7 +96,6 @@ mod tests {
     use super::*;
     use crate::command;
 
-    /// Lost without it: a command is taken for another one, or for none.
     #[test]
     fn each_name_finds_its_row() {
         let names = Names::new(command::all().map(|spec| (spec.text, spec.name)));

@@ -1,14 +1,14 @@
-//! Reads the arguments of commands about the node and its ring: CONFIG, SLOWLOG, FUNCTION FLUSH, WAIT and the like.
+//! Argument parsers for server commands such as CONFIG, SLOWLOG, FUNCTION FLUSH and WAIT.
 
 use bytes::Bytes;
 
 use crate::error::shown;
 use crate::{CommandError, Name, integer};
 
-/// How many entries SLOWLOG GET gives when it is not told.
+/// The default number of entries for SLOWLOG GET.
 const SLOW_LOG_ENTRIES: usize = 10;
 
-/// Reads what follows SLOWLOG GET: so many of the latest; all if none.
+/// Parses the arguments of SLOWLOG GET. Returns the number of entries, or `None` for all.
 pub fn slow_log_entries(args: &[Bytes]) -> Result<Option<usize>, CommandError> {
     match args {
         [] => Ok(Some(SLOW_LOG_ENTRIES)),
@@ -26,7 +26,8 @@ pub fn slow_log_entries(args: &[Bytes]) -> Result<Option<usize>, CommandError> {
     }
 }
 
-/// What WAIT asks for: so many nodes, within so many ms (0: as long as a request may take).
+/// Parses the arguments of WAIT. Returns the number of replicas and the timeout in milliseconds,
+/// where 0 means the request timeout.
 pub fn wait(nodes: &[u8], timeout_ms: &[u8]) -> Result<(i64, u64), CommandError> {
     let nodes = integer::parse(nodes).ok_or(CommandError::NotInteger)?;
     let timeout_ms = integer::parse(timeout_ms).ok_or(CommandError::NotTimeout)?;
@@ -34,7 +35,8 @@ pub fn wait(nodes: &[u8], timeout_ms: &[u8]) -> Result<(i64, u64), CommandError>
     Ok((nodes, timeout_ms))
 }
 
-/// What follows MEMORY USAGE and its key: how many parts of a collection are looked at, 0 for all.
+/// Parses the options of MEMORY USAGE. Returns the number of collection elements to sample, where 0
+/// means all.
 pub fn samples(options: &[Bytes]) -> Result<usize, CommandError> {
     let mut samples = 5;
     for pair in options.chunks(2) {
@@ -49,10 +51,10 @@ pub fn samples(options: &[Bytes]) -> Result<usize, CommandError> {
     Ok(samples)
 }
 
-/// The longest string that Redis keeps in one piece with its head.
+/// The maximum length of a string with Redis's `embstr` encoding.
 const EMBEDDED_BYTES: usize = 44;
 
-/// How Redis would hold a string, as OBJECT ENCODING tells it.
+/// Returns the OBJECT ENCODING that Redis would report for a string.
 pub fn encoding(value: &[u8]) -> &'static str {
     let text = std::str::from_utf8(value).unwrap_or_default();
     let is_integer = text
@@ -65,8 +67,8 @@ pub fn encoding(value: &[u8]) -> &'static str {
     }
 }
 
-/// What follows FLUSHALL, FUNCTION FLUSH and their like: SYNC, ASYNC or nothing, which makes no difference here. Another
-/// option is this error.
+/// Validates the option of FLUSHALL, FUNCTION FLUSH and related commands. SYNC and ASYNC are
+/// accepted and ignored; anything else fails with `otherwise`.
 pub fn flush(options: &[Bytes], otherwise: CommandError) -> Result<(), CommandError> {
     let is_how =
         |how: &Bytes| how.eq_ignore_ascii_case(b"SYNC") || how.eq_ignore_ascii_case(b"ASYNC");
@@ -77,7 +79,7 @@ pub fn flush(options: &[Bytes], otherwise: CommandError) -> Result<(), CommandEr
     }
 }
 
-/// Reads the settings and values of CONFIG SET.
+/// Parses the name-value pairs of CONFIG SET.
 pub fn pairs(args: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
     let (pairs, rest) = args.as_chunks::<2>();
     if !rest.is_empty() {
@@ -89,7 +91,7 @@ pub fn pairs(args: &[Bytes]) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
         .collect())
 }
 
-/// ON and OFF of CLIENT NO-EVICT and CLIENT NO-TOUCH.
+/// Parses the ON or OFF argument of CLIENT NO-EVICT and CLIENT NO-TOUCH.
 pub fn on_or_off(mode: &[u8]) -> Result<bool, CommandError> {
     match () {
         () if mode.eq_ignore_ascii_case(b"ON") => Ok(true),
@@ -98,23 +100,23 @@ pub fn on_or_off(mode: &[u8]) -> Result<bool, CommandError> {
     }
 }
 
-/// That an operator's plan does what this command would do in Redis Cluster.
+/// Returns the error for a CLUSTER subcommand whose job is done by `rkv cluster` instead.
 pub fn changed_by_plan(name: Name) -> CommandError {
     let text = name.spec().text.replace('|', " ");
     CommandError::ChangedByPlan(text.to_ascii_uppercase())
 }
 
-/// That there is no such node, as CLUSTER tells it.
+/// Returns CLUSTER's error for an unknown node ID.
 pub fn unknown_node(id: &[u8]) -> CommandError {
     CommandError::UnknownNode(shown(id))
 }
 
-/// That there is no such category of commands, as ACL CAT tells it.
+/// Returns ACL CAT's error for an unknown category.
 pub fn unknown_category(category: &[u8]) -> CommandError {
     CommandError::UnknownCategory(shown(category))
 }
 
-/// That there is no such user, as CLIENT KILL tells it.
+/// Returns CLIENT KILL's error for an unknown user.
 pub fn unknown_user(user: &[u8]) -> CommandError {
     CommandError::UnknownUser(shown(user))
 }
@@ -125,8 +127,8 @@ mod tests {
     use crate::command::tests::request;
 
     #[test]
-    fn errors_are_redis_own() {
-        // Lost without it: tools that match error texts; the texts are from redis-server 7.0.15.
+    fn errors_match_redis() {
+        // The texts come from redis-server 7.0.15.
         let entries = |line: &str| slow_log_entries(&request(line).args);
         assert_eq!(entries(""), Ok(Some(SLOW_LOG_ENTRIES)));
         assert_eq!(entries("-1"), Ok(None));
@@ -147,16 +149,15 @@ mod tests {
     }
 
     #[test]
-    fn what_a_plan_changes_is_refused_with_the_remedy() {
-        // Lost without it: an operator who knows Redis Cluster would not learn how members join here.
+    fn topology_command_error_names_the_remedy() {
         let text = changed_by_plan(Name::of("cluster|set-config-epoch")).to_string();
         assert!(text.starts_with("ERR CLUSTER SET-CONFIG-EPOCH "), "{text}");
         assert!(text.contains("rkv cluster join"), "{text}");
     }
 
     #[test]
-    fn encodings_are_those_of_redis() {
-        // Lost without it: tools that look at OBJECT ENCODING take numbers for texts. From redis-server 7.0.15.
+    fn encodings_match_redis() {
+        // The expected encodings come from redis-server 7.0.15.
         let long = "x".repeat(45);
         for (value, expected) in [
             ("123", "int"),

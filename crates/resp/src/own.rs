@@ -1,7 +1,7 @@
-//! Reads the options of the `RKV.` commands.
+//! Parses the options of the `RKV.` commands.
 //!
-//! Numbers are passed on as they are: whether n, r and w fit together is judged in one place, the quorum's. Unlike in
-//! Redis, an option given twice is an error, and an error names the option and the command's usage.
+//! The quorum layer, not this parser, checks that n, r and w are consistent. Unlike in Redis, a
+//! repeated option is an error, and errors name the option and show the command's usage.
 
 use bytes::Bytes;
 
@@ -12,30 +12,30 @@ const GET: Name = Name::of("rkv.get");
 const PUT: Name = Name::of("rkv.put");
 const DELETE: Name = Name::of("rkv.delete");
 
-/// What follows an `RKV.` command's key (and value); none is the keyspace's own. Each command takes those options that
-/// its row of the table shows.
+/// The options of an `RKV.` command. `None` means the keyspace's default. Each command accepts the
+/// options listed in its table row.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Options {
-    /// N: the first n of the row take part.
+    /// N: use the first n replicas of the preference list.
     pub n: Option<u32>,
-    /// R: answers that a read waits for.
+    /// R: the number of replies that a read waits for.
     pub r: Option<u32>,
-    /// W: answers that a write waits for.
+    /// W: the number of acknowledgements that a write waits for.
     pub w: Option<u32>,
-    /// PR: how many of a read's must be owners.
+    /// PR: the number of read replies that must come from primary replicas.
     pub pr: Option<u32>,
-    /// PW: how many of a write's must be owners.
+    /// PW: the number of write acknowledgements that must come from primary replicas.
     pub pw: Option<u32>,
-    /// TIMEOUT, more than 0.
+    /// TIMEOUT: always positive.
     pub timeout_ms: Option<u64>,
-    /// CONTEXT: what a get gave, handed back.
+    /// CONTEXT: the causal context returned by an earlier RKV.GET.
     pub context: Option<Bytes>,
-    /// KEYSPACE: another one than the connection's, by name.
+    /// KEYSPACE: the name of a keyspace to use instead of the connection's.
     pub keyspace: Option<Bytes>,
 }
 
 impl Options {
-    /// Reads what follows key and value.
+    /// Parses the arguments after the key and value.
     pub fn parse(name: Name, options: &[Bytes]) -> Result<Options, CommandError> {
         let mut parsed = Options::default();
         for pair in options.chunks(2) {
@@ -65,7 +65,7 @@ impl Options {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Known {
+enum OptionName {
     N,
     R,
     W,
@@ -76,50 +76,50 @@ enum Known {
     Keyspace,
 }
 
-const ALL: [Known; 8] = [
-    Known::N,
-    Known::R,
-    Known::W,
-    Known::Pr,
-    Known::Pw,
-    Known::Timeout,
-    Known::Context,
-    Known::Keyspace,
+const ALL: [OptionName; 8] = [
+    OptionName::N,
+    OptionName::R,
+    OptionName::W,
+    OptionName::Pr,
+    OptionName::Pw,
+    OptionName::Timeout,
+    OptionName::Context,
+    OptionName::Keyspace,
 ];
 
-impl Known {
+impl OptionName {
     fn text(self) -> &'static str {
         match self {
-            Known::N => "N",
-            Known::R => "R",
-            Known::W => "W",
-            Known::Pr => "PR",
-            Known::Pw => "PW",
-            Known::Timeout => "TIMEOUT",
-            Known::Context => "CONTEXT",
-            Known::Keyspace => "KEYSPACE",
+            OptionName::N => "N",
+            OptionName::R => "R",
+            OptionName::W => "W",
+            OptionName::Pr => "PR",
+            OptionName::Pw => "PW",
+            OptionName::Timeout => "TIMEOUT",
+            OptionName::Context => "CONTEXT",
+            OptionName::Keyspace => "KEYSPACE",
         }
     }
 
     fn is_for(self, name: Name) -> bool {
         match self {
-            Known::R | Known::Pr => name == GET,
-            Known::W | Known::Pw | Known::Context => matches!(name, PUT | DELETE),
-            Known::N | Known::Timeout => matches!(name, GET | PUT | DELETE),
-            Known::Keyspace => true,
+            OptionName::R | OptionName::Pr => name == GET,
+            OptionName::W | OptionName::Pw | OptionName::Context => matches!(name, PUT | DELETE),
+            OptionName::N | OptionName::Timeout => matches!(name, GET | PUT | DELETE),
+            OptionName::Keyspace => true,
         }
     }
 
     fn is_in(self, options: &Options) -> bool {
         match self {
-            Known::N => options.n.is_some(),
-            Known::R => options.r.is_some(),
-            Known::W => options.w.is_some(),
-            Known::Pr => options.pr.is_some(),
-            Known::Pw => options.pw.is_some(),
-            Known::Timeout => options.timeout_ms.is_some(),
-            Known::Context => options.context.is_some(),
-            Known::Keyspace => options.keyspace.is_some(),
+            OptionName::N => options.n.is_some(),
+            OptionName::R => options.r.is_some(),
+            OptionName::W => options.w.is_some(),
+            OptionName::Pr => options.pr.is_some(),
+            OptionName::Pw => options.pw.is_some(),
+            OptionName::Timeout => options.timeout_ms.is_some(),
+            OptionName::Context => options.context.is_some(),
+            OptionName::Keyspace => options.keyspace.is_some(),
         }
     }
 
@@ -129,19 +129,19 @@ impl Known {
             number.ok_or(CommandError::NotInteger).map(Some)
         };
         match self {
-            Known::N => into.n = count()?,
-            Known::R => into.r = count()?,
-            Known::W => into.w = count()?,
-            Known::Pr => into.pr = count()?,
-            Known::Pw => into.pw = count()?,
-            Known::Timeout => {
+            OptionName::N => into.n = count()?,
+            OptionName::R => into.r = count()?,
+            OptionName::W => into.w = count()?,
+            OptionName::Pr => into.pr = count()?,
+            OptionName::Pw => into.pw = count()?,
+            OptionName::Timeout => {
                 let ms = integer::parse(value)
                     .and_then(|ms| u64::try_from(ms).ok())
                     .filter(|&ms| ms > 0);
                 into.timeout_ms = Some(ms.ok_or(CommandError::NotTimeout)?);
             }
-            Known::Context => into.context = Some(value.clone()),
-            Known::Keyspace => into.keyspace = Some(value.clone()),
+            OptionName::Context => into.context = Some(value.clone()),
+            OptionName::Keyspace => into.keyspace = Some(value.clone()),
         }
         Ok(())
     }
@@ -157,8 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn options_of_each_command() {
-        // Lost without it: a quorum that was asked for would be another one.
+    fn each_command_accepts_only_its_options() {
         assert_eq!(parse(PUT, ""), Ok(Options::default()));
         assert_eq!(
             parse(PUT, "n 3 W 2 Pw 1 TIMEOUT 250 CONTEXT abc KEYSPACE users"),
@@ -205,7 +204,6 @@ mod tests {
 
     #[test]
     fn errors_show_the_usage() {
-        // Lost without it: nobody could tell from "syntax error" what a command that only we have takes.
         assert_eq!(
             parse(Name::of("rkv.replicas"), "W 1")
                 .unwrap_err()

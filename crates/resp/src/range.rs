@@ -1,10 +1,10 @@
-//! The part of a value that GETRANGE asks for.
+//! The byte range of GETRANGE.
 
 use bytes::Bytes;
 
 use crate::{CommandError, integer};
 
-/// A part of a value: both ends are in it, and negative ones count from the value's end.
+/// An inclusive byte range. Negative offsets count from the end of the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Range {
     /// The first byte.
@@ -14,7 +14,7 @@ pub struct Range {
 }
 
 impl Range {
-    /// The arguments of GETRANGE.
+    /// Parses the two offsets of GETRANGE.
     pub fn parse(first: &[u8], last: &[u8]) -> Result<Range, CommandError> {
         let parse = |number| integer::parse(number).ok_or(CommandError::NotInteger);
         Ok(Range {
@@ -23,7 +23,7 @@ impl Range {
         })
     }
 
-    /// The part of `value`; empty where there is none.
+    /// Returns the selected part of `value`, which may be empty.
     pub fn of(self, value: &Bytes) -> Bytes {
         let length = i64::try_from(value.len()).unwrap_or(i64::MAX);
         if self.first < 0 && self.last < 0 && self.first > self.last {
@@ -52,8 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_as_redis_cuts_them() {
-        // Lost without it: clients that read a value in parts get other parts, or a range beyond it panics the node.
+    fn ranges_match_redis() {
         let hello = Bytes::from_static(b"hello");
         let table = [
             (0, -1, "hello"),

@@ -1,32 +1,34 @@
-//! Commands that an eventual keyspace refuses, each with a remedy: `refused.txt`.
+//! Redis commands that eventual keyspaces reject, loaded from `refused.txt`.
 //!
-//! The remedy is true for whoever reads it, and never at the price of a lock or of data. Most of them are served by strong
-//! keyspaces. COMMAND lists them all: cluster clients such as redis-py look a command up there to find a node for it, and would
-//! not send one that is missing, so that their users would never read the remedy. What neither Redis nor we know is an unknown
-//! command.
+//! Each error names a remedy, which must be safe for any reader to follow: it may not break a lock
+//! or lose data. Strong keyspaces serve most of these commands.
+//!
+//! COMMAND lists all of them. Cluster clients such as redis-py route by that list and do not send a
+//! command that is missing from it, so their users would never see the remedy. A command that is in
+//! neither this list nor the table gets the "unknown command" error.
 
 use std::sync::LazyLock;
 
-/// A command that is refused, as Redis 7 has it.
+/// A command that eventual keyspaces reject, with its Redis 7 metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refused {
-    /// In lower case.
+    /// The lowercase name.
     pub name: &'static str,
-    /// Its arguments, as people write them.
+    /// The argument syntax.
     pub usage: &'static str,
-    /// How many arguments, the name counted; negative: at least so many.
+    /// The number of arguments, including the name. A negative value is a minimum.
     pub arity: i32,
-    /// How it behaves, if that is said.
+    /// The main command flag, such as `write`, if any.
     pub flag: Option<&'static str>,
-    /// Where its keys are: the first, the last, and the step between them.
+    /// The index of the first key, the index of the last key, and the step.
     pub keys: [i32; 3],
-    /// Redis's group of it.
+    /// The Redis command group.
     pub group: &'static str,
-    /// What it does on strong keyspaces; none: they refuse it too.
+    /// A description of the command. `None` if strong keyspaces reject it too.
     pub summary: Option<&'static str>,
-    /// How it differs there from Redis's.
+    /// Differences from Redis on strong keyspaces.
     pub differences: &'static str,
-    /// Why it is refused, and the remedy: follows its name.
+    /// The reason and the remedy. Follows the command name in the error.
     pub text: &'static str,
 }
 
@@ -50,13 +52,13 @@ fn parse(line: &'static str, text: &'static str) -> Refused {
     let (name, usage) = command.split_once(' ').unwrap_or((command, ""));
     let number = |text: &str| text.parse::<i32>().unwrap_or_default();
     let (arity, flag) = (number(next()), next());
-    let mut places = next().split(' ').map(number);
+    let mut indexes = next().split(' ').map(number);
     Refused {
         name,
         usage,
         arity,
         flag: Some(flag).filter(|flag| *flag != "-"),
-        keys: [(); 3].map(|()| places.next().unwrap_or_default()),
+        keys: [(); 3].map(|()| indexes.next().unwrap_or_default()),
         group: next(),
         summary: Some(next()).filter(|summary| !summary.is_empty()),
         differences: next(),
@@ -64,18 +66,19 @@ fn parse(line: &'static str, text: &'static str) -> Refused {
     }
 }
 
-/// All that is refused, in the order of the reasons.
+/// Returns all rejected commands, grouped by reason.
 pub fn all() -> &'static [Refused] {
     &ALL
 }
 
-/// That of this name, in any letter case.
+/// Looks up a command by name, ignoring case.
 pub(crate) fn find(name: &[u8]) -> Option<&'static Refused> {
     let is = |row: &&Refused| name.eq_ignore_ascii_case(row.name.as_bytes());
     ALL.iter().find(is)
 }
 
-/// Why the command of this name, in any letter case, is refused; none where it is not.
+/// Returns the reason that the named command is rejected, or `None` if it is not in the list.
+/// Ignores case.
 pub fn text_for(name: &[u8]) -> Option<&'static str> {
     find(name).map(|refused| refused.text)
 }
@@ -88,33 +91,31 @@ mod tests {
     use crate::command::{by_text, find, tests::request};
 
     #[test]
-    fn each_is_refused_once_with_its_remedy() {
-        // Lost without it: a command that is built is refused all the same, or a damaged line refuses nothing.
+    fn entries_are_unique_well_formed_and_not_in_the_table() {
         let mut seen = BTreeSet::new();
         for refused in all() {
             let Refused { name, text, .. } = refused;
             assert!(text.contains(": ") && !text.contains("  "), "{text}");
-            assert!(seen.insert(name), "{name} stands twice");
+            assert!(seen.insert(name), "duplicate command {name}");
             assert_eq!(*name, name.to_ascii_lowercase());
-            assert_eq!(by_text(name.as_bytes()), None, "{name} is built");
+            assert_eq!(by_text(name.as_bytes()), None, "{name} is in the table");
             assert!(refused.arity != 0 && !refused.group.is_empty(), "{name}");
         }
         assert!(seen.len() > 100);
     }
 
     #[test]
-    fn a_client_is_told_what_to_do() {
-        // Lost without it: a lock by SETNX fails as a typing error would, and nobody learns why.
-        let told = |line: &str| find(&request(line)).unwrap_err().to_string();
-        let setnx = told("SetNX a b");
+    fn rejection_explains_the_reason() {
+        let error_for = |line: &str| find(&request(line)).unwrap_err().to_string();
+        let setnx = error_for("SetNX a b");
         assert!(
             setnx.starts_with("ERR SETNX needs all replicas to agree"),
             "{setnx}"
         );
         assert!(
-            told("incrbyfloat").starts_with("ERR INCRBYFLOAT would lose counts"),
-            "whatever its arguments"
+            error_for("incrbyfloat").starts_with("ERR INCRBYFLOAT would lose counts"),
+            "rejected regardless of its arguments"
         );
-        assert!(told("nosuch").starts_with("ERR unknown command 'nosuch'"));
+        assert!(error_for("nosuch").starts_with("ERR unknown command 'nosuch'"));
     }
 }

@@ -1,24 +1,25 @@
 //! Encodes replies in RESP2 or RESP3.
 //!
-//! What RESP2 has no type for becomes what Redis makes of it: a map and an array of pairs a flat array of twice the length, a
-//! set an array, a double and a verbatim text a bulk string, a boolean 0 or 1.
+//! RESP3 types are downgraded for RESP2 as in Redis. Maps and arrays of pairs become flat arrays of
+//! twice the length, sets become arrays, doubles and verbatim strings become bulk strings, and
+//! booleans become 0 or 1.
 
 use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-/// The protocol that a connection has agreed on; RESP2 until HELLO.
+/// The protocol version of a connection. RESP2 until HELLO changes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum Protocol {
-    /// Five types.
+    /// The original protocol, with five types.
     #[default]
     Resp2,
-    /// More types.
+    /// Adds maps, sets, doubles and other types.
     Resp3,
 }
 
 impl Protocol {
-    /// 2 or 3, as HELLO tells it.
+    /// Returns the version number that HELLO reports.
     pub fn number(self) -> i64 {
         match self {
             Protocol::Resp2 => 2,
@@ -27,40 +28,41 @@ impl Protocol {
     }
 }
 
-/// One reply.
+/// A reply, independent of the protocol version.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
-    /// A short text of one line: `+OK`. Line ends in it are sent as spaces.
+    /// A simple string, such as `+OK`. Line breaks are sent as spaces.
     Simple(Cow<'static, str>),
-    /// A failure, its code first: `-ERR syntax error`. Line ends in it are sent as spaces.
+    /// An error that starts with its code, such as `-ERR syntax error`. Line breaks are sent as
+    /// spaces.
     Error(Cow<'static, str>),
-    /// A whole number.
+    /// An integer.
     Integer(i64),
-    /// Any bytes.
+    /// A binary-safe string.
     Bulk(Bytes),
-    /// Nothing there.
+    /// A null bulk string.
     Null,
-    /// Nothing there, where otherwise an array would be.
+    /// A null array.
     NullArray,
-    /// Replies in order.
+    /// An array.
     Array(Vec<Reply>),
-    /// Pairs, in the order in which they are sent.
+    /// A map, sent in this order. A flat array in RESP2.
     Map(Vec<(Reply, Reply)>),
-    /// What is known of each key; in RESP2 an array of pairs.
+    /// A map that becomes an array of two-element arrays in RESP2.
     Keyed(Vec<(Reply, Reply)>),
-    /// An array of pairs; in RESP2 a flat one.
+    /// An array of two-element arrays. A flat array in RESP2.
     Pairs(Vec<(Reply, Reply)>),
-    /// Replies without an order.
+    /// An unordered set.
     Set(Vec<Reply>),
-    /// A number that may have a fraction.
+    /// A floating-point number.
     Double(f64),
-    /// The same with its digits as they are to be sent.
+    /// A floating-point number that is already formatted.
     Decimal(String),
-    /// A text for people, such as INFO's.
+    /// Human-readable text, such as the output of INFO.
     Verbatim(Bytes),
-    /// Yes or no.
+    /// A boolean.
     Bool(bool),
-    /// Bytes that [`Reply::write`] made before, in the protocol in which this leaves.
+    /// A reply that [`Reply::write`] has already encoded, in the connection's protocol.
     Written(Bytes),
 }
 
@@ -72,30 +74,30 @@ impl Reply {
     /// `*0`
     pub const EMPTY: Reply = Reply::Array(Vec::new());
 
-    /// A short text of one line.
+    /// Creates a simple string.
     pub fn simple(text: impl Into<Cow<'static, str>>) -> Reply {
         Reply::Simple(text.into())
     }
 
-    /// A failure; the text begins with its code.
+    /// Creates an error. `text` must start with the error code.
     pub fn error(text: impl Into<Cow<'static, str>>) -> Reply {
         Reply::Error(text.into())
     }
 
-    /// Any bytes, or a text.
+    /// Creates a bulk string.
     pub fn bulk(bytes: impl Into<Bytes>) -> Reply {
         Reply::Bulk(bytes.into())
     }
 
-    /// An array of texts.
+    /// Creates an array of bulk strings.
     pub fn bulks<T: Into<Bytes>>(texts: impl IntoIterator<Item = T>) -> Reply {
         Reply::Array(texts.into_iter().map(Reply::bulk).collect())
     }
 
-    /// Appends the reply's bytes to `out`.
+    /// Appends the encoded reply to `out`.
     ///
-    /// Bodies are copied. A carrier that would rather send a large [`Reply::Bulk`] from where it lies writes
-    /// [`write_length`]`(b'$', ..)`, hands the body to its vectored write, and ends it with `\r\n`.
+    /// Bodies are copied. To send a large [`Reply::Bulk`] without a copy, call
+    /// [`write_length`]`(b'$', ..)`, pass the body to a vectored write, and append `\r\n`.
     pub fn write(&self, protocol: Protocol, out: &mut BytesMut) {
         let is_resp3 = protocol == Protocol::Resp3;
         match self {
@@ -166,7 +168,7 @@ impl Reply {
     }
 }
 
-/// What stands before a verbatim text: plain text.
+/// The format prefix of a plain-text verbatim string.
 pub(crate) const VERBATIM_FORMAT: &[u8] = b"txt:";
 
 /// Writes a header with a length: `*3`, `$5`.
@@ -190,7 +192,7 @@ fn write_number(kind: u8, number: i64, out: &mut BytesMut) {
     out.put_slice(b"\r\n");
 }
 
-/// A line end inside would let a text that came from a client pose as replies of its own.
+/// Replaces line breaks with spaces, so that client-supplied text cannot inject replies.
 fn write_line(kind: u8, text: &str, out: &mut BytesMut) {
     out.put_u8(kind);
     if memchr::memchr2(b'\r', b'\n', text.as_bytes()).is_none() {
@@ -208,24 +210,25 @@ fn write_items(kind: u8, items: &[Reply], protocol: Protocol, out: &mut BytesMut
     }
 }
 
-/// The text of a number that may have a fraction: 17 significant digits, as `%.17g` of C, which Redis 7.0 uses.
+/// Formats a number with 17 significant digits, like C's `%.17g`, which Redis 7.0 uses.
 pub fn double(number: f64) -> String {
     significant(number, 17)
 }
 
-/// The text of a number with so many significant digits at most, as `%g` of C writes it.
+/// Formats a number with at most `digits` significant digits, like C's `%g`.
 pub fn significant(number: f64, digits: i32) -> String {
     if number.is_nan() {
         return "nan".to_owned();
     } else if number.is_infinite() || number == 0.0 {
         return number.to_string();
     }
-    let places = usize::try_from(digits - 1).expect("there is one digit at least");
+    let places = usize::try_from(digits - 1).expect("digits is at least 1");
     let text = format!("{number:.places$e}");
     let (mantissa, exponent) = text.split_once('e').expect("the format has an exponent");
     let exponent: i32 = exponent.parse().expect("an exponent is a number");
     if (-4..digits).contains(&exponent) {
-        let fraction = usize::try_from(digits - 1 - exponent).expect("it is below the digits");
+        let fraction =
+            usize::try_from(digits - 1 - exponent).expect("the exponent is less than digits");
         return without_zeros(&format!("{number:.fraction$}")).to_owned();
     }
     let sign = if exponent < 0 { '-' } else { '+' };
@@ -233,7 +236,7 @@ pub fn significant(number: f64, digits: i32) -> String {
     format!("{}e{sign}{size:02}", without_zeros(mantissa))
 }
 
-/// Without the zeros at a fraction's end.
+/// Strips trailing zeros from the fractional part.
 fn without_zeros(number: &str) -> &str {
     match number.contains('.') {
         true => number.trim_end_matches('0').trim_end_matches('.'),
@@ -252,8 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_in_both_protocols() {
-        // Lost without it: a client would take a reply for another type, or lose its place in the stream.
+    fn every_type_encodes_in_both_protocols() {
         let pairs = vec![
             (Reply::bulk("proto"), Reply::Integer(3)),
             (Reply::bulk("modules"), Reply::EMPTY),

@@ -1,10 +1,10 @@
-//! Reads cursors, and the options of SCAN and its like.
+//! Parses the cursors and options of the SCAN family.
 
 use bytes::Bytes;
 
 use crate::{CommandError, integer};
 
-/// As C's `strtoul` reads a cursor, which Redis uses.
+/// Parses a cursor like C's `strtoul`, which Redis uses. Returns `None` if it is invalid.
 pub fn cursor(text: &[u8]) -> Option<u64> {
     match str::from_utf8(text).ok()? {
         "" => Some(0),
@@ -15,19 +15,19 @@ pub fn cursor(text: &[u8]) -> Option<u64> {
     }
 }
 
-/// What follows the cursor.
+/// The options after the cursor.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options<'a> {
-    /// About so many are wanted, one at least.
+    /// COUNT: the approximate page size. At least 1.
     pub count: usize,
-    /// Those that match.
+    /// MATCH: a glob pattern.
     pub pattern: Option<&'a Bytes>,
-    /// Keys of this type, as TYPE names it.
+    /// TYPE: a type name, as the TYPE command reports it.
     pub kind: Option<&'a Bytes>,
 }
 
 impl Options<'_> {
-    /// SCAN alone takes a type.
+    /// Parses the options. `takes_kind` enables TYPE, which only SCAN accepts.
     pub fn parse(mut args: &[Bytes], takes_kind: bool) -> Result<Options<'_>, CommandError> {
         let mut options = Options {
             count: 10,
@@ -61,9 +61,8 @@ impl Options<'_> {
 mod tests {
     use super::*;
 
-    /// Lost without it: a client that walks all keys stops at once, or never.
     #[test]
-    fn cursors_and_options_are_read_as_redis_reads_them() {
+    fn cursors_and_options_match_redis() {
         let read = |text: &str| cursor(text.as_bytes());
         assert_eq!(
             [read("0"), read("7"), read("")],

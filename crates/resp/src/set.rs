@@ -1,54 +1,54 @@
-//! Reads the options of SET.
+//! Parses the options of SET.
 
 use bytes::Bytes;
 
 use crate::{CommandError, integer};
 
-/// What SET does besides setting.
+/// The options of SET.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SetOptions {
     /// When the value expires.
     pub expire: Expire,
     /// NX or XX.
     pub condition: Option<Condition>,
-    /// Answer with the value before.
+    /// GET: reply with the previous value.
     pub get: bool,
 }
 
-/// When a value that is set expires.
+/// The expiry time that SET assigns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Expire {
-    /// Never: a deadline that the key had is gone.
+    /// No expiry. Any existing TTL is removed.
     #[default]
     Never,
-    /// KEEPTTL: as the key had it.
+    /// KEEPTTL: keep the existing expiry time.
     Keep,
-    /// EXAT, PXAT: at this time, in ms since 1970. It may have passed: then the key is gone at once.
+    /// EXAT or PXAT: a Unix time in milliseconds. If it has passed, the key expires immediately.
     At(u64),
-    /// EX, PX: so many ms from now. Now and this together do not exceed `i64::MAX`.
+    /// EX or PX: a TTL in milliseconds. Adding the current time does not exceed `i64::MAX`.
     In(u64),
 }
 
-/// When SET sets at all.
+/// The precondition of SET.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// NX: only where nothing is.
+    /// NX: only if the key does not exist.
     IfAbsent,
-    /// XX: only where something is.
+    /// XX: only if the key exists.
     IfPresent,
 }
 
-/// Redis refuses a time to live that ends beyond `i64::MAX` ms. This file has no clock: it leaves room for any now
-/// until the year 10889.
+/// Redis rejects an expiry time beyond `i64::MAX` ms. This module has no clock, so the limit leaves
+/// headroom for any current time up to the year 10889.
 const MAX_IN_MS: i64 = i64::MAX - (1 << 48);
 
 impl SetOptions {
-    /// Reads what follows key and value.
+    /// Parses the arguments after the key and value.
     pub fn parse(options: &[Bytes]) -> Result<SetOptions, CommandError> {
         let mut parsed = SetOptions::default();
         let mut deadline: Option<(Unit, &Bytes)> = None;
         let mut options = options.iter();
-        // as Redis: all options are looked at before a number is
+        // As in Redis, check the syntax of all options before parsing the number.
         while let Some(option) = options.next() {
             let is = |text: &str| option.eq_ignore_ascii_case(text.as_bytes());
             let unit = Unit::named(option);
@@ -75,7 +75,8 @@ impl SetOptions {
         Ok(parsed)
     }
 
-    /// On an eventual keyspace: refuses what needs all replicas to agree, and says what helps.
+    /// Fails if an option requires consensus (NX, XX or GET), which the eventual keyspace
+    /// `keyspace` cannot provide.
     pub fn check_eventual(&self, keyspace: &str) -> Result<(), CommandError> {
         let what = match self.condition {
             Some(Condition::IfAbsent) => "SET NX",
@@ -144,8 +145,8 @@ mod tests {
     }
 
     #[test]
-    fn options_as_redis_takes_them() {
-        // Lost without it: a value could live too long, too short or for ever; taken from redis-server 7.0.15.
+    fn options_match_redis() {
+        // The expected results come from redis-server 7.0.15.
         let expire = |expire| {
             Ok(SetOptions {
                 expire,
@@ -188,8 +189,8 @@ mod tests {
     }
 
     #[test]
-    fn what_needs_agreement_is_refused_with_the_remedy() {
-        // Lost without it: a lock by SET NX that two clients hold at once, the worst trap of an eventual store.
+    fn conditional_set_is_rejected_on_eventual_keyspaces() {
+        // Otherwise two clients could both acquire a SET NX lock.
         for (options, what) in [
             ("NX", "SET NX"),
             ("XX GET", "SET XX"),

@@ -1,37 +1,37 @@
-//! Reads the arguments of CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT.
+//! Parses the arguments of CLUSTER COUNTKEYSINSLOT and GETKEYSINSLOT.
 
 use bytes::Bytes;
 
 use crate::{CommandError, integer};
 
-/// Slots there are.
+/// The number of hash slots.
 const SLOTS: i64 = 16_384;
 
-/// Keys of one slot.
+/// A query for the keys in one slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SlotKeys {
     /// CLUSTER COUNTKEYSINSLOT
     Count {
-        /// Of this slot.
+        /// The slot to count.
         slot: u16,
     },
     /// CLUSTER GETKEYSINSLOT
     List {
-        /// Of this slot.
+        /// The slot to list.
         slot: u16,
-        /// At most so many.
+        /// The maximum number of keys.
         most: u32,
     },
 }
 
 impl SlotKeys {
-    /// The arguments of COUNTKEYSINSLOT, behind its name.
+    /// Parses the arguments of COUNTKEYSINSLOT.
     pub fn count(args: &[Bytes]) -> Result<SlotKeys, CommandError> {
         let slot = slot(number(args, 0)?).ok_or(CommandError::Slot)?;
         Ok(SlotKeys::Count { slot })
     }
 
-    /// The arguments of GETKEYSINSLOT, behind its name.
+    /// Parses the arguments of GETKEYSINSLOT.
     pub fn list(args: &[Bytes]) -> Result<SlotKeys, CommandError> {
         let (of, most) = (number(args, 0)?, number(args, 1)?);
         let slot = slot(of).filter(|_| most >= 0);
@@ -63,8 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_and_numbers_are_read_as_redis_reads_them() {
-        // Lost without it: a tool that checks for these texts, and a count of a slot that is none.
+    fn slot_and_count_validation_matches_redis() {
         let slot = 16_383;
         assert_eq!(
             SlotKeys::count(&args("16383")),

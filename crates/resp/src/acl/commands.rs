@@ -1,4 +1,4 @@
-//! What access control knows of each command: its categories, and what it does with its keys.
+//! The ACL categories and key access of each command.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -8,28 +8,28 @@ use bytes::Bytes;
 use crate::command::{self, Keys};
 use crate::{CommandError, error};
 
-/// What a command does with the value of a key.
+/// How a command accesses the value of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Access {
     pub(super) reads: bool,
     pub(super) writes: bool,
 }
 
-/// A command, or a subcommand of one, whether all keyspaces serve it, strong ones alone, or none.
+/// A command or subcommand, whether it is served by all keyspaces, only strong ones, or none.
 #[derive(Debug)]
 pub(super) struct Command {
-    /// In lower case, `config|get`.
+    /// The lowercase name, such as `config|get`.
     pub(super) text: &'static str,
-    /// Without `@`.
+    /// Category names without the `@`.
     pub(super) categories: Vec<&'static str>,
-    /// Whoever has no rights may ask for it too: it proves who he is.
-    pub(super) is_free: bool,
-    /// What it does with its first key, and with the others.
+    /// Whether the command needs no permission, because it is used to authenticate.
+    pub(super) needs_no_auth: bool,
+    /// Access to the first key, and to all other keys.
     access: [Access; 2],
 }
 
 impl Command {
-    /// What a request does with its key of this number.
+    /// Returns how the request accesses its key at index `number`.
     pub(super) fn access(&self, args: &[Bytes], number: usize) -> Access {
         let gets = |arg: &Bytes| arg.eq_ignore_ascii_case(b"GET");
         match self.text {
@@ -46,7 +46,7 @@ static ALL: LazyLock<Vec<Command>> = LazyLock::new(|| {
     let served = command::all().map(|spec| Command {
         text: spec.text,
         categories: spec.categories.iter().map(|it| &it[1..]).collect(),
-        is_free: spec.is_free_of_auth(),
+        needs_no_auth: spec.is_free_of_auth(),
         access: [spec.keys.as_ref().map(of_keys).unwrap_or_default(); 2],
     });
     let others = include_str!("commands.txt")
@@ -64,7 +64,7 @@ fn of_keys(keys: &Keys) -> Access {
     }
 }
 
-/// The commands of a line of `commands.txt`.
+/// Parses one line of `commands.txt`.
 fn others(line: &'static str) -> Vec<Command> {
     let parts: Vec<&str> = line.split(" ; ").collect();
     let [categories, access, names] = parts[..] else {
@@ -78,7 +78,7 @@ fn others(line: &'static str) -> Vec<Command> {
     let one = |text| Command {
         text,
         categories: categories.split(' ').collect(),
-        is_free: false,
+        needs_no_auth: false,
         access,
     };
     names.split(' ').map(one).collect()
@@ -87,17 +87,17 @@ fn others(line: &'static str) -> Vec<Command> {
 static BY_TEXT: LazyLock<BTreeMap<&'static str, usize>> =
     LazyLock::new(|| (0..).zip(&*ALL).map(|(at, it)| (it.text, at)).collect());
 
-/// All of them; a command's place here is its number.
+/// Returns all commands. Rules refer to a command by its index in this slice.
 pub(super) fn all() -> &'static [Command] {
     &ALL
 }
 
-/// Those that `text` names, a command with its subcommands.
+/// Returns the indexes of the command named `text` and of its subcommands.
 pub(super) fn named(text: &str) -> Vec<usize> {
     let text = text.to_ascii_lowercase();
     let is_it = |(_, it): &(usize, &Command)| {
-        let behind = it.text.strip_prefix(text.as_str());
-        behind.is_some_and(|behind| behind.is_empty() || behind.starts_with('|'))
+        let suffix = it.text.strip_prefix(text.as_str());
+        suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('|'))
     };
     let found = ALL.iter().enumerate().filter(is_it);
     found.map(|(at, _)| at).collect()
@@ -113,12 +113,13 @@ pub(super) fn with_first_arg(text: &str) -> Option<(usize, String)> {
     }
 }
 
-/// That which a request asks for. What nobody knows is an error: it must not pass for want of a rule.
-pub(super) fn asked(args: &[Bytes]) -> Result<usize, CommandError> {
+/// Returns the index of the command that a request names. Fails for an unknown command, which must
+/// not be allowed merely because no rule covers it.
+pub(super) fn resolve(args: &[Bytes]) -> Result<usize, CommandError> {
     let lower = |arg: &Bytes| String::from_utf8_lossy(arg).to_ascii_lowercase();
     let name = args.first().map(lower).unwrap_or_default();
     let unknown = || command::unknown(args);
-    // With a bar in it, it would pass for a subcommand.
+    // A name that contains `|` must not match a subcommand.
     let container = BY_TEXT.get(name.as_str()).filter(|_| !name.contains('|'));
     let container = *container.ok_or_else(unknown)?;
     let has_subcommands = || named(&name).len() > 1;
@@ -141,28 +142,26 @@ mod tests {
     use crate::command::tests::request;
     use crate::refusals;
 
-    /// Lost without it: a command that strong keyspaces serve is in no category, and nobody can be given it.
     #[test]
-    fn every_command_is_known() {
+    fn every_command_has_an_acl_category() {
         for refused in refusals::all() {
             assert!(!named(refused.name).is_empty(), "{}", refused.name);
         }
-        assert_eq!(BY_TEXT.len(), ALL.len(), "one stands twice");
+        assert_eq!(BY_TEXT.len(), ALL.len(), "duplicate command");
         for command in all() {
             assert!(!command.categories.is_empty(), "{}", command.text);
         }
     }
 
-    /// Lost without it: a subcommand passes by its command's rule, or an unknown name by none.
     #[test]
-    fn requests_are_told_apart_by_their_subcommands() {
-        let asked = |line: &str| asked(&request(line).args).map(|at| ALL[at].text);
-        assert_eq!(asked("GET a"), Ok("get"));
-        assert_eq!(asked("Config GET port"), Ok("config|get"));
-        assert_eq!(asked("xgroup create a b c"), Ok("xgroup|create"));
-        assert_eq!(asked("command"), Ok("command"));
+    fn subcommands_resolve_separately_and_unknown_names_fail() {
+        let resolve = |line: &str| resolve(&request(line).args).map(|at| ALL[at].text);
+        assert_eq!(resolve("GET a"), Ok("get"));
+        assert_eq!(resolve("Config GET port"), Ok("config|get"));
+        assert_eq!(resolve("xgroup create a b c"), Ok("xgroup|create"));
+        assert_eq!(resolve("command"), Ok("command"));
         for line in ["config|get port", "nosuch", "get|stale a", "config nosuch"] {
-            assert!(asked(line).is_err(), "{line}");
+            assert!(resolve(line).is_err(), "{line}");
         }
     }
 }

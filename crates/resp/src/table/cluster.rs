@@ -1,4 +1,4 @@
-//! The rows of CLUSTER and of commands for cluster clients.
+//! CLUSTER and other commands for cluster clients.
 
 use super::COMMAND;
 use crate::command::Spec;
@@ -10,7 +10,7 @@ const FOR_CLUSTERS: Spec = Spec {
     ..COMMAND
 };
 
-const QUESTION: Spec = Spec {
+const QUERY: Spec = Spec {
     flags: &["stale"],
     categories: &["@slow"],
     since: "3.0.0",
@@ -21,43 +21,43 @@ const QUESTION: Spec = Spec {
 const CHANGE: Spec = Spec {
     flags: &["admin", "stale", "no_async_loading"],
     categories: &["@admin", "@slow", "@dangerous"],
-    summary: "Refused; `rkv cluster join`, `plan` and `commit` change who owns what.",
-    differences: "Refused: the ring is changed by plans that a person commits.",
-    ..QUESTION
+    summary: "Not supported; change ownership with `rkv cluster join`, `plan` and `commit`.",
+    differences: "Rejected: the ring changes only through plans that an operator commits.",
+    ..QUERY
 };
 
-/// READONLY and its like, and CLUSTER.
+/// READONLY, READWRITE, ASKING and CLUSTER.
 pub(super) const CLUSTER: &[Spec] = &[
     Spec {
         text: "readonly",
         arity: 1,
         summary: "Accepted for cluster clients; any node reads any key.",
         since: "3.0.0",
-        differences: "Changes nothing.",
+        differences: "No effect.",
         ..FOR_CLUSTERS
     },
     Spec {
         text: "readwrite",
         arity: 1,
-        summary: "Accepted for cluster clients; any node takes any key.",
+        summary: "Accepted for cluster clients; any node serves any key.",
         since: "3.0.0",
-        differences: "Changes nothing.",
+        differences: "No effect.",
         ..FOR_CLUSTERS
     },
     Spec {
         text: "asking",
         arity: 1,
         flags: &["fast"],
-        summary: "Accepted for cluster clients; any node takes any key.",
+        summary: "Accepted for cluster clients; any node serves any key.",
         since: "3.0.0",
-        differences: "Changes nothing.",
+        differences: "No effect.",
         ..FOR_CLUSTERS
     },
     Spec {
         text: "cluster",
         arity: -2,
         categories: &["@slow"],
-        summary: "A container for questions about the ring.",
+        summary: "A container for cluster commands.",
         since: "3.0.0",
         group: "cluster",
         subcommand_rows: CLUSTER_SUBCOMMANDS,
@@ -70,65 +70,65 @@ const CLUSTER_SUBCOMMANDS: &[Spec] = &[
         text: "cluster|slots",
         arity: 2,
         tips: &["nondeterministic_output"],
-        summary: "Returns the ring as ranges of slots, one a partition, each with its live owners, the first replica first.",
-        differences: "Owners that are down are left out.",
-        ..QUESTION
+        summary: "Returns the slot range of each partition with its live owners, in preference order.",
+        differences: "Owners that are down are omitted.",
+        ..QUERY
     },
     Spec {
         text: "cluster|shards",
         arity: 2,
         tips: &["nondeterministic_output"],
-        summary: "Returns the ring as partitions of the same owners, with what is known of each.",
+        summary: "Returns the partitions grouped by replica set, with details of each node.",
         since: "7.0.0",
-        differences: "A shard is a row of the ring; a node is in as many as it owns.",
-        ..QUESTION
+        differences: "A shard is a replica set, so a node can appear in several shards.",
+        ..QUERY
     },
     Spec {
         text: "cluster|nodes",
         arity: 2,
         tips: &["nondeterministic_output"],
-        summary: "Returns the members, a line each, with the slots of which each is the first live replica.",
-        differences: "Every node is a master: there is no replica that is none. A node that is down shows `fail` and no slots.",
-        ..QUESTION
+        summary: "Returns one line per member, with the slots for which it is the first live replica.",
+        differences: "Every node is a master. A node that is down shows `fail` and no slots.",
+        ..QUERY
     },
     Spec {
         text: "cluster|info",
         arity: 2,
         tips: &["nondeterministic_output"],
         summary: "Returns the state of the ring.",
-        differences: "`fail` only where a slot has no quorum; an epoch is the ring's.",
-        ..QUESTION
+        differences: "The state is `fail` only if a slot has no quorum. Epochs are ring epochs.",
+        ..QUERY
     },
     Spec {
         text: "cluster|myid",
         arity: 2,
         summary: "Returns the id of this node.",
-        differences: "Made of the node's name and the life of its data folder.",
-        ..QUESTION
+        differences: "Derived from the node's name and the incarnation of its data directory.",
+        ..QUERY
     },
     Spec {
         text: "cluster|myshardid",
         arity: 2,
         summary: "Returns the id of this node's shard.",
         since: "7.2.0",
-        differences: "Each node is a shard of its own.",
-        ..QUESTION
+        differences: "Each node is its own shard.",
+        ..QUERY
     },
     Spec {
         text: "cluster|keyslot",
         arity: 3,
         usage: "key",
         summary: "Returns the slot of a key.",
-        ..QUESTION
+        ..QUERY
     },
     Spec {
         text: "cluster|links",
         arity: 2,
         tips: &["nondeterministic_output"],
-        summary: "Returns the members that this node is linked with.",
+        summary: "Returns this node's links to other members.",
         since: "7.0.0",
-        differences: "One entry for each live peer and direction; buffers are not told.",
-        ..QUESTION
+        differences: "One entry per live peer and direction. Buffer sizes are not reported.",
+        ..QUERY
     },
     Spec {
         text: "cluster|count-failure-reports",
@@ -138,8 +138,8 @@ const CLUSTER_SUBCOMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         usage: "node-id",
         summary: "Returns how many nodes are known to suspect a node.",
-        differences: "Each node judges for itself: 1 while this node suspects it.",
-        ..QUESTION
+        differences: "Only the local failure detector counts: 1 while this node suspects it.",
+        ..QUERY
     },
     Spec {
         text: "cluster|replicas",
@@ -151,7 +151,7 @@ const CLUSTER_SUBCOMMANDS: &[Spec] = &[
         summary: "Returns the replicas of a node.",
         since: "5.0.0",
         differences: "Always empty: every node is a master.",
-        ..QUESTION
+        ..QUERY
     },
     Spec {
         text: "cluster|slaves",
@@ -160,9 +160,9 @@ const CLUSTER_SUBCOMMANDS: &[Spec] = &[
         categories: &["@admin", "@slow", "@dangerous"],
         tips: &["nondeterministic_output"],
         usage: "node-id",
-        summary: "Returns the replicas of a node, under its old name.",
+        summary: "Deprecated name of CLUSTER REPLICAS.",
         differences: "Always empty: every node is a master.",
-        ..QUESTION
+        ..QUERY
     },
     Spec {
         text: "cluster|meet",
@@ -253,16 +253,16 @@ const CLUSTER_SUBCOMMANDS: &[Spec] = &[
         text: "cluster|countkeysinslot",
         arity: 3,
         usage: "slot",
-        summary: "Counts the keys of a slot, wherever it is held.",
-        ..QUESTION
+        summary: "Counts the keys in a slot, whichever nodes own it.",
+        ..QUERY
     },
     Spec {
         text: "cluster|getkeysinslot",
         arity: 4,
         tips: &["nondeterministic_output"],
         usage: "slot count",
-        summary: "Returns keys of a slot, wherever it is held.",
-        ..QUESTION
+        summary: "Returns keys in a slot, whichever nodes own it.",
+        ..QUERY
     },
     Spec {
         text: "cluster|help",
@@ -270,7 +270,7 @@ const CLUSTER_SUBCOMMANDS: &[Spec] = &[
         flags: &["loading", "stale"],
         summary: "Prints this help.",
         since: "5.0.0",
-        differences: "Tells the subcommands that are here.",
-        ..QUESTION
+        differences: "Lists only the supported subcommands.",
+        ..QUERY
     },
 ];

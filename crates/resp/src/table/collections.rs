@@ -1,4 +1,4 @@
-//! The rows of commands for hashes, sets and sorted sets that both kinds of keyspace serve.
+//! Hash, set and sorted set commands that both eventual and strong keyspaces serve.
 
 use super::{COMMAND, all_keys, one_key};
 use crate::command::Spec;
@@ -24,7 +24,7 @@ const SORTED_SET: Spec = Spec {
     ..COMMAND
 };
 
-/// HSET, HGET and their like.
+/// Hash commands.
 pub(super) const HASHES: &[Spec] = &[
     Spec {
         text: "hset",
@@ -34,7 +34,7 @@ pub(super) const HASHES: &[Spec] = &[
         categories: &["@write", "@hash", "@fast"],
         usage: "key field value [field value ...]",
         summary: "Sets fields of a hash.",
-        differences: "Each field by itself: not atomic.",
+        differences: "Not atomic across fields.",
         ..HASH
     },
     Spec {
@@ -64,7 +64,7 @@ pub(super) const HASHES: &[Spec] = &[
         categories: &["@write", "@hash", "@fast"],
         usage: "key field [field ...]",
         summary: "Deletes fields of a hash.",
-        differences: "Each field by itself: not atomic.",
+        differences: "Not atomic across fields.",
         ..HASH
     },
     Spec {
@@ -94,7 +94,7 @@ pub(super) const HASHES: &[Spec] = &[
         keys: one_key(&["RO"]),
         categories: &["@read", "@hash", "@fast"],
         usage: "key field",
-        summary: "Tells whether a hash has a field.",
+        summary: "Returns whether a field exists in a hash.",
         ..HASH
     },
     Spec {
@@ -145,10 +145,10 @@ pub(super) const HASHES: &[Spec] = &[
         categories: &["@read", "@hash", "@slow"],
         tips: &["nondeterministic_output"],
         usage: "key [count [WITHVALUES]]",
-        summary: "Returns fields of a hash at random.",
+        summary: "Returns random fields of a hash.",
         since: "6.2.0",
-        differences: "The whole hash is read. At most 1,048,576 with repetitions.",
-        on_strong: "At most 1,048,576 with repetitions.",
+        differences: "The whole hash is read. A negative count returns at most 1,048,576 elements.",
+        on_strong: "A negative count returns at most 1,048,576 elements.",
         ..HASH
     },
     Spec {
@@ -158,14 +158,14 @@ pub(super) const HASHES: &[Spec] = &[
         categories: &["@read", "@hash", "@slow"],
         tips: &["nondeterministic_output"],
         usage: "key cursor [MATCH pattern] [COUNT count]",
-        summary: "Returns a hash in pages.",
+        summary: "Iterates over the fields of a hash.",
         since: "2.8.0",
-        differences: "COUNT is at most 4096. Any node goes on with a cursor.",
+        differences: "COUNT is at most 4096. Any node can continue a cursor.",
         ..HASH
     },
 ];
 
-/// SADD, SMEMBERS and their like.
+/// Set commands.
 pub(super) const SETS: &[Spec] = &[
     Spec {
         text: "sadd",
@@ -175,7 +175,7 @@ pub(super) const SETS: &[Spec] = &[
         categories: &["@write", "@set", "@fast"],
         usage: "key member [member ...]",
         summary: "Adds members to a set.",
-        differences: "Each member by itself: not atomic.",
+        differences: "Not atomic across members.",
         ..SET
     },
     Spec {
@@ -186,7 +186,7 @@ pub(super) const SETS: &[Spec] = &[
         categories: &["@write", "@set", "@fast"],
         usage: "key member [member ...]",
         summary: "Deletes members of a set.",
-        differences: "Each member by itself: not atomic.",
+        differences: "Not atomic across members.",
         ..SET
     },
     Spec {
@@ -196,7 +196,7 @@ pub(super) const SETS: &[Spec] = &[
         keys: one_key(&["RO"]),
         categories: &["@read", "@set", "@fast"],
         usage: "key member",
-        summary: "Tells whether a set has a member.",
+        summary: "Returns whether a member is in a set.",
         ..SET
     },
     Spec {
@@ -226,7 +226,7 @@ pub(super) const SETS: &[Spec] = &[
         keys: one_key(&["RO"]),
         categories: &["@read", "@set", "@fast"],
         usage: "key member [member ...]",
-        summary: "Tells of several members whether a set has them.",
+        summary: "Returns whether each member is in a set.",
         since: "6.2.0",
         ..SET
     },
@@ -237,9 +237,9 @@ pub(super) const SETS: &[Spec] = &[
         categories: &["@read", "@set", "@slow"],
         tips: &["nondeterministic_output"],
         usage: "key [count]",
-        summary: "Returns members at random.",
-        differences: "The whole set is read. At most 1,048,576 with repetitions.",
-        on_strong: "At most 1,048,576 with repetitions.",
+        summary: "Returns random members of a set.",
+        differences: "The whole set is read. A negative count returns at most 1,048,576 elements.",
+        on_strong: "A negative count returns at most 1,048,576 elements.",
         ..SET
     },
     Spec {
@@ -250,8 +250,8 @@ pub(super) const SETS: &[Spec] = &[
         categories: &["@read", "@set", "@slow"],
         tips: &["nondeterministic_output_order"],
         usage: "key [key ...]",
-        summary: "Returns what all sets have.",
-        differences: "Each key by itself: not atomic.",
+        summary: "Returns the intersection of sets.",
+        differences: "Not atomic across keys.",
         ..SET
     },
     Spec {
@@ -262,8 +262,8 @@ pub(super) const SETS: &[Spec] = &[
         categories: &["@read", "@set", "@slow"],
         tips: &["nondeterministic_output_order"],
         usage: "key [key ...]",
-        summary: "Returns what any of the sets has.",
-        differences: "Each key by itself: not atomic.",
+        summary: "Returns the union of sets.",
+        differences: "Not atomic across keys.",
         ..SET
     },
     Spec {
@@ -274,8 +274,8 @@ pub(super) const SETS: &[Spec] = &[
         categories: &["@read", "@set", "@slow"],
         tips: &["nondeterministic_output_order"],
         usage: "key [key ...]",
-        summary: "Returns what the first set has and the others have not.",
-        differences: "Each key by itself: not atomic.",
+        summary: "Returns the difference between the first set and the others.",
+        differences: "Not atomic across keys.",
         ..SET
     },
     Spec {
@@ -285,14 +285,14 @@ pub(super) const SETS: &[Spec] = &[
         categories: &["@read", "@set", "@slow"],
         tips: &["nondeterministic_output"],
         usage: "key cursor [MATCH pattern] [COUNT count]",
-        summary: "Returns a set in pages.",
+        summary: "Iterates over the members of a set.",
         since: "2.8.0",
-        differences: "COUNT is at most 4096. Any node goes on with a cursor.",
+        differences: "COUNT is at most 4096. Any node can continue a cursor.",
         ..SET
     },
 ];
 
-/// ZADD, ZRANGE and their like.
+/// Sorted set commands.
 pub(super) const SORTED_SETS: &[Spec] = &[
     Spec {
         text: "zadd",
@@ -302,7 +302,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         categories: &["@write", "@sortedset", "@fast"],
         usage: "key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]",
         summary: "Adds members to a sorted set, or changes their scores.",
-        differences: "Without options: they need an answer that all replicas agree on. Each member by itself: not atomic.",
+        differences: "Options are rejected because they require consensus. Not atomic across members.",
         ..SORTED_SET
     },
     Spec {
@@ -313,7 +313,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         categories: &["@write", "@sortedset", "@fast"],
         usage: "key member [member ...]",
         summary: "Deletes members of a sorted set.",
-        differences: "Each member by itself: not atomic.",
+        differences: "Not atomic across members.",
         ..SORTED_SET
     },
     Spec {
@@ -331,7 +331,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly"],
         categories: &["@read", "@sortedset", "@slow"],
         usage: "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
-        summary: "Returns the members between two places, scores or names.",
+        summary: "Returns members in a rank, score or lexicographic range.",
         differences: "The whole set is read.",
         ..SORTED_SET
     },
@@ -351,7 +351,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly"],
         categories: &["@read", "@sortedset", "@slow"],
         usage: "key min max [WITHSCORES] [LIMIT offset count]",
-        summary: "Returns the members between two scores.",
+        summary: "Returns members in a score range.",
         since: "1.0.5",
         differences: "The whole set is read.",
         ..SORTED_SET
@@ -362,7 +362,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly"],
         categories: &["@read", "@sortedset", "@slow"],
         usage: "key start stop [WITHSCORES]",
-        summary: "Returns the members between two places, the highest score first.",
+        summary: "Returns members in a rank range, highest score first.",
         differences: "The whole set is read.",
         ..SORTED_SET
     },
@@ -372,7 +372,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly"],
         categories: &["@read", "@sortedset", "@slow"],
         usage: "key max min [WITHSCORES] [LIMIT offset count]",
-        summary: "Returns the members between two scores, the highest first.",
+        summary: "Returns members in a score range, highest score first.",
         since: "2.2.0",
         differences: "The whole set is read.",
         ..SORTED_SET
@@ -383,7 +383,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly", "fast"],
         categories: &["@read", "@sortedset", "@fast"],
         usage: "key min max",
-        summary: "Counts the members between two scores.",
+        summary: "Counts the members in a score range.",
         since: "2.0.0",
         differences: "The whole set is read.",
         ..SORTED_SET
@@ -394,7 +394,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly", "fast"],
         categories: &["@read", "@sortedset", "@fast"],
         usage: "key member",
-        summary: "Returns how many members have a lower score.",
+        summary: "Returns a member's rank, in ascending score order.",
         since: "2.0.0",
         differences: "The whole set is read.",
         ..SORTED_SET
@@ -405,7 +405,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly", "fast"],
         categories: &["@read", "@sortedset", "@fast"],
         usage: "key member",
-        summary: "Returns how many members have a higher score.",
+        summary: "Returns a member's rank, in descending score order.",
         since: "2.0.0",
         differences: "The whole set is read.",
         ..SORTED_SET
@@ -426,7 +426,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly"],
         categories: &["@read", "@sortedset", "@slow"],
         usage: "key min max [LIMIT offset count]",
-        summary: "Returns the members between two names, where all scores are the same.",
+        summary: "Returns members in a lexicographic range, if all scores are equal.",
         since: "2.8.9",
         differences: "The whole set is read.",
         ..SORTED_SET
@@ -437,7 +437,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly"],
         categories: &["@read", "@sortedset", "@slow"],
         usage: "key max min [LIMIT offset count]",
-        summary: "Returns the members between two names, the last first.",
+        summary: "Returns members in a lexicographic range, in reverse order.",
         since: "2.8.9",
         differences: "The whole set is read.",
         ..SORTED_SET
@@ -448,7 +448,7 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         flags: &["readonly", "fast"],
         categories: &["@read", "@sortedset", "@fast"],
         usage: "key min max",
-        summary: "Counts the members between two names.",
+        summary: "Counts the members in a lexicographic range.",
         since: "2.8.9",
         differences: "The whole set is read.",
         ..SORTED_SET
@@ -460,10 +460,10 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         categories: &["@read", "@sortedset", "@slow"],
         tips: &["nondeterministic_output"],
         usage: "key [count [WITHSCORES]]",
-        summary: "Returns members at random.",
+        summary: "Returns random members of a sorted set.",
         since: "6.2.0",
         differences: "The whole set is read.",
-        on_strong: "At most 1,048,576 with repetitions.",
+        on_strong: "A negative count returns at most 1,048,576 elements.",
         ..SORTED_SET
     },
     Spec {
@@ -473,9 +473,9 @@ pub(super) const SORTED_SETS: &[Spec] = &[
         categories: &["@read", "@sortedset", "@slow"],
         tips: &["nondeterministic_output"],
         usage: "key cursor [MATCH pattern] [COUNT count]",
-        summary: "Returns a sorted set in pages.",
+        summary: "Iterates over the members of a sorted set.",
         since: "2.8.0",
-        differences: "COUNT is at most 4096. Any node goes on with a cursor.",
+        differences: "COUNT is at most 4096. Any node can continue a cursor.",
         ..SORTED_SET
     },
 ];

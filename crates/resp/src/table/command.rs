@@ -1,4 +1,4 @@
-//! The rows of COMMAND and its subcommands.
+//! COMMAND and its subcommands.
 
 use super::COMMAND;
 use crate::command::Spec;
@@ -17,7 +17,7 @@ pub(super) const COMMANDS: &[Spec] = &[Spec {
     arity: -1,
     tips: &["nondeterministic_output_order"],
     summary: "Returns details about all commands.",
-    differences: "Those that are refused are among them.",
+    differences: "Includes the commands that rkv rejects.",
     subcommand_rows: COMMAND_SUBCOMMANDS,
     ..ABOUT_COMMANDS
 }];
@@ -26,8 +26,8 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
     Spec {
         text: "command|count",
         arity: 2,
-        summary: "Returns how many commands there are.",
-        differences: "Those that are refused are among them.",
+        summary: "Returns the number of commands.",
+        differences: "Includes the commands that rkv rejects.",
         ..ABOUT_COMMANDS
     },
     Spec {
@@ -35,7 +35,7 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         tips: &["nondeterministic_output_order"],
         usage: "[command-name [command-name ...]]",
-        summary: "Returns details about some commands, or all.",
+        summary: "Returns details about the given commands, or all commands.",
         ..ABOUT_COMMANDS
     },
     Spec {
@@ -43,9 +43,9 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         tips: &["nondeterministic_output_order"],
         usage: "[command-name [command-name ...]]",
-        summary: "Returns what people should know of some commands, or all.",
+        summary: "Returns documentation for the given commands, or all commands.",
         since: "7.0.0",
-        differences: "Without arguments and complexity.",
+        differences: "Omits arguments and complexity.",
         ..ABOUT_COMMANDS
     },
     Spec {
@@ -62,16 +62,16 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
         arity: -3,
         usage: "command [arg [arg ...]]",
         summary: "Returns the keys among a command's arguments.",
-        differences: "One argument is enough, as from Redis 7.2 on.",
+        differences: "Accepts a single argument, as Redis 7.2 does.",
         ..ABOUT_COMMANDS
     },
     Spec {
         text: "command|getkeysandflags",
         arity: -3,
         usage: "command [arg [arg ...]]",
-        summary: "Returns the keys among a command's arguments, each with what is done with it.",
+        summary: "Returns the keys among a command's arguments, with their access flags.",
         since: "7.0.0",
-        differences: "One argument is enough, as from Redis 7.2 on.",
+        differences: "Accepts a single argument, as Redis 7.2 does.",
         ..ABOUT_COMMANDS
     },
     Spec {
@@ -79,7 +79,7 @@ const COMMAND_SUBCOMMANDS: &[Spec] = &[
         arity: 2,
         summary: "Prints this help.",
         since: "5.0.0",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..ABOUT_COMMANDS
     },
 ];

@@ -1,4 +1,4 @@
-//! The rows of commands about the connection.
+//! Connection commands.
 
 use super::COMMAND;
 use crate::command::Spec;
@@ -29,7 +29,7 @@ const CLIENT: Spec = Spec {
     ..COMMAND
 };
 
-/// From HELLO to CLIENT.
+/// PING, HELLO, AUTH, SELECT, CLIENT and related commands.
 pub(super) const CONNECTIONS: &[Spec] = &[
     Spec {
         text: "ping",
@@ -50,37 +50,37 @@ pub(super) const CONNECTIONS: &[Spec] = &[
     Spec {
         text: "quit",
         arity: -1,
-        summary: "Ends the connection.",
+        summary: "Closes the connection.",
         ..BEFORE_AUTH
     },
     Spec {
         text: "hello",
         arity: -1,
         usage: "[protover [AUTH username password] [SETNAME clientname]]",
-        summary: "Agrees on the protocol, and says who is here.",
+        summary: "Negotiates the protocol version and returns server information.",
         since: "6.0.0",
-        differences: "`mode` is always `cluster`; `version` is that of the Redis whose clients are at home here.",
+        differences: "`mode` is always `cluster`. `version` is the Redis version that rkv is compatible with.",
         ..BEFORE_AUTH
     },
     Spec {
         text: "auth",
         arity: -2,
         usage: "[username] password",
-        summary: "Proves who the client is.",
+        summary: "Authenticates the connection.",
         ..BEFORE_AUTH
     },
     Spec {
         text: "select",
         arity: 2,
         usage: "index",
-        summary: "Goes to the keyspace configured under a number.",
-        differences: "The numbers are those of `redis.databases`, keyspaces by name; allowed although the mode is cluster.",
+        summary: "Selects a keyspace by database number.",
+        differences: "`redis.databases` maps numbers to keyspaces. Allowed even in cluster mode.",
         ..CONNECTION
     },
     Spec {
         text: "reset",
         arity: 1,
-        summary: "Makes the connection as new.",
+        summary: "Resets the connection's state.",
         since: "6.2.0",
         ..BEFORE_AUTH
     },
@@ -92,7 +92,7 @@ pub(super) const CONNECTIONS: &[Spec] = &[
         since: "2.4.0",
         group: "connection",
         subcommand_rows: CLIENT_SUBCOMMANDS,
-        differences: "PAUSE, TRACKING, UNBLOCK and their like are not here.",
+        differences: "PAUSE, TRACKING, UNBLOCK and related subcommands are not supported.",
         ..COMMAND
     },
 ];
@@ -101,7 +101,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
     Spec {
         text: "client|id",
         arity: 2,
-        summary: "Returns the connection's number.",
+        summary: "Returns the connection's ID.",
         since: "5.0.0",
         ..CLIENT
     },
@@ -109,7 +109,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         text: "client|info",
         arity: 2,
         tips: &["nondeterministic_output"],
-        summary: "Returns what is known of this connection.",
+        summary: "Returns information about this connection.",
         since: "6.2.0",
         ..CLIENT
     },
@@ -120,9 +120,9 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         categories: &["@admin", "@slow", "@dangerous", "@connection"],
         tips: &["nondeterministic_output"],
         usage: "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID client-id [client-id ...]]",
-        summary: "Returns what is known of the node's connections.",
+        summary: "Returns information about this node's connections.",
         since: "2.4.0",
-        differences: "`fd`, buffers and `tot-mem` are those of this connection; what does not exist here is shown as unused.",
+        differences: "`fd`, buffers and `tot-mem` describe the connection; fields that do not apply are shown as unused.",
         ..CLIENT
     },
     Spec {
@@ -145,7 +145,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         arity: 4,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         usage: "LIB-NAME libname|LIB-VER libver",
-        summary: "Says which library the connection comes from.",
+        summary: "Records the name or version of the client library.",
         since: "7.2.0",
         ..CLIENT
     },
@@ -155,7 +155,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         flags: &["admin", "noscript", "loading", "stale"],
         categories: &["@admin", "@slow", "@dangerous", "@connection"],
         usage: "ip:port|[ID client-id] [TYPE NORMAL|MASTER|REPLICA|PUBSUB] [USER username] [ADDR ip:port] [LADDR ip:port] [SKIPME YES|NO] [...]",
-        summary: "Ends connections.",
+        summary: "Closes connections.",
         since: "2.4.0",
         ..CLIENT
     },
@@ -163,7 +163,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         text: "client|reply",
         arity: 3,
         usage: "ON|OFF|SKIP",
-        summary: "Turns replies off and on again.",
+        summary: "Enables or disables replies.",
         since: "3.2.0",
         ..CLIENT
     },
@@ -191,7 +191,7 @@ const CLIENT_SUBCOMMANDS: &[Spec] = &[
         flags: &["loading", "stale"],
         summary: "Prints this help.",
         since: "5.0.0",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..CLIENT
     },
 ];

@@ -1,13 +1,13 @@
-//! The rows of OBJECT, MEMORY, SLOWLOG and LATENCY.
+//! Introspection commands.
 
 use super::COMMAND;
 use crate::command::{Keys, Spec};
 
-/// A question about a key.
+/// Defaults for the OBJECT subcommands that take a key.
 const OBJECT: Spec = Spec {
     arity: 3,
     flags: &["readonly"],
-    keys: KEY_BEHIND_SUBCOMMAND,
+    keys: KEY_AFTER_SUBCOMMAND,
     categories: &["@keyspace", "@read", "@slow"],
     tips: &["nondeterministic_output"],
     usage: "key",
@@ -40,7 +40,7 @@ const LATENCY: Spec = Spec {
     ..COMMAND
 };
 
-const KEY_BEHIND_SUBCOMMAND: Option<Keys> = Some(Keys {
+const KEY_AFTER_SUBCOMMAND: Option<Keys> = Some(Keys {
     first: 2,
     last: 2,
     step: 1,
@@ -54,7 +54,7 @@ pub(super) const DIAGNOSTICS: &[Spec] = &[
         text: "object",
         arity: -2,
         categories: &["@slow"],
-        summary: "A container for questions about what a key holds.",
+        summary: "A container for object introspection commands.",
         since: "2.2.3",
         subcommand_rows: OBJECT_SUBCOMMANDS,
         ..COMMAND
@@ -63,7 +63,7 @@ pub(super) const DIAGNOSTICS: &[Spec] = &[
         text: "memory",
         arity: -2,
         categories: &["@slow"],
-        summary: "A container for questions about memory.",
+        summary: "A container for memory diagnostics commands.",
         since: "4.0.0",
         group: "server",
         subcommand_rows: MEMORY_SUBCOMMANDS,
@@ -73,7 +73,7 @@ pub(super) const DIAGNOSTICS: &[Spec] = &[
         text: "slowlog",
         arity: -2,
         categories: &["@slow"],
-        summary: "A container for the log of slow commands.",
+        summary: "A container for slow log commands.",
         since: "2.2.12",
         group: "server",
         subcommand_rows: SLOW_LOG_SUBCOMMANDS,
@@ -83,7 +83,7 @@ pub(super) const DIAGNOSTICS: &[Spec] = &[
         text: "latency",
         arity: -2,
         categories: &["@slow"],
-        summary: "A container for questions about latency.",
+        summary: "A container for latency diagnostics commands.",
         since: "2.8.13",
         group: "server",
         subcommand_rows: LATENCY_SUBCOMMANDS,
@@ -94,26 +94,26 @@ pub(super) const DIAGNOSTICS: &[Spec] = &[
 const OBJECT_SUBCOMMANDS: &[Spec] = &[
     Spec {
         text: "object|encoding",
-        summary: "Returns how Redis would hold the value.",
-        differences: "Told of the value as it is; how it is stored is another matter.",
+        summary: "Returns the encoding that Redis would use for the value.",
+        differences: "Derived from the current value, not from how rkv stores it.",
         ..OBJECT
     },
     Spec {
         text: "object|refcount",
-        summary: "Returns how often the value is referred to.",
-        differences: "1 for every value, small integers too.",
+        summary: "Returns the value's reference count.",
+        differences: "Always 1, even for small integers.",
         ..OBJECT
     },
     Spec {
         text: "object|idletime",
-        summary: "Returns for how many seconds the key has not been used.",
-        differences: "Counted from the last write, or from the creation of a collection: reads leave no trace.",
+        summary: "Returns the key's idle time in seconds.",
+        differences: "Measured from the last write, or from the creation of a collection. Reads are not tracked.",
         on_strong: "0: keys have no access time.",
         ..OBJECT
     },
     Spec {
         text: "object|freq",
-        summary: "Refused where a key is: reads are not counted.",
+        summary: "Fails for an existing key: access frequency is not tracked.",
         since: "4.0.0",
         ..OBJECT
     },
@@ -124,7 +124,7 @@ const OBJECT_SUBCOMMANDS: &[Spec] = &[
         categories: &["@keyspace", "@slow"],
         summary: "Prints this help.",
         since: "6.2.0",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..COMMAND
     },
 ];
@@ -134,11 +134,11 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
         text: "memory|usage",
         arity: -3,
         flags: &["readonly"],
-        keys: KEY_BEHIND_SUBCOMMAND,
+        keys: KEY_AFTER_SUBCOMMAND,
         categories: &["@read", "@slow"],
         usage: "key [SAMPLES count]",
-        summary: "Returns how many bytes a key and its object take in one copy.",
-        differences: "Counts what is stored of it: the key, the object and its head; not how a store lays it out. Of a collection, the names and values, estimated from up to 1,000 elements.",
+        summary: "Returns the size in bytes of a key and its value on one replica.",
+        differences: "Counts the key, the value and its header, without storage engine overhead. For a collection, counts names and values, estimated from up to 1,000 elements.",
         ..MEMORY
     },
     Spec {
@@ -150,7 +150,7 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
             "response_policy:special",
         ],
         summary: "Returns advice about memory.",
-        differences: "Says where to look: this node keeps no statistics of its allocator.",
+        differences: "Only points to other diagnostics: the node keeps no allocator statistics.",
         ..MEMORY
     },
     Spec {
@@ -158,7 +158,7 @@ const MEMORY_SUBCOMMANDS: &[Spec] = &[
         arity: 2,
         flags: &["loading", "stale"],
         summary: "Prints this help.",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..MEMORY
     },
 ];
@@ -169,8 +169,8 @@ const SLOW_LOG_SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         tips: &["request_policy:all_nodes", "nondeterministic_output"],
         usage: "[count]",
-        summary: "Returns the latest commands that were slow.",
-        differences: "The time is that from a command being read to its reply being there, replicas included.",
+        summary: "Returns the most recent slow commands.",
+        differences: "Durations run from reading the command until its reply is ready, including replication.",
         ..SLOW_LOG
     },
     Spec {
@@ -181,7 +181,7 @@ const SLOW_LOG_SUBCOMMANDS: &[Spec] = &[
             "response_policy:agg_sum",
             "nondeterministic_output",
         ],
-        summary: "Returns how many entries the slow log has.",
+        summary: "Returns the number of entries in the slow log.",
         ..SLOW_LOG
     },
     Spec {
@@ -198,7 +198,7 @@ const SLOW_LOG_SUBCOMMANDS: &[Spec] = &[
         categories: &["@slow"],
         summary: "Prints this help.",
         since: "6.2.0",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..SLOW_LOG
     },
 ];
@@ -213,7 +213,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
             "response_policy:special",
         ],
         summary: "Returns the latest spike of each event.",
-        differences: "Always empty: no event is watched; `/metrics` has the histograms.",
+        differences: "Always empty: no events are monitored. `/metrics` has latency histograms.",
         ..LATENCY
     },
     Spec {
@@ -234,7 +234,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         usage: "[event [event ...]]",
-        summary: "Forgets the spikes of events; returns of how many.",
+        summary: "Clears the spikes of events and returns the number of events reset.",
         differences: "Always 0.",
         ..LATENCY
     },
@@ -244,7 +244,7 @@ const LATENCY_SUBCOMMANDS: &[Spec] = &[
         flags: &["loading", "stale"],
         categories: &["@slow"],
         summary: "Prints this help.",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..LATENCY
     },
 ];

@@ -1,20 +1,20 @@
-//! The rows of commands about deadlines.
+//! Key expiry commands.
 
 use super::{COMMAND, one_key};
 use crate::command::Spec;
 
-/// Sets when a key expires.
-const SETS: Spec = Spec {
+/// Defaults for commands that set an expiry time.
+const SETS_EXPIRY: Spec = Spec {
     arity: -3,
     flags: &["write", "fast"],
     keys: one_key(&["RW", "update"]),
     categories: &["@keyspace", "@write", "@fast"],
-    differences: "NX, XX, GT and LT are judged by what was read: somebody else may write in between. A SET in between is not touched.",
+    differences: "NX, XX, GT and LT are checked by a separate read, so they can race with other writes. A concurrent SET is not affected.",
     ..COMMAND
 };
 
-/// Asks when a key expires.
-const ASKS: Spec = Spec {
+/// Defaults for commands that read an expiry time.
+const READS_EXPIRY: Spec = Spec {
     arity: 2,
     flags: &["readonly", "fast"],
     keys: one_key(&["RO", "access"]),
@@ -23,59 +23,59 @@ const ASKS: Spec = Spec {
     ..COMMAND
 };
 
-/// EXPIRE, TTL and their like.
+/// EXPIRE, TTL and related commands.
 pub(super) const EXPIRY: &[Spec] = &[
     Spec {
         text: "expire",
         usage: "key seconds [NX|XX|GT|LT]",
-        summary: "Sets in how many seconds a key expires.",
-        ..SETS
+        summary: "Sets a key's TTL in seconds.",
+        ..SETS_EXPIRY
     },
     Spec {
         text: "pexpire",
         usage: "key milliseconds [NX|XX|GT|LT]",
-        summary: "Sets in how many milliseconds a key expires.",
+        summary: "Sets a key's TTL in milliseconds.",
         since: "2.6.0",
-        ..SETS
+        ..SETS_EXPIRY
     },
     Spec {
         text: "expireat",
         usage: "key unix-time-seconds [NX|XX|GT|LT]",
-        summary: "Sets at which second a key expires.",
+        summary: "Sets a key's expiry time as a Unix time in seconds.",
         since: "1.2.0",
-        ..SETS
+        ..SETS_EXPIRY
     },
     Spec {
         text: "pexpireat",
         usage: "key unix-time-milliseconds [NX|XX|GT|LT]",
-        summary: "Sets at which millisecond a key expires.",
+        summary: "Sets a key's expiry time as a Unix time in milliseconds.",
         since: "2.6.0",
-        ..SETS
+        ..SETS_EXPIRY
     },
     Spec {
         text: "ttl",
         tips: &["nondeterministic_output"],
-        summary: "Returns in how many seconds a key expires.",
-        ..ASKS
+        summary: "Returns a key's TTL in seconds.",
+        ..READS_EXPIRY
     },
     Spec {
         text: "pttl",
         tips: &["nondeterministic_output"],
-        summary: "Returns in how many milliseconds a key expires.",
+        summary: "Returns a key's TTL in milliseconds.",
         since: "2.6.0",
-        ..ASKS
+        ..READS_EXPIRY
     },
     Spec {
         text: "expiretime",
-        summary: "Returns at which second a key expires.",
+        summary: "Returns a key's expiry time as a Unix time in seconds.",
         since: "7.0.0",
-        ..ASKS
+        ..READS_EXPIRY
     },
     Spec {
         text: "pexpiretime",
-        summary: "Returns at which millisecond a key expires.",
+        summary: "Returns a key's expiry time as a Unix time in milliseconds.",
         since: "7.0.0",
-        ..ASKS
+        ..READS_EXPIRY
     },
     Spec {
         text: "persist",
@@ -84,7 +84,7 @@ pub(super) const EXPIRY: &[Spec] = &[
         keys: one_key(&["RW", "update"]),
         categories: &["@keyspace", "@write", "@fast"],
         usage: "key",
-        summary: "Takes away when a key expires.",
+        summary: "Removes a key's TTL.",
         since: "2.2.0",
         ..COMMAND
     },

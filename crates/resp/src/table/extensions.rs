@@ -1,4 +1,4 @@
-//! The rows of ACL, MODULE and other commands of which little is served.
+//! Container commands that are only partly supported.
 
 use super::COMMAND;
 use crate::command::Spec;
@@ -34,7 +34,7 @@ pub(super) const EXTENSIONS: &[Spec] = &[
         text: "acl",
         arity: -2,
         categories: &["@slow"],
-        summary: "A container for questions about users.",
+        summary: "A container for access control commands.",
         since: "6.0.0",
         group: "server",
         subcommand_rows: ACL_SUBCOMMANDS,
@@ -44,7 +44,7 @@ pub(super) const EXTENSIONS: &[Spec] = &[
         text: "module",
         arity: -2,
         categories: &["@slow"],
-        summary: "A container for questions about modules.",
+        summary: "A container for module commands.",
         since: "4.0.0",
         group: "server",
         subcommand_rows: MODULE_SUBCOMMANDS,
@@ -54,7 +54,7 @@ pub(super) const EXTENSIONS: &[Spec] = &[
         text: "function",
         arity: -2,
         categories: &["@slow"],
-        summary: "A container for functions, of which there are none.",
+        summary: "A container for function commands; functions are not supported.",
         since: "7.0.0",
         group: "scripting",
         subcommand_rows: FUNCTION_SUBCOMMANDS,
@@ -64,7 +64,7 @@ pub(super) const EXTENSIONS: &[Spec] = &[
         text: "script",
         arity: -2,
         categories: &["@slow"],
-        summary: "A container for commands about scripts.",
+        summary: "A container for script commands.",
         since: "2.6.0",
         group: "scripting",
         subcommand_rows: SCRIPT_SUBCOMMANDS,
@@ -84,15 +84,15 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
     Spec {
         text: "acl|list",
         arity: 2,
-        summary: "Returns the users and what they may do.",
-        differences: "Passwords are not shown, hashed neither; users come from `redis.users`.",
+        summary: "Returns the users and their rules.",
+        differences: "Passwords and their hashes are not shown. Users come from `redis.users`.",
         ..ACL
     },
     Spec {
         text: "acl|getuser",
         arity: 3,
         usage: "username",
-        summary: "Returns what a user may do.",
+        summary: "Returns a user's rules.",
         differences: "Passwords are not shown.",
         ..ACL
     },
@@ -108,23 +108,23 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
         flags: &["noscript", "loading", "stale"],
         categories: &["@slow"],
         usage: "[category]",
-        summary: "Returns the categories of commands, or the commands of one.",
-        differences: "Only what is here.",
+        summary: "Returns the ACL categories, or the commands in one category.",
+        differences: "Lists only the commands that rkv knows.",
         ..ACL
     },
     Spec {
         text: "acl|dryrun",
         arity: -4,
         usage: "username command [arg [arg ...]]",
-        summary: "Returns whether a user may ask for a command, without carrying it out.",
+        summary: "Returns whether a user may run a command, without executing it.",
         ..ACL
     },
     Spec {
         text: "acl|log",
         arity: -2,
         usage: "[count|RESET]",
-        summary: "Returns what this node has refused to users, the latest first.",
-        differences: "What a script was refused is in its own error alone.",
+        summary: "Returns the requests that this node denied, most recent first.",
+        differences: "Denials inside scripts are not logged; they appear only in the script's error.",
         ..ACL
     },
     Spec {
@@ -133,7 +133,7 @@ const ACL_SUBCOMMANDS: &[Spec] = &[
         flags: &["loading", "stale"],
         categories: &["@slow"],
         summary: "Prints this help.",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..ACL
     },
 ];
@@ -143,7 +143,7 @@ const MODULE_SUBCOMMANDS: &[Spec] = &[
         text: "module|list",
         arity: 2,
         tips: &["nondeterministic_output_order"],
-        summary: "Returns the modules: none.",
+        summary: "Returns the loaded modules: always none.",
         ..MODULE
     },
     Spec {
@@ -153,7 +153,7 @@ const MODULE_SUBCOMMANDS: &[Spec] = &[
         categories: &["@slow"],
         summary: "Prints this help.",
         since: "5.0.0",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..MODULE
     },
 ];
@@ -176,7 +176,7 @@ const FUNCTION_SUBCOMMANDS: &[Spec] = &[
         flags: &["loading", "stale"],
         summary: "Prints this help.",
         since: "7.0.0",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..SCRIPT
     },
 ];
@@ -188,8 +188,8 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
         flags: &["noscript", "stale"],
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         usage: "script",
-        summary: "Keeps a script, and returns its digest.",
-        differences: "All nodes that are up keep it; others ask for it when they are to run it. It is never evicted. Fails with `OOM` once the loaded scripts take 64 MiB.",
+        summary: "Caches a script and returns its SHA-1 digest.",
+        differences: "All live nodes cache it; the others fetch it when they need to run it. It is never evicted. Fails with `OOM` once the loaded scripts take 64 MiB.",
         ..SCRIPT
     },
     Spec {
@@ -200,7 +200,7 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
             "response_policy:agg_logical_and",
         ],
         usage: "sha1 [sha1 ...]",
-        summary: "Tells of each digest whether a node that is up has the script.",
+        summary: "Returns whether each script is cached on any live node.",
         ..SCRIPT
     },
     Spec {
@@ -208,8 +208,8 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
         arity: 2,
         flags: &["noscript", "allow_busy"],
         tips: &["request_policy:all_shards", "response_policy:one_succeeded"],
-        summary: "Ends the scripts that run.",
-        differences: "On all nodes, also one that has written: nothing of it holds.",
+        summary: "Aborts running scripts.",
+        differences: "Applies to all nodes, and also to scripts that have written: their writes are discarded.",
         ..SCRIPT
     },
     Spec {
@@ -217,7 +217,7 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
         arity: -2,
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         usage: "[ASYNC|SYNC]",
-        summary: "Forgets all scripts, on all nodes.",
+        summary: "Removes all cached scripts from all nodes.",
         ..SCRIPT
     },
     Spec {
@@ -226,7 +226,7 @@ const SCRIPT_SUBCOMMANDS: &[Spec] = &[
         flags: &["loading", "stale"],
         summary: "Prints this help.",
         since: "5.0.0",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..SCRIPT
     },
 ];

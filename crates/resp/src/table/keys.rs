@@ -1,4 +1,4 @@
-//! The rows of commands for keys of any type.
+//! Commands for keys of any type.
 
 use super::{COMMAND, SUM_OF_SHARDS, all_keys, one_key};
 use crate::command::Spec;
@@ -9,11 +9,11 @@ const FLUSH: Spec = Spec {
     categories: &["@keyspace", "@write", "@slow", "@dangerous"],
     usage: "[ASYNC|SYNC]",
     group: "server",
-    differences: "One node empties the whole cluster, when a majority of it has agreed: an error says whether it may have happened. ASYNC and SYNC are the same.",
+    differences: "Any node empties the whole cluster once a majority has agreed. An error states whether the flush may have happened. ASYNC and SYNC are equivalent.",
     ..COMMAND
 };
 
-/// DEL, EXISTS and their like.
+/// DEL, EXISTS, SCAN and related commands.
 pub(super) const KEYS: &[Spec] = &[
     Spec {
         text: "del",
@@ -23,8 +23,8 @@ pub(super) const KEYS: &[Spec] = &[
         categories: &["@keyspace", "@write", "@slow"],
         tips: SUM_OF_SHARDS,
         usage: "key [key ...]",
-        summary: "Deletes keys, each by itself.",
-        differences: "Each key by itself, on any nodes: not atomic. A key counts as deleted when its read failed and its tombstone was acknowledged.",
+        summary: "Deletes keys.",
+        differences: "Not atomic across keys, which may be on any nodes. A key counts as deleted if its read failed but its tombstone was acknowledged.",
         ..COMMAND
     },
     Spec {
@@ -36,7 +36,7 @@ pub(super) const KEYS: &[Spec] = &[
         tips: SUM_OF_SHARDS,
         usage: "key [key ...]",
         summary: "Counts which of the keys exist.",
-        differences: "Each key by itself, on any nodes: not atomic.",
+        differences: "Not atomic across keys, which may be on any nodes.",
         ..COMMAND
     },
     Spec {
@@ -46,7 +46,7 @@ pub(super) const KEYS: &[Spec] = &[
         keys: one_key(&["RO"]),
         categories: &["@keyspace", "@read", "@fast"],
         usage: "key",
-        summary: "Returns what kind of value a key has.",
+        summary: "Returns the type of a key's value.",
         differences: "`string`, `hash`, `set`, `zset` or `none`.",
         ..COMMAND
     },
@@ -58,7 +58,7 @@ pub(super) const KEYS: &[Spec] = &[
         categories: &["@keyspace", "@write", "@fast"],
         tips: SUM_OF_SHARDS,
         usage: "key [key ...]",
-        summary: "Deletes keys, each by itself, as DEL does.",
+        summary: "Deletes keys, like DEL.",
         since: "4.0.0",
         differences: "As DEL.",
         ..COMMAND
@@ -73,8 +73,8 @@ pub(super) const KEYS: &[Spec] = &[
         usage: "key [key ...]",
         summary: "Counts which of the keys exist; keys have no access time.",
         since: "3.2.1",
-        differences: "Keys have no access time: only counts.",
-        on_strong: "Keys have no access time: only counts.",
+        differences: "Only counts the keys, which have no access time.",
+        on_strong: "Only counts the keys, which have no access time.",
         ..COMMAND
     },
     Spec {
@@ -82,9 +82,9 @@ pub(super) const KEYS: &[Spec] = &[
         arity: 1,
         flags: &["readonly", "fast"],
         categories: &["@keyspace", "@read", "@fast"],
-        summary: "Counts the keys of the whole cluster, about right while copies move.",
+        summary: "Counts the keys in the whole cluster; approximate during handoff.",
         group: "server",
-        differences: "Every node counts the whole cluster, so there is nothing to add up: a client that adds up all nodes' answers counts each key once a node. A key whose time has come counts until it is swept, some seconds later.",
+        differences: "Every node reports the cluster-wide total, so a client that sums all nodes counts each key once per node. An expired key counts until it is swept, a few seconds later.",
         ..COMMAND
     },
     Spec {
@@ -93,8 +93,8 @@ pub(super) const KEYS: &[Spec] = &[
         flags: &["readonly"],
         categories: &["@keyspace", "@read", "@slow"],
         tips: &["nondeterministic_output"],
-        summary: "Returns a key at random.",
-        differences: "Of the whole cluster, whichever node is asked.",
+        summary: "Returns a random key.",
+        differences: "Covers the whole cluster on any node.",
         ..COMMAND
     },
     Spec {
@@ -104,10 +104,10 @@ pub(super) const KEYS: &[Spec] = &[
         categories: &["@keyspace", "@read", "@slow"],
         tips: &["nondeterministic_output"],
         usage: "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-        summary: "Returns the next keys, and the cursor for those behind them.",
+        summary: "Returns a page of keys and the next cursor.",
         since: "2.8.0",
-        differences: "Of the whole cluster, whichever node is asked; the next call may go to another. COUNT is at most 5000; a call ends after 100 ms, perhaps without a key.",
-        on_strong: "COUNT is at most 5000. Any node goes on with a cursor.",
+        differences: "Covers the whole cluster, and any node can continue a cursor. COUNT is at most 5000. A call returns after 100 ms, possibly with no keys.",
+        on_strong: "COUNT is at most 5000. Any node can continue a cursor.",
         ..COMMAND
     },
     Spec {
@@ -118,8 +118,8 @@ pub(super) const KEYS: &[Spec] = &[
         tips: &["nondeterministic_output_order"],
         usage: "pattern",
         summary: "Returns all keys that match.",
-        differences: "Of the whole cluster, whichever node is asked. Refused where they take more than `limits.value_bytes`.",
-        on_strong: "Refused where they take more than `limits.value_bytes`.",
+        differences: "Covers the whole cluster on any node. Fails if the keys exceed `limits.value_bytes`.",
+        on_strong: "Fails if the keys exceed `limits.value_bytes`.",
         ..COMMAND
     },
     Spec {

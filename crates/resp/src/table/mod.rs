@@ -1,7 +1,8 @@
-//! The table of all commands.
+//! The command table.
 //!
-//! It is made of one file for each family. Flags, categories, tips and key specifications are those of Redis 7 where Redis
-//! has the command: cluster clients route by them, and refuse to send what is not listed.
+//! Each command family has its own file. For commands that Redis has, the flags, categories, tips
+//! and key specifications are those of Redis 7, because cluster clients route by them and do not
+//! send unlisted commands.
 
 mod cluster;
 mod collections;
@@ -11,8 +12,8 @@ mod diagnostics;
 mod expiry;
 mod extensions;
 mod keys;
-mod messages;
-mod own;
+mod pubsub;
+mod rkv;
 mod server;
 mod strings;
 mod transactions;
@@ -20,7 +21,7 @@ mod transactions;
 use crate::Name;
 use crate::command::{Keys, Spec};
 
-/// The families, those of the frequent commands first: names are looked up in this order.
+/// The command families in lookup order, with the most frequent commands first.
 const FAMILIES: &[&[Spec]] = &[
     strings::STRINGS,
     keys::KEYS,
@@ -28,7 +29,7 @@ const FAMILIES: &[&[Spec]] = &[
     collections::HASHES,
     collections::SETS,
     collections::SORTED_SETS,
-    own::OWN_COMMANDS,
+    rkv::RKV_COMMANDS,
     connection::CONNECTIONS,
     transactions::TRANSACTIONS,
     cluster::CLUSTER,
@@ -36,10 +37,10 @@ const FAMILIES: &[&[Spec]] = &[
     command::COMMANDS,
     diagnostics::DIAGNOSTICS,
     extensions::EXTENSIONS,
-    messages::MESSAGES,
+    pubsub::PUBSUB,
 ];
 
-/// Every command, the subcommands of each behind it.
+/// All commands, each followed by its subcommands.
 pub const TABLE: &[Spec] = &joined::<{ count() }>();
 
 const fn count() -> usize {
@@ -78,14 +79,14 @@ const fn joined<const COUNT: usize>() -> [Spec; COUNT] {
 }
 
 const fn named(spec: Spec, at: usize) -> Spec {
-    assert!(at <= u16::MAX as usize, "names have two bytes");
+    assert!(at <= u16::MAX as usize, "the index must fit in u16");
     Spec {
         name: Name(at as u16),
         ..spec
     }
 }
 
-/// What most have in common.
+/// Default field values for a row.
 const COMMAND: Spec = Spec {
     name: Name(0),
     text: "",
@@ -103,7 +104,7 @@ const COMMAND: Spec = Spec {
     subcommand_rows: &[],
 };
 
-/// The first argument alone is a key.
+/// Returns a key specification in which only the first argument is a key.
 const fn one_key(access: &'static [&'static str]) -> Option<Keys> {
     Some(Keys {
         first: 1,
@@ -114,7 +115,7 @@ const fn one_key(access: &'static [&'static str]) -> Option<Keys> {
     })
 }
 
-/// All arguments are keys.
+/// Returns a key specification in which every argument is a key.
 const fn all_keys(access: &'static [&'static str]) -> Option<Keys> {
     Some(Keys {
         first: 1,
@@ -125,5 +126,5 @@ const fn all_keys(access: &'static [&'static str]) -> Option<Keys> {
     })
 }
 
-/// Clients that know of clusters split such a command by node, and add up what the parts give.
+/// Tips that make cluster clients split a command by node and sum the replies.
 const SUM_OF_SHARDS: &[&str] = &["request_policy:multi_shard", "response_policy:agg_sum"];

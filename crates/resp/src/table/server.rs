@@ -1,4 +1,4 @@
-//! The rows of commands about the node.
+//! Server commands.
 
 use super::COMMAND;
 use crate::command::Spec;
@@ -11,7 +11,7 @@ const CONFIG: Spec = Spec {
     ..COMMAND
 };
 
-/// INFO, CONFIG and their like.
+/// INFO, CONFIG and related commands.
 pub(super) const SERVER: &[Spec] = &[
     Spec {
         text: "info",
@@ -24,9 +24,9 @@ pub(super) const SERVER: &[Spec] = &[
             "response_policy:special",
         ],
         usage: "[section [section ...]]",
-        summary: "Returns figures of this node.",
+        summary: "Returns statistics about this node.",
         group: "server",
-        differences: "Has sections of our own: Ring, Quorum, Handoff. Latencystats is empty: `/metrics` has the histograms. Keys are those of the whole cluster, as DBSIZE counts them, a moment old. `expired_keys` and `avg_ttl` are absent. `maxmemory` is `limits.memory_bytes` with the memory backend, else 0. Hits and misses count GET and MGET on database 0, and GET on unsharded strong keyspaces.",
+        differences: "Adds the sections Ring, Quorum and Handoff. Latencystats is empty: `/metrics` has the histograms. Key counts cover the whole cluster, like DBSIZE, and may be slightly stale. `expired_keys` and `avg_ttl` are absent. `maxmemory` is `limits.memory_bytes` with the memory backend, else 0. Hits and misses count GET and MGET on database 0, and GET on unsharded strong keyspaces.",
         ..COMMAND
     },
     Spec {
@@ -48,7 +48,7 @@ pub(super) const SERVER: &[Spec] = &[
         since: "2.0.0",
         group: "server",
         subcommand_rows: CONFIG_SUBCOMMANDS,
-        differences: "Names are Redis' own, values are what holds here; `rkv config show` has rkv's settings.",
+        differences: "Uses Redis's parameter names with rkv's effective values. `rkv config show` lists rkv's own settings.",
         ..COMMAND
     },
     Spec {
@@ -59,7 +59,7 @@ pub(super) const SERVER: &[Spec] = &[
         summary: "Returns the role of this node: master.",
         since: "2.8.12",
         group: "server",
-        differences: "A node is always a master without replicas: replication is the ring's. The offset is 0.",
+        differences: "Always a master with no replicas and offset 0, because the ring handles replication.",
         ..COMMAND
     },
     Spec {
@@ -69,10 +69,10 @@ pub(super) const SERVER: &[Spec] = &[
         categories: &["@slow", "@connection"],
         tips: &["request_policy:all_shards", "response_policy:agg_min"],
         usage: "numreplicas timeout",
-        summary: "Waits until so many more nodes than one hold this connection's last write; returns how many do.",
+        summary: "Waits until numreplicas additional nodes have this connection's last write; returns how many do.",
         since: "3.0.0",
-        differences: "Asks the owners of the last key written, its fallbacks not; a timeout of 0 waits as long as a request may take. Redis counts replicas of everything before.",
-        on_strong: "Answers at once: what was acknowledged is on a majority, whose other members are counted.",
+        differences: "Checks only the last key written, on its owners and not on fallbacks; Redis covers all earlier writes. A timeout of 0 means the request timeout.",
+        on_strong: "Replies immediately with the number of other members in a majority, which already has every acknowledged write.",
         ..COMMAND
     },
     Spec {
@@ -84,7 +84,7 @@ pub(super) const SERVER: &[Spec] = &[
         summary: "Returns the version of rkv.",
         since: "5.0.0",
         group: "server",
-        differences: "No drawing.",
+        differences: "No artwork.",
         ..COMMAND
     },
     Spec {
@@ -93,9 +93,9 @@ pub(super) const SERVER: &[Spec] = &[
         flags: &["admin", "noscript", "loading", "stale"],
         categories: &["@admin", "@slow", "@dangerous"],
         usage: "subcommand [argument [argument ...]]",
-        summary: "Refused.",
+        summary: "Not supported.",
         group: "server",
-        differences: "Refused always: RKV.REPLICAS and `rkv status` look, `rkv start --faults` breaks.",
+        differences: "Always rejected. Inspect with RKV.REPLICAS and `rkv status`; inject faults with `rkv start --faults`.",
         ..COMMAND
     },
 ];
@@ -114,7 +114,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         usage: "parameter value [parameter value ...]",
         summary: "Changes settings of the running node.",
-        differences: "Only `notify-keyspace-events` (on all nodes), `slowlog-log-slower-than` and `slowlog-max-len` change (and a setting may be set to what it is): the rest is read when the node starts.",
+        differences: "Only `notify-keyspace-events` (on all nodes), `slowlog-log-slower-than` and `slowlog-max-len` can change. Other settings are read at startup and can only be set to their current value.",
         ..CONFIG
     },
     Spec {
@@ -130,7 +130,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         summary: "Writes changed settings to the configuration file.",
         since: "2.8.0",
-        differences: "Refused: rkv's configuration is never rewritten.",
+        differences: "Rejected: rkv never rewrites its configuration.",
         ..CONFIG
     },
     Spec {
@@ -140,7 +140,7 @@ const CONFIG_SUBCOMMANDS: &[Spec] = &[
         categories: &["@slow"],
         summary: "Prints this help.",
         since: "5.0.0",
-        differences: "Tells the subcommands that are here.",
+        differences: "Lists only the supported subcommands.",
         ..CONFIG
     },
 ];

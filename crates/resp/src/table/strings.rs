@@ -1,9 +1,9 @@
-//! The rows of commands for strings.
+//! String commands.
 
 use super::{COMMAND, all_keys, one_key};
 use crate::command::{Keys, Spec};
 
-/// Each key with its value behind it.
+/// The key specification for alternating keys and values.
 const PAIRS: Option<Keys> = Some(Keys {
     first: 1,
     last: -1,
@@ -12,17 +12,17 @@ const PAIRS: Option<Keys> = Some(Keys {
     notes: None,
 });
 
-/// INCR and its kin.
+/// Defaults for INCR and related commands.
 const COUNT: Spec = Spec {
     flags: &["write", "denyoom", "fast"],
     keys: one_key(&["RW", "access", "update"]),
     categories: &["@write", "@string", "@fast"],
     group: "string",
-    differences: "Where the keyspace says `counters=true`; elsewhere refused with the remedies. Two callers at once may be told the same number.",
+    differences: "Requires `counters=true` on the keyspace. Concurrent callers may receive the same number.",
     ..COMMAND
 };
 
-/// GET, SET and their like.
+/// GET, SET and related commands.
 pub(super) const STRINGS: &[Spec] = &[
     Spec {
         text: "get",
@@ -48,9 +48,9 @@ pub(super) const STRINGS: &[Spec] = &[
         }),
         categories: &["@write", "@string", "@slow"],
         usage: "key value [NX|XX] [GET] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|KEEPTTL]",
-        summary: "Sets the value of a key, and when it expires.",
+        summary: "Sets the value of a key, with an optional expiry time.",
         group: "string",
-        differences: "NX, XX and GET are refused with the remedy: they need an answer that all replicas agree on.",
+        differences: "NX, XX and GET are rejected because they require consensus.",
         ..COMMAND
     },
     Spec {
@@ -61,9 +61,9 @@ pub(super) const STRINGS: &[Spec] = &[
         categories: &["@read", "@string", "@fast"],
         tips: &["request_policy:multi_shard"],
         usage: "key [key ...]",
-        summary: "Returns the values of keys, each read by itself.",
+        summary: "Returns the values of several keys.",
         group: "string",
-        differences: "Each key by itself, on any nodes: not atomic. When a read fails the reply is an error that says how many failed.",
+        differences: "Not atomic across keys, which may be on any nodes. If a read fails, the reply is an error with the number of failures.",
         ..COMMAND
     },
     Spec {
@@ -77,10 +77,10 @@ pub(super) const STRINGS: &[Spec] = &[
             "response_policy:all_succeeded",
         ],
         usage: "key value [key value ...]",
-        summary: "Sets keys, each written by itself: not atomic.",
+        summary: "Sets the values of several keys.",
         since: "1.0.1",
         group: "string",
-        differences: "Each key by itself, on any nodes: not atomic. When a write fails the reply is an error that says how many failed.",
+        differences: "Not atomic across keys, which may be on any nodes. If a write fails, the reply is an error with the number of failures.",
         ..COMMAND
     },
     Spec {
@@ -90,7 +90,7 @@ pub(super) const STRINGS: &[Spec] = &[
         keys: one_key(&["OW", "update"]),
         categories: &["@write", "@string", "@slow"],
         usage: "key seconds value",
-        summary: "Sets the value of a key that expires in so many seconds.",
+        summary: "Sets the value of a key with a TTL in seconds.",
         since: "2.0.0",
         group: "string",
         ..COMMAND
@@ -102,7 +102,7 @@ pub(super) const STRINGS: &[Spec] = &[
         keys: one_key(&["OW", "update"]),
         categories: &["@write", "@string", "@slow"],
         usage: "key milliseconds value",
-        summary: "Sets the value of a key that expires in so many milliseconds.",
+        summary: "Sets the value of a key with a TTL in milliseconds.",
         since: "2.6.0",
         group: "string",
         ..COMMAND
@@ -120,10 +120,10 @@ pub(super) const STRINGS: &[Spec] = &[
         }),
         categories: &["@write", "@string", "@fast"],
         usage: "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
-        summary: "Returns the value of a key, and then sets when it expires.",
+        summary: "Returns the value of a key and updates its expiry time.",
         since: "6.2.0",
         group: "string",
-        differences: "The value is read, then its deadline written: a SET in between is not touched.",
+        differences: "The read and the expiry update are separate steps. A concurrent SET is not affected.",
         ..COMMAND
     },
     Spec {
@@ -133,7 +133,7 @@ pub(super) const STRINGS: &[Spec] = &[
         keys: one_key(&["RO", "access"]),
         categories: &["@read", "@string", "@slow"],
         usage: "key start end",
-        summary: "Returns a part of a key's value.",
+        summary: "Returns a substring of a key's value.",
         since: "2.4.0",
         group: "string",
         ..COMMAND
@@ -145,7 +145,7 @@ pub(super) const STRINGS: &[Spec] = &[
         keys: one_key(&["RO", "access"]),
         categories: &["@read", "@string", "@slow"],
         usage: "key start end",
-        summary: "Returns a part of a key's value.",
+        summary: "Returns a substring of a key's value.",
         group: "string",
         ..COMMAND
     },
@@ -177,28 +177,28 @@ pub(super) const STRINGS: &[Spec] = &[
         text: "incr",
         arity: 2,
         usage: "key",
-        summary: "Adds 1 to a whole number.",
+        summary: "Increments an integer by 1.",
         ..COUNT
     },
     Spec {
         text: "decr",
         arity: 2,
         usage: "key",
-        summary: "Takes 1 from a whole number.",
+        summary: "Decrements an integer by 1.",
         ..COUNT
     },
     Spec {
         text: "incrby",
         arity: 3,
         usage: "key increment",
-        summary: "Adds to a whole number.",
+        summary: "Increments an integer by the given amount.",
         ..COUNT
     },
     Spec {
         text: "decrby",
         arity: 3,
         usage: "key decrement",
-        summary: "Takes from a whole number.",
+        summary: "Decrements an integer by the given amount.",
         ..COUNT
     },
 ];

@@ -1,4 +1,4 @@
-//! The rows of MULTI, EXEC, DISCARD, WATCH and UNWATCH.
+//! Transaction commands.
 
 use super::{COMMAND, all_keys};
 use crate::command::Spec;
@@ -11,28 +11,28 @@ const TRANSACTION: Spec = Spec {
     ..COMMAND
 };
 
-/// From MULTI to UNWATCH.
+/// MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 pub(super) const TRANSACTIONS: &[Spec] = &[
     Spec {
         text: "multi",
-        summary: "Begins a transaction: what follows is queued until EXEC.",
+        summary: "Starts a transaction: later commands are queued until EXEC.",
         since: "1.2.0",
-        differences: "What is queued takes at most 64 MiB. CLIENT REPLY is refused inside.",
-        on_strong: "What is queued takes at most 64 MiB. Commands about connections and nodes are refused inside.",
+        differences: "The queue is limited to 64 MiB. CLIENT REPLY is rejected inside a transaction.",
+        on_strong: "The queue is limited to 64 MiB. Connection and server commands are rejected inside a transaction.",
         ..TRANSACTION
     },
     Spec {
         text: "exec",
         flags: &["noscript", "loading", "stale", "skip_slowlog"],
         categories: &["@slow", "@transaction"],
-        summary: "Carries out what was queued.",
+        summary: "Executes the queued commands.",
         since: "1.2.0",
         differences: "Not isolated: see Transactions above.",
         ..TRANSACTION
     },
     Spec {
         text: "discard",
-        summary: "Forgets what was queued.",
+        summary: "Discards the queued commands.",
         since: "2.0.0",
         ..TRANSACTION
     },
@@ -41,15 +41,15 @@ pub(super) const TRANSACTIONS: &[Spec] = &[
         arity: -2,
         keys: all_keys(&["RO"]),
         usage: "key [key ...]",
-        summary: "Has the next EXEC carry out nothing if another client changes one of the keys before.",
+        summary: "Makes the next EXEC abort if another client modifies one of the keys first.",
         since: "2.2.0",
-        differences: "Refused, and so is the transaction behind it until UNWATCH, DISCARD, EXEC or RESET.",
-        on_strong: "An EXEC may answer null although nothing was changed: after a change of leaders, or of another key with a similar hash.",
+        differences: "Rejected, as is the following transaction, until UNWATCH, DISCARD, EXEC or RESET.",
+        on_strong: "EXEC may return null spuriously, after a leader change or a write to another key with a similar hash.",
         ..TRANSACTION
     },
     Spec {
         text: "unwatch",
-        summary: "Forgets what is watched.",
+        summary: "Stops watching all keys.",
         since: "2.2.0",
         ..TRANSACTION
     },

@@ -1,8 +1,7 @@
-//! Tests that `crates/redis/COMMANDS.md` is what the table of commands says.
+//! Checks that `crates/redis/COMMANDS.md` matches the command table.
 
 #[test]
-fn the_list_of_commands_is_up_to_date() {
-    // Lost without it: people read of commands that are not there, or not of those that are.
+fn command_reference_is_up_to_date() {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../redis/COMMANDS.md");
     let written = std::fs::read_to_string(path).unwrap_or_default();
     assert!(

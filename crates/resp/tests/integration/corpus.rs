@@ -1,4 +1,5 @@
-//! Replays the inputs that fuzzing found worth keeping: see `fuzz/entry.rs` and `scripts/fuzz`.
+//! Replays the fuzz corpora, which hold past failures and inputs that reach rare branches. See
+//! `fuzz/entry.rs` and `scripts/fuzz`.
 
 use std::fs;
 use std::path::Path;
@@ -7,10 +8,10 @@ use std::path::Path;
 mod entry;
 
 fn replay(target: &str, entry: fn(&[u8])) {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("fuzz/corpus")
         .join(target);
-    let files = fs::read_dir(&folder).unwrap();
+    let files = fs::read_dir(&directory).unwrap();
     let mut count = 0;
     for file in files {
         let file = file.unwrap().path();
@@ -18,23 +19,20 @@ fn replay(target: &str, entry: fn(&[u8])) {
         entry(&fs::read(&file).unwrap());
         count += 1;
     }
-    assert!(count > 0, "no corpus in {}", folder.display());
+    assert!(count > 0, "no corpus in {}", directory.display());
 }
 
-/// Lost without it: bytes that once broke the parser of requests, or that reach its rarest branches, could break it again.
 #[test]
-fn requests() {
+fn request_corpus_passes() {
     replay("requests", entry::requests);
 }
 
-/// Lost without it: the same for the arguments of each command.
 #[test]
-fn commands() {
+fn command_corpus_passes() {
     replay("commands", entry::commands);
 }
 
-/// Lost without it: the same for what a server answers.
 #[test]
-fn replies() {
+fn reply_corpus_passes() {
     replay("replies", entry::replies);
 }

@@ -1,4 +1,4 @@
-//! The rows of commands for messages.
+//! Pub/Sub commands.
 
 use super::{COMMAND, all_keys, one_key};
 use crate::command::Spec;
@@ -13,17 +13,17 @@ const SUBSCRIBE: Spec = Spec {
     ..COMMAND
 };
 
-const PUBLISHED: &str = "Each subscriber hears it at most once: not those of a node that is cut off. In a MULTI or a script it is told once that holds; a script is answered 0.";
+const PUBLISHED: &str = "Delivery is at most once; subscribers on a partitioned node miss the message. In a transaction or script it is sent after the commit, and a script gets the reply 0.";
 
-/// PUBLISH, SUBSCRIBE and their like.
-pub(super) const MESSAGES: &[Spec] = &[
+/// PUBLISH, SUBSCRIBE and related commands.
+pub(super) const PUBSUB: &[Spec] = &[
     Spec {
         text: "publish",
         arity: 3,
         flags: &["pubsub", "loading", "stale", "fast"],
         categories: &["@pubsub", "@fast"],
         usage: "channel message",
-        summary: "Tells the subscribers of all nodes; returns how many were reached within 100 ms.",
+        summary: "Publishes to subscribers on all nodes; returns the number reached within 100 ms.",
         differences: PUBLISHED,
         ..SUBSCRIBE
     },
@@ -34,43 +34,43 @@ pub(super) const MESSAGES: &[Spec] = &[
         keys: one_key(&["not_key"]),
         categories: &["@pubsub", "@fast"],
         usage: "shardchannel message",
-        summary: "Tells those who listen by SSUBSCRIBE, on all nodes; returns how many were reached within 100 ms.",
+        summary: "Publishes to SSUBSCRIBE subscribers on all nodes; returns the number reached within 100 ms.",
         since: "7.0.0",
         differences: PUBLISHED,
         ..SUBSCRIBE
     },
     Spec {
         text: "subscribe",
-        summary: "Listens to channels, whichever node is published to.",
+        summary: "Subscribes to channels, for messages published on any node.",
         ..SUBSCRIBE
     },
     Spec {
         text: "unsubscribe",
         arity: -1,
         usage: "[channel [channel ...]]",
-        summary: "Listens to channels no longer; to none if none is named.",
+        summary: "Unsubscribes from the given channels, or from all.",
         ..SUBSCRIBE
     },
     Spec {
         text: "psubscribe",
         usage: "pattern [pattern ...]",
-        summary: "Listens to all channels whose names match.",
+        summary: "Subscribes to channels that match patterns.",
         ..SUBSCRIBE
     },
     Spec {
         text: "punsubscribe",
         arity: -1,
         usage: "[pattern [pattern ...]]",
-        summary: "Listens to patterns no longer; to none if none is named.",
+        summary: "Unsubscribes from the given patterns, or from all.",
         ..SUBSCRIBE
     },
     Spec {
         text: "ssubscribe",
         keys: all_keys(&["not_key"]),
         usage: "shardchannel [shardchannel ...]",
-        summary: "Listens to channels of SPUBLISH, whichever node is published to.",
+        summary: "Subscribes to shard channels, for messages published on any node.",
         since: "7.0.0",
-        differences: "Any node serves any channel, and channels of several slots together.",
+        differences: "Any node serves any channel, and one command may span several slots.",
         ..SUBSCRIBE
     },
     Spec {
@@ -78,7 +78,7 @@ pub(super) const MESSAGES: &[Spec] = &[
         arity: -1,
         keys: all_keys(&["not_key"]),
         usage: "[shardchannel [shardchannel ...]]",
-        summary: "Listens to channels of SPUBLISH no longer; to none if none is named.",
+        summary: "Unsubscribes from the given shard channels, or from all.",
         since: "7.0.0",
         ..SUBSCRIBE
     },
@@ -87,20 +87,20 @@ pub(super) const MESSAGES: &[Spec] = &[
         flags: &[],
         categories: &["@slow"],
         usage: "",
-        summary: "A container for questions about subscribers.",
+        summary: "A container for Pub/Sub introspection commands.",
         since: "2.8.0",
         subcommand_rows: PUBSUB_SUBCOMMANDS,
         ..SUBSCRIBE
     },
 ];
 
-const QUESTION: Spec = Spec {
+const QUERY: Spec = Spec {
     arity: -2,
     flags: &["pubsub", "loading", "stale"],
     categories: &["@pubsub", "@slow"],
     since: "2.8.0",
     group: "pubsub",
-    differences: "On database 1 of all nodes; elsewhere of this node alone, as in Redis Cluster, whose clients ask every node.",
+    differences: "Covers all nodes on database 1. Elsewhere it covers only this node, as in Redis Cluster, whose clients query every node.",
     ..COMMAND
 };
 
@@ -108,34 +108,34 @@ const PUBSUB_SUBCOMMANDS: &[Spec] = &[
     Spec {
         text: "pubsub|channels",
         usage: "[pattern]",
-        summary: "Returns the channels that somebody listens to.",
-        ..QUESTION
+        summary: "Returns the channels that have subscribers.",
+        ..QUERY
     },
     Spec {
         text: "pubsub|numsub",
         usage: "[channel [channel ...]]",
-        summary: "Returns how many listen to each channel.",
-        ..QUESTION
+        summary: "Returns the number of subscribers of each channel.",
+        ..QUERY
     },
     Spec {
         text: "pubsub|numpat",
         arity: 2,
-        summary: "Returns how many patterns are listened to.",
-        ..QUESTION
+        summary: "Returns the number of subscribed patterns.",
+        ..QUERY
     },
     Spec {
         text: "pubsub|shardchannels",
         usage: "[pattern]",
-        summary: "Returns the channels of SPUBLISH that somebody listens to.",
+        summary: "Returns the shard channels that have subscribers.",
         since: "7.0.0",
-        ..QUESTION
+        ..QUERY
     },
     Spec {
         text: "pubsub|shardnumsub",
         usage: "[shardchannel [shardchannel ...]]",
-        summary: "Returns how many listen to each channel of SPUBLISH.",
+        summary: "Returns the number of subscribers of each shard channel.",
         since: "7.0.0",
-        ..QUESTION
+        ..QUERY
     },
     Spec {
         text: "pubsub|help",
@@ -144,7 +144,7 @@ const PUBSUB_SUBCOMMANDS: &[Spec] = &[
         categories: &["@slow"],
         summary: "Prints this help.",
         since: "6.2.0",
-        differences: "Tells the subcommands that are here.",
-        ..QUESTION
+        differences: "Lists only the supported subcommands.",
+        ..QUERY
     },
 ];

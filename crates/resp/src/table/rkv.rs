@@ -1,16 +1,16 @@
-//! The rows of rkv's own commands.
+//! Commands specific to rkv.
 
 use super::{COMMAND, one_key};
 use crate::command::Spec;
 
-const OWN: Spec = Spec {
+const RKV: Spec = Spec {
     since: "0.1.0",
     group: "rkv",
     ..COMMAND
 };
 
-/// Those that begin with `RKV.`.
-pub(super) const OWN_COMMANDS: &[Spec] = &[
+/// The `RKV.` commands.
+pub(super) const RKV_COMMANDS: &[Spec] = &[
     Spec {
         text: "rkv.put",
         arity: -3,
@@ -18,8 +18,8 @@ pub(super) const OWN_COMMANDS: &[Spec] = &[
         keys: one_key(&["OW", "update"]),
         categories: &["@write", "@string", "@slow"],
         usage: "key value [N n] [W w] [PW pw] [TIMEOUT ms] [CONTEXT c] [KEYSPACE k]",
-        summary: "Puts with a quorum of its own; returns what each replica answered.",
-        ..OWN
+        summary: "Writes with per-request quorum options; returns each replica's response.",
+        ..RKV
     },
     Spec {
         text: "rkv.get",
@@ -28,8 +28,8 @@ pub(super) const OWN_COMMANDS: &[Spec] = &[
         keys: one_key(&["RO", "access"]),
         categories: &["@read", "@string", "@slow"],
         usage: "key [N n] [R r] [PR pr] [TIMEOUT ms] [KEYSPACE k]",
-        summary: "Gets with a quorum of its own; returns values, context and what each replica answered.",
-        ..OWN
+        summary: "Reads with per-request quorum options; returns the values, context and each replica's response.",
+        ..RKV
     },
     Spec {
         text: "rkv.delete",
@@ -38,8 +38,8 @@ pub(super) const OWN_COMMANDS: &[Spec] = &[
         keys: one_key(&["RM", "delete"]),
         categories: &["@keyspace", "@write", "@slow"],
         usage: "key [N n] [W w] [PW pw] [TIMEOUT ms] [CONTEXT c] [KEYSPACE k]",
-        summary: "Deletes with a quorum of its own; returns what each replica answered.",
-        ..OWN
+        summary: "Deletes with per-request quorum options; returns each replica's response.",
+        ..RKV
     },
     Spec {
         text: "rkv.replicas",
@@ -49,8 +49,8 @@ pub(super) const OWN_COMMANDS: &[Spec] = &[
         categories: &["@read", "@slow"],
         tips: &["nondeterministic_output"],
         usage: "key [KEYSPACE k]",
-        summary: "Returns what each replica of a key holds now, without repairing it.",
-        ..OWN
+        summary: "Returns each replica's current version of a key, without read repair.",
+        ..RKV
     },
     Spec {
         text: "rkv.preflist",
@@ -61,7 +61,7 @@ pub(super) const OWN_COMMANDS: &[Spec] = &[
         tips: &["nondeterministic_output"],
         usage: "key",
         summary: "Returns a key's slot, partition and the nodes that serve it now.",
-        ..OWN
+        ..RKV
     },
     Spec {
         text: "rkv.use",
@@ -69,7 +69,7 @@ pub(super) const OWN_COMMANDS: &[Spec] = &[
         flags: &["loading", "stale", "fast"],
         categories: &["@fast", "@connection"],
         usage: "keyspace",
-        summary: "Goes to a keyspace by name.",
-        ..OWN
+        summary: "Selects a keyspace by name.",
+        ..RKV
     },
 ];
