@@ -1,4 +1,5 @@
-//! Benchmarks of commands, each as an entry of its own over a table in memory, without the making of its writes.
+//! Benchmarks of single commands, each evaluated separately over an in-memory table. The writes are
+//! not applied.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ fn words(line: &str) -> Vec<Bytes> {
         .collect()
 }
 
-/// A string, and collections of 10 and of 100,000 parts.
+/// Returns a table with a string and with collections of 10 and of 100,000 elements.
 fn filled() -> BTreeMap<Bytes, Bytes> {
     let mut table = BTreeMap::new();
     let mut context = Context::default();
@@ -26,12 +27,14 @@ fn filled() -> BTreeMap<Bytes, Bytes> {
                 format!("ZADD {size}:sorted {} member{at}", at * 7919 % count),
                 format!("RPUSH {size}:list element{at}"),
             ] {
-                evaluation.run(&words(&line)).expect("memory can be read");
+                evaluation
+                    .run(&words(&line))
+                    .expect("in-memory reads cannot fail");
             }
         }
         evaluation
             .run(&words("SET string 1"))
-            .expect("memory can be read");
+            .expect("in-memory reads cannot fail");
         let outcome = evaluation.finish();
         context.last_id = outcome.last_id;
         apply(&mut table, outcome.writes);
@@ -66,7 +69,7 @@ fn commands(c: &mut Criterion) {
         c.bench_function(line, |bencher| {
             bencher.iter(|| {
                 let mut evaluation = Evaluation::new(&table, Context::default());
-                let reply = evaluation.run(&args).expect("memory can be read");
+                let reply = evaluation.run(&args).expect("in-memory reads cannot fail");
                 (reply, evaluation.finish())
             });
         });

@@ -1,32 +1,40 @@
-//! Counted blocks of a large sorted set's members, in the order of their scores: so a rank is told without counting all.
+//! The rank index of a large sorted set: consecutive blocks of members in score order, each with a
+//! member count. A rank is computed by summing block counts instead of counting members.
 //!
-//! Each has an entry under the rank key before which it ends, which holds its count and where it begins. So the block of a
-//! member is the first entry behind it, and the block before another is found by its key: engines need only read forwards.
-//! Up to a block's size a set has none.
+//! ```text
+//!  rank keys:   a b c d | e f g | h i j k l
+//!  block key:           e       h           END    (exclusive end)
+//!  block value: 4, ""     3, e    5, h             (count, start)
+//! ```
+//!
+//! A block is stored under the rank key at which it ends. The block of a member is therefore the
+//! first block entry after the member's rank key, and the previous block is found by a point lookup
+//! of `start`. Storage engines only need to iterate forwards. A set that has never exceeded the
+//! block size has no blocks.
 
 use bytes::{Buf, Bytes};
 
 use crate::changes::after;
+use crate::error::Result;
 use crate::place::{Stem, joined};
 use crate::ranking::{END, under};
-use crate::refusal::Result;
 use crate::{Changes, Entry, Evaluation, Table};
 
-/// Blocks that are read at once.
+/// The number of blocks per range read.
 const PAGE: usize = 64;
 
-/// Neighbouring members.
+/// A run of consecutive members.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Block {
-    /// Where the block before it ends; nothing: it is the first.
+    /// The inclusive start, which is the end of the previous block. Empty for the first block.
     pub(crate) start: Bytes,
-    /// Behind its last member; [`END`]: it is the last.
+    /// The exclusive end. [`END`] for the last block.
     pub(crate) end: Bytes,
     pub(crate) count: u64,
 }
 
 impl Block {
-    /// All members as one.
+    /// Returns a single block that covers the whole set.
     pub(crate) fn all(count: u64) -> Block {
         Block {
             start: Bytes::new(),
@@ -43,9 +51,9 @@ impl Block {
         }
     }
 
-    /// Writes its entry.
+    /// Writes the block's entry.
     fn write(&self, stem: &Stem, changes: &mut Changes<'_>) {
-        let count = u32::try_from(self.count).expect("a block has some hundred members");
+        let count = u32::try_from(self.count).expect("a block's count fits in u32");
         let key = changes.join(&[stem, &self.end]);
         let value = changes.join(&[&count.to_be_bytes(), &self.start]);
         changes.put(key, value);
@@ -62,14 +70,16 @@ impl Blocks {
         Blocks { stem }
     }
 
-    /// The block that a rank key belongs to; none where there are no blocks.
+    /// Returns the block that contains `rank`, or `None` if the set has no blocks.
     pub(crate) fn of(&self, on: &Evaluation<'_>, rank: &[u8]) -> Result<Option<Block>> {
-        // One that ends just behind it, or later.
+        // Find the first block that ends after `rank`.
         self.ending_at(on, &joined(&[rank, &[0]]))
     }
 
-    /// The block that ends there, or else the one around it. The last is looked at first: where many members were taken from the end,
-    /// deleted blocks lie before it.
+    /// Returns the block that ends at `end`, or else the block that contains `end`.
+    ///
+    /// The last block is checked first, because after many pops from the high end a range read
+    /// would have to skip the tombstones of deleted blocks.
     pub(crate) fn ending_at(&self, on: &Evaluation<'_>, end: &[u8]) -> Result<Option<Block>> {
         if let Some(known) = on.blocks.borrow().ending_at(&self.stem, end) {
             return Ok(Some(known.clone()));
@@ -88,14 +98,15 @@ impl Blocks {
         Ok(found)
     }
 
-    /// Changes the count of a rank key's block, if that is cached and need be neither divided nor joined then. False: nothing was done.
+    /// Adjusts the count of the block that contains `rank`, if the block is cached and would need
+    /// neither a split nor a merge. Otherwise does nothing and returns `false`.
     pub(crate) fn recount(&self, on: &mut Evaluation<'_>, rank: &[u8], by: i64) -> bool {
         let Some(block) = on.blocks.get_mut().of(&self.stem, rank) else {
             return false;
         };
-        let most = on.context.limits.block_members;
+        let max_count = on.context.limits.block_members;
         let count = block.count.saturating_add_signed(by);
-        if count > most || by < 0 && is_small(count, most) {
+        if count > max_count || by < 0 && is_small(count, max_count) {
             return false;
         }
         block.count = count;
@@ -113,16 +124,16 @@ impl Blocks {
         on.changes.delete(under(&self.stem, end));
     }
 
-    /// Notes that a block has lost a member, and joins it with a neighbour if both hold little.
+    /// Decrements a block's count, and merges it with a neighbour if both are small.
     pub(crate) fn shrink(&self, on: &mut Evaluation<'_>, mut block: Block) -> Result<()> {
         block.count -= 1;
-        let most = on.context.limits.block_members;
-        let neighbour = match is_small(block.count, most) {
+        let max_count = on.context.limits.block_members;
+        let neighbour = match is_small(block.count, max_count) {
             true => self.neighbour(on, &block)?,
             false => None,
         };
-        let joined =
-            neighbour.filter(|other| block.count == 0 || block.count + other.count < most * 3 / 4);
+        let joined = neighbour
+            .filter(|other| block.count == 0 || block.count + other.count < max_count * 3 / 4);
         if let Some(other) = joined {
             let inner = block.end.clone().min(other.end.clone());
             self.delete(on, &inner);
@@ -139,7 +150,7 @@ impl Blocks {
         Ok(())
     }
 
-    /// The block behind another; before it where it is the last.
+    /// Returns the next block, or the previous one if `block` is the last.
     fn neighbour(&self, on: &Evaluation<'_>, block: &Block) -> Result<Option<Block>> {
         match &block.end[..] == END {
             true if block.start.is_empty() => Ok(None),
@@ -148,7 +159,8 @@ impl Blocks {
         }
     }
 
-    /// How many members the blocks before this start have, where `lowest` is the set's lowest rank key.
+    /// Returns the number of members in the blocks before `start`. `lowest` is the set's lowest
+    /// rank key.
     pub(crate) fn before(&self, on: &Evaluation<'_>, lowest: &[u8], start: &[u8]) -> Result<u64> {
         let (mut before, mut from) = (0, after(lowest));
         while from[..] <= *start {
@@ -162,24 +174,25 @@ impl Blocks {
         Ok(before)
     }
 
-    /// Where the block of the member at this place among `count` begins, and how many members lie before it. `lowest` is
-    /// the set's lowest rank key.
+    /// Finds the block that holds the member at the given index, in a set of `count` members.
+    /// Returns the block's start and the number of members before it. `lowest` is the set's lowest
+    /// rank key.
     pub(crate) fn at(
         &self,
         on: &Evaluation<'_>,
         lowest: &[u8],
         count: u64,
-        place: u64,
+        index: u64,
     ) -> Result<(Bytes, u64)> {
-        if place > count / 2 {
-            return self.at_from_end(on, count, place);
+        if index > count / 2 {
+            return self.at_from_end(on, count, index);
         }
         let (mut before, mut from) = (0, after(lowest));
         loop {
             let page = self.read(on, &from, END, PAGE)?;
             let is_last = page.len() < PAGE;
             for block in page {
-                if before + block.count > place {
+                if before + block.count > index {
                     return Ok((block.start, before));
                 }
                 before += block.count;
@@ -191,11 +204,11 @@ impl Blocks {
         }
     }
 
-    fn at_from_end(&self, on: &Evaluation<'_>, count: u64, place: u64) -> Result<(Bytes, u64)> {
+    fn at_from_end(&self, on: &Evaluation<'_>, count: u64, index: u64) -> Result<(Bytes, u64)> {
         let (mut before, mut end) = (count, Bytes::from_static(END));
         while let Some(block) = self.ending_at(on, &end)? {
             before -= block.count;
-            if before <= place {
+            if before <= index {
                 return Ok((block.start, before));
             }
             end = block.start;
@@ -203,15 +216,21 @@ impl Blocks {
         Ok((Bytes::new(), 0))
     }
 
-    /// The first blocks that end from `from` to `to`, both within.
-    fn read(&self, on: &Evaluation<'_>, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Block>> {
+    /// Returns the first blocks whose end is in `from..=to`.
+    fn read(
+        &self,
+        on: &Evaluation<'_>,
+        from: &[u8],
+        to: &[u8],
+        max_count: usize,
+    ) -> Result<Vec<Block>> {
         let to = under(&self.stem, &after(to));
-        let entries = on.changes.range(&under(&self.stem, from), &to, most)?;
+        let entries = on.changes.range(&under(&self.stem, from), &to, max_count)?;
         Ok(entries.into_iter().map(Block::decode).collect())
     }
 }
 
-/// Whether a block of so many members is to be joined with a neighbour that has room.
-fn is_small(count: u64, most: u64) -> bool {
-    count == 0 || count < most / 4
+/// Returns whether a block of `count` members should be merged with a neighbour that has capacity.
+fn is_small(count: u64, max_count: u64) -> bool {
+    count == 0 || count < max_count / 4
 }

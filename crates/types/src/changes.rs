@@ -1,6 +1,7 @@
-//! What was written so far, over a table that it does not change.
+//! A write buffer layered over a read-only table.
 //!
-//! It is a table itself: the commands of one MULTI see each other's writes, and a leader can put one over another.
+//! [`Changes`] is itself a [`Table`], so the commands of a transaction see each other's writes, and
+//! a leader can stack one buffer on another.
 
 use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
@@ -12,13 +13,13 @@ use crate::place::slot_of;
 use crate::table::between;
 use crate::{Entry, Place, Table, Unreadable, WriteIndex};
 
-/// Short keys and values share allocations of this size.
+/// The size of the allocations that short keys and values share.
 const BUFFER_BYTES: usize = 1024;
 
-/// A store key, and what it holds from then on; `None`: nothing.
+/// A store key and its new value. `None` deletes the key.
 pub type Write = (Bytes, Option<Bytes>);
 
-/// Makes the writes in a table in memory.
+/// Applies writes to an in-memory table.
 pub fn apply(table: &mut BTreeMap<Bytes, Bytes>, writes: impl IntoIterator<Item = Write>) {
     for (key, value) in writes {
         match value {
@@ -30,21 +31,22 @@ pub fn apply(table: &mut BTreeMap<Bytes, Bytes>, writes: impl IntoIterator<Item 
 
 type Sorted = BTreeMap<Bytes, usize>;
 
-/// Writes over a table.
+/// Buffered writes over a table.
 pub struct Changes<'t> {
     table: &'t dyn Table,
-    /// One for each key, in the order in which the keys were first written.
+    /// One write per key, in the order in which the keys were first written.
     writes: Vec<Write>,
     index: WriteIndex,
-    /// The positions of the first writes by key. Few commands read ranges, so it is completed only when one does.
+    /// Indexes into `writes`, ordered by key. Few commands read ranges, so it is updated lazily and
+    /// may cover only a prefix of `writes`.
     sorted: RefCell<Sorted>,
     bytes: usize,
-    /// Room for the next keys and values: see [`Changes::join`].
+    /// Spare capacity for new keys and values. See [`Changes::join`].
     buffer: BytesMut,
 }
 
 impl<'t> Changes<'t> {
-    /// No writes yet over `table`.
+    /// Creates an empty buffer over `table`.
     pub fn new(table: &'t dyn Table) -> Changes<'t> {
         Changes {
             table,
@@ -56,7 +58,8 @@ impl<'t> Changes<'t> {
         }
     }
 
-    /// Puts together a key or value that is about to be written. It shares an allocation with its neighbours, which live as long.
+    /// Concatenates `pieces` into a key or value to be written. The result shares an allocation
+    /// with other writes, which have the same lifetime.
     #[inline]
     pub(crate) fn join(&mut self, pieces: &[&[u8]]) -> Bytes {
         let bytes = pieces.iter().map(|piece| piece.len()).sum();
@@ -67,7 +70,7 @@ impl<'t> Changes<'t> {
         })
     }
 
-    /// The same of so many bytes that `fill` appends.
+    /// Like [`Changes::join`], for `bytes` bytes that `fill` appends.
     #[inline]
     pub(crate) fn make(&mut self, bytes: usize, fill: impl FnOnce(&mut BytesMut)) -> Bytes {
         if self.buffer.capacity() < bytes {
@@ -77,19 +80,19 @@ impl<'t> Changes<'t> {
         self.buffer.split().freeze()
     }
 
-    /// Makes room for so many writes.
+    /// Reserves capacity for `writes` more writes.
     pub(crate) fn reserve(&mut self, writes: usize) {
         self.writes.reserve(writes);
         self.index.reserve(writes);
     }
 
-    /// `key` holds `value` from now on.
+    /// Sets `key` to `value`.
     pub fn put(&mut self, key: Bytes, value: Bytes) {
         self.bytes += value.len();
         self.write(key, Some(value));
     }
 
-    /// `key` holds nothing from now on.
+    /// Deletes `key`.
     pub fn delete(&mut self, key: Bytes) {
         self.write(key, None);
     }
@@ -100,18 +103,18 @@ impl<'t> Changes<'t> {
         let new = self.writes.len();
         let at = *self.index.position_or(&self.writes, &key, new);
         match self.writes.get_mut(at) {
-            Some((_, held)) => *held = value,
+            Some((_, current)) => *current = value,
             None => self.writes.push((key, value)),
         }
     }
 
-    /// What was written to a key.
+    /// Returns the buffered write to `key`, if there is one.
     pub(crate) fn written(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         let at = self.index.find(&self.writes, key)?;
         Some(&self.writes[at].1)
     }
 
-    /// The positions of all writes by key.
+    /// Updates and returns the ordered index of all writes.
     fn sorted(&self) -> Ref<'_, Sorted> {
         let mut sorted = self.sorted.borrow_mut();
         for (at, (key, _)) in self.writes.iter().enumerate().skip(sorted.len()) {
@@ -121,7 +124,7 @@ impl<'t> Changes<'t> {
         self.sorted.borrow()
     }
 
-    /// The writes within these bounds, in the order of their keys.
+    /// Returns the writes within `bounds`, in key order.
     fn within<'a>(
         &'a self,
         sorted: &'a Sorted,
@@ -131,12 +134,12 @@ impl<'t> Changes<'t> {
         found.map(|(key, at)| (key, &self.writes[*at].1))
     }
 
-    /// All writes, one for each key.
+    /// Returns all writes, one per key.
     pub fn into_writes(self) -> Vec<Write> {
         self.writes
     }
 
-    /// Bytes of all keys and values that were written so far, also of those that others have replaced since.
+    /// Returns the total bytes of keys and values written so far, including overwritten ones.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -158,16 +161,21 @@ impl Table for Changes<'_> {
         Ok(())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable> {
         let sorted = self.sorted();
         let written = |from: &[u8], to: &[u8]| self.within(&sorted, between(from, to));
-        range_over(self.table, written, (from, to), most)
+        range_over(self.table, written, (from, to), max_count)
     }
 
-    fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range_back(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        max_count: usize,
+    ) -> Result<Vec<Entry>, Unreadable> {
         let sorted = self.sorted();
         let written = |from: &[u8], to: &[u8]| self.within(&sorted, between(from, to));
-        range_back_over(self.table, written, (from, to), most)
+        range_back_over(self.table, written, (from, to), max_count)
     }
 
     fn next_slot(&self, place: Place, slot: u16) -> Result<Option<u16>, Unreadable> {
@@ -181,18 +189,19 @@ impl Table for Changes<'_> {
     }
 }
 
-/// [`Table::range`] of a table with writes over it: `written` gives those of a range, in order.
+/// Implements [`Table::range`] for `table` overlaid with writes. `written` returns the writes in a
+/// key range, in order.
 pub fn range_over<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>>(
     table: &dyn Table,
     written: impl Fn(&[u8], &[u8]) -> I,
     (from, to): (&[u8], &[u8]),
-    most: usize,
+    max_count: usize,
 ) -> Result<Vec<Entry>, Unreadable> {
     let (mut found, mut from) = (Vec::new(), Bytes::copy_from_slice(from));
-    while found.len() < most && from[..] < *to {
-        let wanted = most - found.len();
+    while found.len() < max_count && from[..] < *to {
+        let wanted = max_count - found.len();
         let below = table.range(&from, to, wanted)?;
-        // behind a page that is full the table holds entries that this does not know
+        // After a full page, the table may have entries that have not been read yet.
         let end = match below.last() {
             Some((last, _)) if below.len() == wanted => after(last),
             _ => Bytes::copy_from_slice(to),
@@ -201,60 +210,60 @@ pub fn range_over<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>>(
         if found.is_empty() && over.peek().is_none() {
             return Ok(below);
         }
-        merge(below, over, |a, b| a < b, most, &mut found);
+        merge(below, over, |a, b| a < b, max_count, &mut found);
         from = end;
     }
     Ok(found)
 }
 
-/// [`Table::range_back`] likewise.
+/// Like [`range_over`], for [`Table::range_back`].
 pub fn range_back_over<'a, I: DoubleEndedIterator<Item = (&'a Bytes, &'a Option<Bytes>)>>(
     table: &dyn Table,
     written: impl Fn(&[u8], &[u8]) -> I,
     (from, to): (&[u8], &[u8]),
-    most: usize,
+    max_count: usize,
 ) -> Result<Vec<Entry>, Unreadable> {
     let (mut found, mut to) = (Vec::new(), Bytes::copy_from_slice(to));
-    while found.len() < most && *from < to[..] {
-        let wanted = most - found.len();
+    while found.len() < max_count && *from < to[..] {
+        let wanted = max_count - found.len();
         let below = table.range_back(from, &to, wanted)?;
         let start = match below.last() {
             Some((last, _)) if below.len() == wanted => last.clone(),
             _ => Bytes::copy_from_slice(from),
         };
         let over = written(&start, &to).rev();
-        merge(below, over, |a, b| a > b, most, &mut found);
+        merge(below, over, |a, b| a > b, max_count, &mut found);
         to = start;
     }
     Ok(found)
 }
 
-/// Adds the entries of both to `found`, up to `most`; where both have a key, what was written counts.
+/// Merges table entries and writes into `found`, up to the limit. Writes take precedence.
 fn merge<'a>(
     below: Vec<Entry>,
     over: impl Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>,
     is_before: fn(&Bytes, &Bytes) -> bool,
-    most: usize,
+    max_count: usize,
     found: &mut Vec<Entry>,
 ) {
     let mut below = below.into_iter().peekable();
     for (key, written) in over {
         while let Some(entry) = below.next_if(|(other, _)| is_before(other, key)) {
-            if found.len() == most {
+            if found.len() == max_count {
                 return;
             }
             found.push(entry);
         }
         below.next_if(|(other, _)| other == key);
-        if found.len() == most {
+        if found.len() == max_count {
             return;
         }
         found.extend(written.clone().map(|value| (key.clone(), value)));
     }
-    found.extend(below.take(most - found.len()));
+    found.extend(below.take(max_count - found.len()));
 }
 
-/// The first key behind `key`.
+/// Returns the smallest key that is greater than `key`.
 pub(crate) fn after(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
@@ -272,17 +281,16 @@ mod tests {
     }
 
     proptest! {
-        /// Lost without it: a command that reads a range misses what the one before it in a MULTI wrote, or sees what it deleted.
         #[test]
-        fn a_range_is_that_of_the_table_with_the_writes_made(
-            held in prop::collection::btree_map(0u8..30, any::<u8>(), 0..30),
+        fn ranges_reflect_buffered_writes(
+            current in prop::collection::btree_map(0u8..30, any::<u8>(), 0..30),
             first: Some3, second: Some3,
-            from in 0u8..32, to in 0u8..32, most in 0usize..32,
+            from in 0u8..32, to in 0u8..32, max_count in 0usize..32,
         ) {
             let bytes = |writes: &Some3| -> Vec<Write> {
                 writes.iter().map(|(k, v)| (key(k % 32), v.map(key))).collect()
             };
-            let table: BTreeMap<Bytes, Bytes> = held.iter().map(|(k, v)| (key(*k), key(*v))).collect();
+            let table: BTreeMap<Bytes, Bytes> = current.iter().map(|(k, v)| (key(*k), key(*v))).collect();
             let mut expected = table.clone();
             let mut lower = Changes::new(&table);
             let write = |changes: &mut Changes, writes: Vec<Write>| for (key, value) in writes {
@@ -294,15 +302,15 @@ mod tests {
             write(&mut lower, bytes(&first));
             apply(&mut expected, bytes(&first));
             let mut upper = Changes::new(&lower);
-            // Some are written behind a range that was read.
+            // Write more after a range read, to exercise the lazy index.
             let early = bytes(&second).into_iter().step_by(2).map(|(key, _)| (key, None));
             write(&mut upper, early.collect());
             upper.range(&[], &[255], 1).unwrap();
             write(&mut upper, bytes(&second));
             apply(&mut expected, bytes(&second));
             let (from, to) = (key(from), key(to));
-            prop_assert_eq!(upper.range(&from, &to, most), Table::range(&expected, &from, &to, most));
-            prop_assert_eq!(upper.range_back(&from, &to, most), expected.range_back(&from, &to, most));
+            prop_assert_eq!(upper.range(&from, &to, max_count), Table::range(&expected, &from, &to, max_count));
+            prop_assert_eq!(upper.range_back(&from, &to, max_count), expected.range_back(&from, &to, max_count));
             prop_assert_eq!(upper.get(&from), Table::get(&expected, &from));
         }
     }

@@ -1,4 +1,4 @@
-//! Finds a command's row: its arity, its keys, whether it writes, and its function.
+//! Command lookup and metadata: arity, key positions, whether a command writes, and its handler.
 
 use std::sync::LazyLock;
 
@@ -6,51 +6,52 @@ use bytes::Bytes;
 use rkv_resp::names::Names;
 use rkv_resp::{CommandError, Reply, integer};
 
-use crate::refusal::Result;
+use crate::error::Result;
 use crate::{Evaluation, commands};
 
-/// Carries out a command; its name is the first argument.
+/// A command handler. The first argument is the command name.
 pub(crate) type Run = fn(&mut Evaluation<'_>, &[Bytes]) -> Result<Reply>;
 
-/// A row of the table.
+/// The specification of one command.
 #[derive(Debug, Clone, Copy)]
 pub struct Spec {
-    /// In lower case.
+    /// The lowercase name.
     pub name: &'static str,
-    /// How many arguments, the name counted; negative: at least so many.
+    /// The number of arguments, including the name. A negative value is a minimum.
     pub arity: i32,
-    /// Which of them are keys.
+    /// Which arguments are keys.
     pub keys: Keys,
-    /// Whether it may write. One that does not can be answered behind a read barrier, without an entry of the log.
+    /// Whether the command may write. A read-only command can be served after a read barrier,
+    /// without a log entry.
     pub writes: bool,
     pub(crate) run: Run,
 }
 
-/// The keys among a command's arguments; the name is argument 0.
+/// The positions of keys among a command's arguments. The command name is argument 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Keys {
-    /// So many from the first argument on.
+    /// This many arguments, starting at argument 1.
     First(usize),
     /// All arguments.
     All,
-    /// All but the last.
+    /// All arguments except the last.
     ButLast,
-    /// Every second argument, from the first on.
+    /// Every second argument, starting at argument 1.
     Pairs,
-    /// The argument at this place says how many keys follow it.
+    /// The argument at this index is the number of keys that follow it.
     Counted(usize),
-    /// The first argument, and those that the second counts.
+    /// Argument 1, and the keys that argument 2 counts.
     FirstAndCounted,
-    /// The argument behind a subcommand's name.
+    /// The argument after the subcommand name.
     Second,
     /// The first argument, and the one after the last STORE or STOREDIST.
     AndStored,
-    /// All arguments from the second on.
+    /// All arguments from argument 2 onwards.
     FromSecond,
-    /// The first half of what follows STREAMS.
+    /// The first half of the arguments after STREAMS.
     Streams,
-    /// The first argument, that behind STORE, and the patterns behind BY and GET that stand for keys. A pattern's hashtag is that
-    /// of its keys, so they share a slot where it does.
+    /// For SORT: argument 1, the STORE destination, and the BY and GET patterns that refer to keys.
+    /// A pattern has the same hashtag as the keys that it expands to, so they map to its slot.
     Sorted,
 }
 
@@ -75,7 +76,8 @@ impl Spec {
         }
     }
 
-    /// The keys among `args`, the name first. Where their number is no number there are none: the command says so.
+    /// Returns the keys among `args`, which start with the command name. An invalid key count
+    /// yields no counted keys; the handler reports the error.
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> Vec<&'a Bytes> {
         let counted = |at: usize| {
             let count = args.get(at).and_then(|count| integer::parse(count));
@@ -111,8 +113,8 @@ impl Spec {
                         () => 2,
                     };
                 }
-                let behind = args.get(at + 1..).unwrap_or_default();
-                behind.iter().take(behind.len() / 2).collect()
+                let tail = args.get(at + 1..).unwrap_or_default();
+                tail.iter().take(tail.len() / 2).collect()
             }
             Keys::Sorted => {
                 let (patterns, stored) = sort_keys(args);
@@ -142,21 +144,21 @@ impl Spec {
         self.keys == Keys::Sorted && !sort_keys(args).0.iter().all(has_fixed_slot)
     }
 
-    /// Whether it does no more than look at keys that stand among its arguments, or change them: it never waits, and is about no key
-    /// besides, nor about the node.
+    /// Returns whether the command only reads or writes keys named in its arguments. Such a command
+    /// never blocks and does not concern other keys or the node.
     pub fn is_plain(&self) -> bool {
         let is_of_keys = !matches!(self.keys, Keys::First(0) | Keys::Second);
         is_of_keys && !self.name.starts_with("rkv.") && !commands::blocking::may_wait(self.name)
     }
 
-    /// Whether it may have so many arguments, its name counted.
+    /// Returns whether `count` arguments, including the name, satisfy the arity.
     pub fn takes(&self, count: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
         count == arity || (self.arity < 0 && count > arity)
     }
 }
 
-/// Returns the patterns of SORT that stand for keys, and its destination.
+/// Returns SORT's patterns that refer to keys, and its destination.
 fn sort_keys(args: &[Bytes]) -> (Vec<&Bytes>, Option<&Bytes>) {
     let (mut patterns, mut stored, mut options) = (Vec::new(), None, args.iter().skip(2));
     while let Some(option) = options.next() {
@@ -175,18 +177,20 @@ fn sort_keys(args: &[Bytes]) -> (Vec<&Bytes>, Option<&Bytes>) {
 static BY_NAME: LazyLock<Names<&'static Spec>> =
     LazyLock::new(|| Names::new(all().map(|spec| (spec.name, spec))));
 
-/// How long a command may wait that finds nothing to take, in milliseconds; `u64::MAX`: for ever. None: it does not wait. The
-/// evaluation never waits: who leads a group keeps those that do.
+/// Returns the timeout of a blocking command in milliseconds, where `u64::MAX` means no timeout.
+/// Returns `None` if the command does not block.
+///
+/// An evaluation never blocks. The group's leader tracks blocked clients.
 pub fn waits_ms(args: &[Bytes]) -> Option<u64> {
     commands::blocking::waits_ms(args)
 }
 
-/// All rows.
+/// Returns the specifications of all commands.
 pub fn all() -> impl Iterator<Item = &'static Spec> {
     commands::TABLE.iter().copied().flatten()
 }
 
-/// The row of the command that the first argument names, in any letter case; its arity is checked.
+/// Looks up the command that `args` start with, ignoring case, and checks its arity.
 pub fn find(args: &[Bytes]) -> Result<&'static Spec, CommandError> {
     let unknown = || rkv_resp::command::unknown(args);
     let spec = args.first().and_then(|name| BY_NAME.find(name));
@@ -194,7 +198,7 @@ pub fn find(args: &[Bytes]) -> Result<&'static Spec, CommandError> {
     if !spec.takes(args.len()) {
         return Err(CommandError::WrongArity(spec.name));
     }
-    // The other subcommands of MEMORY are about the node, which serves them itself.
+    // The other MEMORY subcommands concern the node, which serves them itself.
     if spec.keys == Keys::Second
         && (spec.name != "memory" || args[1].eq_ignore_ascii_case(b"usage"))
     {
@@ -214,9 +218,8 @@ mod tests {
             .collect()
     }
 
-    /// Lost without it: a command is sent to a shard that lacks one of its keys.
     #[test]
-    fn keys_of_each_kind() {
+    fn keys_of_finds_keys_for_every_layout() {
         let keys_of = |keys, line| {
             let spec = Spec {
                 keys,
@@ -245,9 +248,8 @@ mod tests {
         );
     }
 
-    /// Lost without it: two functions answer to one name, or one to none.
     #[test]
-    fn each_name_stands_once() {
+    fn every_command_is_found_by_its_unique_name() {
         let names: std::collections::BTreeSet<_> = all().map(|spec| spec.name).collect();
         assert_eq!(names.len(), all().count());
         for spec in all() {

@@ -1,70 +1,71 @@
-//! A group of consumers, who share the entries of a stream: each entry is delivered to one of them, and pending until it is
-//! acknowledged.
+//! Stream consumer groups. Each stream entry is delivered to one consumer of a group, and stays
+//! pending until it is acknowledged.
 //!
-//! The group, each consumer and each pending entry are entries under the stream's id: they go with it, and are copied with it.
+//! The group, its consumers and its pending entries are stored under the stream's collection ID, so
+//! they are deleted and copied with the stream.
 
 use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::changes::after;
+use crate::error::Result;
 use crate::place::Tag;
-use crate::refusal::Result;
 use crate::stream::{Id, Stream};
 use crate::{Evaluation, Table, Unreadable};
 
-/// Entries that are read at once.
+/// The number of entries per range read.
 const PAGE: usize = 1_000;
 
-/// What is known of a group.
+/// The state of a consumer group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Group {
     pub(crate) name: Bytes,
-    /// The last entry that was delivered.
+    /// The last delivered ID.
     pub(crate) last: Id,
-    /// How many entries of the stream were read up to there, as far as that is known.
+    /// The number of stream entries read up to `last`, if known.
     pub(crate) read: Option<u64>,
-    /// How many entries are pending.
+    /// The number of pending entries.
     pub(crate) pending: u64,
-    /// None of them lies before this id, so that nobody looks for them among those that were acknowledged.
+    /// A lower bound on pending IDs, so that scans skip the tombstones of acknowledged entries.
     first: Id,
     consumers: BTreeMap<Bytes, Consumer>,
 }
 
-/// A consumer.
+/// The state of a consumer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Consumer {
-    /// When it asked for entries last.
+    /// The Unix time in milliseconds of its last read or claim.
     pub(crate) seen_ms: u64,
-    /// How many entries it has not acknowledged.
+    /// The number of its pending entries.
     pub(crate) pending: u64,
 }
 
-/// An entry that was delivered and not acknowledged.
+/// An entry that has been delivered but not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pending {
-    /// To whom.
+    /// The consumer that owns the entry.
     pub(crate) consumer: Bytes,
-    /// When, the last time.
+    /// The Unix time in milliseconds of the last delivery.
     pub(crate) delivered_ms: u64,
-    /// How often.
+    /// The number of deliveries.
     pub(crate) count: u64,
 }
 
-fn damaged() -> Unreadable {
-    Unreadable("a group of consumers is damaged".into())
+fn corrupt() -> Unreadable {
+    Unreadable("corrupt consumer group".into())
 }
 
-/// What the store keys of a group's parts of one kind begin with.
+/// Returns the store key prefix of a group's entries with this tag.
 fn under(on: &Evaluation<'_>, stream: &Stream, tag: Tag, group: &[u8]) -> BytesMut {
-    let mut place = stream.parts(on, tag);
-    place.put_u32(u32::try_from(group.len()).expect("a name is shorter than 4 GiB"));
-    place.put_slice(group);
-    place
+    let mut store_key = stream.parts(on, tag);
+    store_key.put_u32(u32::try_from(group.len()).expect("a name is shorter than 4 GiB"));
+    store_key.put_slice(group);
+    store_key
 }
 
-/// The first store key behind all that begin with this.
-fn behind(prefix: &[u8]) -> Bytes {
+/// Returns the smallest store key above all keys that start with `prefix`.
+fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
         if last < u8::MAX {
@@ -76,32 +77,32 @@ fn behind(prefix: &[u8]) -> Bytes {
 }
 
 impl Group {
-    /// None: there is none of this name.
+    /// Loads a group. Returns `None` if it does not exist.
     pub(crate) fn open(
         on: &Evaluation<'_>,
         stream: &Stream,
         name: &Bytes,
     ) -> Result<Option<Group>> {
-        let mut place = stream.parts(on, Tag::Group);
-        place.put_slice(name);
-        match on.changes.get(&place)? {
-            Some(state) => Ok(Some(Group::decode(name, state).ok_or_else(damaged)?)),
+        let mut store_key = stream.parts(on, Tag::Group);
+        store_key.put_slice(name);
+        match on.changes.get(&store_key)? {
+            Some(state) => Ok(Some(Group::decode(name, state).ok_or_else(corrupt)?)),
             None => Ok(None),
         }
     }
 
-    /// All groups of a stream, by their names.
+    /// Returns all groups of a stream, ordered by name.
     pub(crate) fn all(on: &Evaluation<'_>, stream: &Stream) -> Result<Vec<Group>> {
         let from = stream.parts(on, Tag::Group);
-        let found = on.changes.range(&from, &behind(&from), usize::MAX)?;
-        let group = |(place, state): (Bytes, Bytes)| {
-            let name = place.slice(from.len()..);
-            Ok(Group::decode(&name, state).ok_or_else(damaged)?)
+        let found = on.changes.range(&from, &prefix_end(&from), usize::MAX)?;
+        let group = |(store_key, state): (Bytes, Bytes)| {
+            let name = store_key.slice(from.len()..);
+            Ok(Group::decode(&name, state).ok_or_else(corrupt)?)
         };
         found.into_iter().map(group).collect()
     }
 
-    /// One that has read up to here.
+    /// Creates a group whose last delivered ID is `last`.
     pub(crate) fn new(name: &Bytes, last: Id, read: Option<u64>) -> Group {
         Group {
             name: name.clone(),
@@ -123,32 +124,32 @@ impl Group {
         })
     }
 
-    /// Writes it, with the consumers that were looked at.
+    /// Writes the group and every consumer that has been loaded.
     pub(crate) fn save(&self, on: &mut Evaluation<'_>, stream: &Stream) {
-        let mut place = stream.parts(on, Tag::Group);
-        place.put_slice(&self.name);
+        let mut store_key = stream.parts(on, Tag::Group);
+        store_key.put_slice(&self.name);
         let mut state = BytesMut::with_capacity(48);
         state.put_u128(self.last);
         let read = self.read.and_then(|read| i64::try_from(read).ok());
         state.put_i64(read.unwrap_or(-1));
         state.put_u64(self.pending);
         state.put_u128(self.first);
-        on.changes.put(place.freeze(), state.freeze());
+        on.changes.put(store_key.freeze(), state.freeze());
         for (name, consumer) in &self.consumers {
-            let mut place = under(on, stream, Tag::Consumer, &self.name);
-            place.put_slice(name);
+            let mut store_key = under(on, stream, Tag::Consumer, &self.name);
+            store_key.put_slice(name);
             let mut state = BytesMut::with_capacity(16);
             state.put_u64(consumer.seen_ms);
             state.put_u64(consumer.pending);
-            on.changes.put(place.freeze(), state.freeze());
+            on.changes.put(store_key.freeze(), state.freeze());
         }
     }
 
-    /// Deletes it with all that belongs to it.
+    /// Deletes the group, its consumers and its pending entries.
     pub(crate) fn destroy(&self, on: &mut Evaluation<'_>, stream: &Stream) -> Result<()> {
         for tag in [Tag::Pending, Tag::Consumer] {
             let prefix = under(on, stream, tag, &self.name);
-            let (mut from, end) = (prefix.clone().freeze(), behind(&prefix));
+            let (mut from, end) = (prefix.clone().freeze(), prefix_end(&prefix));
             loop {
                 let page = on.changes.range(&from, &end, PAGE)?;
                 let Some((last, _)) = page.last() else {
@@ -158,30 +159,31 @@ impl Group {
                 page.into_iter().for_each(|(key, _)| on.changes.delete(key));
             }
         }
-        let mut place = stream.parts(on, Tag::Group);
-        place.put_slice(&self.name);
-        on.changes.delete(place.freeze());
+        let mut store_key = stream.parts(on, Tag::Group);
+        store_key.put_slice(&self.name);
+        on.changes.delete(store_key.freeze());
         Ok(())
     }
 
-    // ---- consumers ---------------------------------------------------------------------------------------------------
+    // Consumers
 
-    /// All consumers, by their names.
+    /// Returns all consumers, ordered by name.
     pub(crate) fn consumers(
         &self,
         on: &Evaluation<'_>,
         stream: &Stream,
     ) -> Result<Vec<(Bytes, Consumer)>> {
         let from = under(on, stream, Tag::Consumer, &self.name);
-        let found = on.changes.range(&from, &behind(&from), usize::MAX)?;
-        let consumer = |(place, state)| {
-            let consumer = Consumer::decode(state).ok_or_else(damaged)?;
-            Ok((Bytes::slice(&place, from.len()..), consumer))
+        let found = on.changes.range(&from, &prefix_end(&from), usize::MAX)?;
+        let consumer = |(store_key, state)| {
+            let consumer = Consumer::decode(state).ok_or_else(corrupt)?;
+            Ok((Bytes::slice(&store_key, from.len()..), consumer))
         };
         found.into_iter().map(consumer).collect()
     }
 
-    /// A consumer, which [`Group::save`] writes with the group; none: there is none of this name.
+    /// Loads a consumer, which [`Group::save`] later writes back. Returns `None` if it does not
+    /// exist.
     pub(crate) fn consumer(
         &mut self,
         on: &Evaluation<'_>,
@@ -189,17 +191,17 @@ impl Group {
         name: &Bytes,
     ) -> Result<Option<&mut Consumer>> {
         if !self.consumers.contains_key(name) {
-            let mut place = under(on, stream, Tag::Consumer, &self.name);
-            place.put_slice(name);
-            if let Some(state) = on.changes.get(&place)? {
-                let consumer = Consumer::decode(state).ok_or_else(damaged)?;
+            let mut store_key = under(on, stream, Tag::Consumer, &self.name);
+            store_key.put_slice(name);
+            if let Some(state) = on.changes.get(&store_key)? {
+                let consumer = Consumer::decode(state).ok_or_else(corrupt)?;
                 self.consumers.insert(name.clone(), consumer);
             }
         }
         Ok(self.consumers.get_mut(name))
     }
 
-    /// The same, which is begun if there is none. It asks for something now.
+    /// Updates a consumer's seen time, creating the consumer if necessary.
     pub(crate) fn seen(
         &mut self,
         on: &Evaluation<'_>,
@@ -218,8 +220,9 @@ impl Group {
         Ok(())
     }
 
-    /// Deletes a consumer, and forgets what it has not acknowledged. Returns how much that was; none: there is no such consumer.
-    pub(crate) fn dismiss(
+    /// Deletes a consumer and its pending entries. Returns the number of those entries, or `None`
+    /// if the consumer does not exist.
+    pub(crate) fn remove_consumer(
         &mut self,
         on: &mut Evaluation<'_>,
         stream: &Stream,
@@ -230,24 +233,24 @@ impl Group {
         };
         let own = self.pending_of(on, stream, (0, Id::MAX), usize::MAX, Some(name))?;
         for (id, _) in own {
-            self.settle(on, stream, id)?;
+            self.acknowledge(on, stream, id)?;
         }
         self.consumers.remove(name);
-        let mut place = under(on, stream, Tag::Consumer, &self.name);
-        place.put_slice(name);
-        on.changes.delete(place.freeze());
+        let mut store_key = under(on, stream, Tag::Consumer, &self.name);
+        store_key.put_slice(name);
+        on.changes.delete(store_key.freeze());
         Ok(Some(consumer.pending))
     }
 
-    // ---- what is pending ---------------------------------------------------------------------------------------------
+    // Pending entries
 
-    fn place(&self, on: &Evaluation<'_>, stream: &Stream, id: Id) -> Bytes {
-        let mut place = under(on, stream, Tag::Pending, &self.name);
-        place.put_u128(id);
-        place.freeze()
+    fn store_key(&self, on: &Evaluation<'_>, stream: &Stream, id: Id) -> Bytes {
+        let mut store_key = under(on, stream, Tag::Pending, &self.name);
+        store_key.put_u128(id);
+        store_key.freeze()
     }
 
-    /// What is known of an entry that is pending.
+    /// Returns the pending state of `id`, or `None` if it is not pending.
     pub(crate) fn get(
         &self,
         on: &Evaluation<'_>,
@@ -257,13 +260,14 @@ impl Group {
         if self.pending == 0 || id < self.first {
             return Ok(None);
         }
-        match on.changes.get(&self.place(on, stream, id))? {
-            Some(state) => Ok(Some(Pending::decode(state).ok_or_else(damaged)?)),
+        match on.changes.get(&self.store_key(on, stream, id))? {
+            Some(state) => Ok(Some(Pending::decode(state).ok_or_else(corrupt)?)),
             None => Ok(None),
         }
     }
 
-    /// An entry was delivered; `before` is what [`Group::get`] said of it. The consumer was [`Group::seen`].
+    /// Records a delivery. `before` is the result of [`Group::get`]. The caller must have called
+    /// [`Group::seen`] for the consumer.
     pub(crate) fn deliver(
         &mut self,
         on: &mut Evaluation<'_>,
@@ -289,12 +293,12 @@ impl Group {
             };
             self.pending += 1;
         }
-        on.changes.put(self.place(on, stream, id), now.encode());
+        on.changes.put(self.store_key(on, stream, id), now.encode());
         Ok(())
     }
 
-    /// An entry is pending no longer; false: it was not.
-    pub(crate) fn settle(
+    /// Removes `id` from the pending list. Returns `false` if it was not pending.
+    pub(crate) fn acknowledge(
         &mut self,
         on: &mut Evaluation<'_>,
         stream: &Stream,
@@ -306,7 +310,7 @@ impl Group {
         if let Some(consumer) = self.consumer(on, stream, &pending.consumer)? {
             consumer.pending = consumer.pending.saturating_sub(1);
         }
-        on.changes.delete(self.place(on, stream, id));
+        on.changes.delete(self.store_key(on, stream, id));
         self.pending -= 1;
         if id == self.first && self.pending > 0 {
             let next = self.pending_of(on, stream, (id, Id::MAX), 1, None)?;
@@ -315,13 +319,13 @@ impl Group {
         Ok(true)
     }
 
-    /// The first pending entries from one id to another, both included; those of one consumer, or all.
+    /// Returns the first pending entries in `from..=to`, optionally for one consumer only.
     pub(crate) fn pending_of(
         &self,
         on: &Evaluation<'_>,
         stream: &Stream,
         (from, to): (Id, Id),
-        most: usize,
+        max_count: usize,
         consumer: Option<&Bytes>,
     ) -> Result<Vec<(Id, Pending)>> {
         let mut found = Vec::new();
@@ -329,13 +333,14 @@ impl Group {
             if consumer.is_none_or(|name| *name == pending.consumer) {
                 found.push((id, pending));
             }
-            found.len() < most
+            found.len() < max_count
         })?;
-        found.truncate(most);
+        found.truncate(max_count);
         Ok(found)
     }
 
-    /// The last that is pending. Engines read forwards alone: ever longer pieces before the end are read.
+    /// Returns the last pending ID. Storage engines only iterate forwards, so this reads
+    /// exponentially growing ranges back from the end.
     pub(crate) fn last_pending(&self, on: &Evaluation<'_>, stream: &Stream) -> Result<Option<Id>> {
         // XSETID can move the last ID of the stream below a pending entry that was deleted.
         let (mut to, mut span) = (Id::MAX, 1_000_u128 << 64);
@@ -354,37 +359,37 @@ impl Group {
         Ok(None)
     }
 
-    /// Shows the pending entries between two ids, both included, until `goes_on` says no.
+    /// Passes each pending entry in `from..=to` to the callback, until it returns `false`.
     pub(crate) fn each_pending(
         &self,
         on: &Evaluation<'_>,
         stream: &Stream,
         (from, to): (Id, Id),
-        mut goes_on: impl FnMut(Id, Pending) -> bool,
+        mut visit: impl FnMut(Id, Pending) -> bool,
     ) -> Result<()> {
         let from = from.max(self.first);
         if self.pending == 0 || from > to {
             return Ok(());
         }
-        let mut from = self.place(on, stream, from);
-        let end = after(&self.place(on, stream, to));
-        // Most ask for a few.
-        let mut most = 16;
+        let mut from = self.store_key(on, stream, from);
+        let end = after(&self.store_key(on, stream, to));
+        // Start with a small page, because most callers need few entries.
+        let mut max_count = 16;
         loop {
-            let page = on.changes.range(&from, &end, most)?;
-            let is_last = page.len() < most;
-            for (place, state) in page {
-                let id = place[place.len() - 16..].try_into();
-                let id = id.map(Id::from_be_bytes).map_err(|_| damaged())?;
-                if !goes_on(id, Pending::decode(state).ok_or_else(damaged)?) {
+            let page = on.changes.range(&from, &end, max_count)?;
+            let is_last = page.len() < max_count;
+            for (store_key, state) in page {
+                let id = store_key[store_key.len() - 16..].try_into();
+                let id = id.map(Id::from_be_bytes).map_err(|_| corrupt())?;
+                if !visit(id, Pending::decode(state).ok_or_else(corrupt)?) {
                     return Ok(());
                 }
-                from = after(&place);
+                from = after(&store_key);
             }
             if is_last {
                 return Ok(());
             }
-            most = PAGE;
+            max_count = PAGE;
         }
     }
 }

@@ -1,48 +1,49 @@
-//! Adds decimal numbers exactly, as INCRBYFLOAT and HINCRBYFLOAT do.
+//! Exact decimal addition for INCRBYFLOAT and HINCRBYFLOAT.
 //!
-//! 17 digits behind the point, and as many before it as Redis's `long double` allows. So 0.1 and 0.2 are 0.3, and a sum
-//! does not depend on the machine.
+//! Numbers have 17 decimal places, and as many integer digits as Redis's `long double` allows. 0.1
+//! + 0.2 is therefore 0.3, and results do not depend on the platform.
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use crate::refusal::{NOT_A_FLOAT, NOT_FINITE, Result, refuse};
+use crate::error::{NOT_A_FLOAT, NOT_FINITE, Result, reject};
 
-/// Digits behind the point.
+/// The number of decimal places.
 const FRACTION: usize = 17;
 
-/// Digits before the point of the largest number, and how far below 1 the smallest is.
-const MOST_DIGITS: i64 = 4933;
+/// The maximum number of integer digits. Also limits how far below 1 a number may be.
+const MAX_DIGITS: i64 = 4933;
 
-/// Bytes of a number's text; Redis reads no longer one.
-const MOST_BYTES: usize = 5 * 1024;
+/// Redis's limit on the length of a number's text.
+const MAX_BYTES: usize = 5 * 1024;
 
-/// A number with a fraction.
+/// A fixed-point decimal number.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Decimal {
     is_negative: bool,
-    /// The number without its sign, in units of the last place: its digits, the lowest first, no zeros at the end.
+    /// The magnitude in units of the last decimal place, least significant digit first, without
+    /// high-order zeros.
     digits: Vec<u8>,
 }
 
 impl Decimal {
-    /// The number that a text is; none where it is infinite.
+    /// Parses a number. Returns `None` for infinity, and fails if `text` is not a number.
     pub(crate) fn parse(text: &[u8]) -> Result<Option<Decimal>> {
         match parse(text) {
             Some(parsed) => Ok(parsed),
-            None => refuse(NOT_A_FLOAT),
+            None => reject(NOT_A_FLOAT),
         }
     }
 
-    /// The text of the sum.
+    /// Returns the formatted sum. Fails if an operand is infinite or the sum is out of range.
     pub(crate) fn sum(a: Option<Decimal>, b: Option<Decimal>) -> Result<Bytes> {
         let sum = a.zip(b).map(|(a, b)| a.plus(b));
         match sum {
-            Some(sum) if sum.digits.len() <= MOST_DIGITS as usize + FRACTION => {
+            Some(sum) if sum.digits.len() <= MAX_DIGITS as usize + FRACTION => {
                 Ok(sum.text().into())
             }
-            _ => refuse(NOT_FINITE),
+            _ => reject(NOT_FINITE),
         }
     }
 
@@ -86,7 +87,7 @@ fn size(a: &[u8], b: &[u8]) -> Ordering {
     a.len().cmp(&b.len()).then_with(by_digits)
 }
 
-/// `a` and `sign` times `b`, which is no larger if it is taken away.
+/// Returns `a + sign * b`. For a subtraction, `b` must not exceed `a`.
 fn combined(a: &[u8], b: &[u8], sign: i8) -> Vec<u8> {
     let mut digits = Vec::with_capacity(a.len().max(b.len()) + 1);
     let mut carry = 0;
@@ -106,9 +107,9 @@ fn without_end_zeros(mut digits: Vec<u8>) -> Vec<u8> {
     digits
 }
 
-/// None of what is no number; in that, none of what is infinite.
+/// Returns `None` for invalid text and `Some(None)` for infinity.
 fn parse(text: &[u8]) -> Option<Option<Decimal>> {
-    if text.len() >= MOST_BYTES {
+    if text.len() >= MAX_BYTES {
         return None;
     }
     let (is_negative, rest) = match text {
@@ -133,10 +134,10 @@ fn parse(text: &[u8]) -> Option<Option<Decimal>> {
     }))
 }
 
-/// The digits of `mantissa` times ten to the `exponent`, in units of the last place.
+/// Returns the digits of `mantissa` × 10^`exponent`, in units of the last decimal place.
 fn scaled(mantissa: &[u8], exponent: i32) -> Option<Vec<u8>> {
     let point = mantissa.iter().position(|byte| *byte == b'.');
-    let behind = point.map_or(0, |point| mantissa.len() - point - 1);
+    let fraction_digits = point.map_or(0, |point| mantissa.len() - point - 1);
     let mut digits = Vec::with_capacity(mantissa.len());
     for (at, byte) in mantissa.iter().enumerate().rev() {
         match byte {
@@ -149,11 +150,11 @@ fn scaled(mantissa: &[u8], exponent: i32) -> Option<Vec<u8>> {
         return None;
     }
     let digits = without_end_zeros(digits);
-    let lowest = i64::from(exponent) - behind as i64;
+    let lowest = i64::from(exponent) - fraction_digits as i64;
     let highest = lowest + digits.len() as i64;
     if digits.is_empty() {
         return Some(digits);
-    } else if !(-MOST_DIGITS..=MOST_DIGITS).contains(&highest) {
+    } else if !(-MAX_DIGITS..=MAX_DIGITS).contains(&highest) {
         return None;
     }
     let shift = lowest + FRACTION as i64;
@@ -170,7 +171,6 @@ fn scaled(mantissa: &[u8], exponent: i32) -> Option<Vec<u8>> {
 mod tests {
     use super::*;
 
-    /// Lost without it: sums of money that are off by a hair, or a number taken that is none.
     #[test]
     fn sums_are_exact() {
         let add = |a: &str, b: &str| {
@@ -179,7 +179,7 @@ mod tests {
         };
         let sum = |a: &str, b: &str| match add(a, b) {
             Ok(sum) => String::from_utf8(sum.to_vec()).unwrap(),
-            Err(crate::refusal::Stop::Refused(text)) => text.into_owned(),
+            Err(crate::error::Stop::Rejected(text)) => text.into_owned(),
             Err(other) => panic!("{other:?}"),
         };
         let table = [
@@ -218,7 +218,7 @@ mod tests {
         for (a, b, expected) in table {
             assert_eq!(sum(a, b), expected, "{a} {b}");
         }
-        let most = format!("9{}", "0".repeat(4932));
-        assert_eq!(sum(&most, &most), NOT_FINITE);
+        let largest = format!("9{}", "0".repeat(4932));
+        assert_eq!(sum(&largest, &largest), NOT_FINITE);
     }
 }

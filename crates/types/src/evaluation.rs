@@ -1,4 +1,17 @@
-//! One entry of the log in the making: a command, or those of a MULTI or script, over the state that they find.
+//! Evaluates commands into the writes of one Raft log entry.
+//!
+//! An [`Evaluation`] runs one command, or all commands of a transaction or script, against a
+//! read-only table. Reads pass through two layers, and writes stay in them until
+//! [`Evaluation::finish`]:
+//!
+//! ```text
+//!  command ──▶ cached metadata record ──▶ Changes ──▶ Table
+//!              (the last key used)           │
+//!                                            └──▶ Outcome
+//! ```
+//!
+//! Time, randomness and collection IDs come from the [`Context`], so the result is deterministic.
+//! An expired key is treated as missing, and a write command that encounters one deletes it.
 
 use std::cell::RefCell;
 
@@ -6,38 +19,39 @@ use bytes::{BufMut, Bytes};
 use rkv_resp::{CommandError, Reply, integer};
 use rkv_ring::Slot;
 
+use crate::block_cache::KnownBlocks;
 use crate::command::Keys;
+use crate::error::{Result, Stop, WRONG_TYPE, reject};
 use crate::head::{Body, Head};
-use crate::known_blocks::KnownBlocks;
 use crate::place::{Tag, is_of, slot_of};
-use crate::refusal::{Result, Stop, WRONG_TYPE, refuse};
 use crate::{Changes, Place, Spec, Table, Unreadable, Write, command};
 
-/// What an evaluation is told beside the table.
+/// The inputs of an evaluation, other than the table.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Context {
-    /// Where the entries lie.
+    /// The store key prefix of the replica's data.
     pub place: Place,
-    /// The time of the log's entry in unix milliseconds, one for all its commands.
+    /// The log entry's time in Unix milliseconds, shared by all its commands.
     pub now_ms: u64,
-    /// For random picks: another for each entry.
+    /// The seed for random selection. Should differ for each log entry.
     pub seed: u64,
-    /// The [`Outcome::last_id`] of the last evaluation; 0 at first.
+    /// The [`Outcome::last_id`] of the previous evaluation, or 0 for the first.
     pub last_id: u64,
-    /// Sizes.
+    /// Size limits and thresholds.
     pub limits: Limits,
 }
 
-/// From which size on what is treated how. Only the evaluation goes by them: what was written under others is read as well.
+/// Size limits and representation thresholds. They only affect evaluation: data written under other
+/// limits remains readable.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Bytes of a string.
+    /// Maximum bytes in a string.
     pub value_bytes: usize,
-    /// Parts of a collection that lies in its head.
+    /// Maximum number of elements in a collection that is packed into its metadata record.
     pub packed_parts: usize,
-    /// Bytes of such a collection.
+    /// Maximum bytes in a packed collection.
     pub packed_bytes: usize,
-    /// Members of a large sorted set that are counted together.
+    /// Maximum number of members per block in the rank index of a large sorted set.
     pub block_members: u64,
 }
 
@@ -52,81 +66,84 @@ impl Default for Limits {
     }
 }
 
-/// What came out of an evaluation.
+/// The result of an evaluation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// To be made together or not at all.
+    /// The writes, which must be applied atomically.
     pub writes: Vec<Write>,
-    /// Kept with the applied state, through snapshots, splits and merges (the larger): no collection's parts may lie
-    /// under the id of one before it.
+    /// The highest collection ID allocated. The caller must keep it with the applied state, across
+    /// snapshots, splits and merges (taking the maximum), so that no ID is ever reused.
     pub last_id: u64,
-    /// The latest deadline that had passed and made a key count as gone. The log's time must have reached it before a
-    /// reply leaves, or another leader's clock could bring the key back.
+    /// The latest expiry time that caused a key to be treated as expired. The log's time must reach
+    /// it before a reply is sent, or a new leader with a slower clock could resurrect the key.
     pub ended_ms: Option<u64>,
-    /// Collections whose parts are to be deleted: see [`crate::sweep`].
+    /// Drop markers of collections whose elements still have to be deleted. See [`crate::sweep`].
     pub dropped: Vec<Bytes>,
-    /// What a command that waits is to be asked the next time, if not the same: XREAD of what comes from now on.
+    /// The arguments with which to retry a blocked command, if they differ from the original. XREAD
+    /// uses this to replace `$` with a concrete ID.
     pub next_args: Option<Vec<Bytes>>,
-    /// By how many keys slots have more, in parts.
+    /// Changes in the number of keys, as `(slot, delta)`. A slot may appear more than once.
     pub moved: Vec<(u16, i64)>,
 }
 
-/// One entry of the log in the making.
+/// The evaluation of the commands of one log entry.
 pub struct Evaluation<'t> {
     pub(crate) changes: Changes<'t>,
     pub(crate) context: Context,
     random: u64,
-    /// Whether the command that runs may write.
+    /// Whether the current command may write.
     writes: bool,
     ended_ms: Option<u64>,
     dropped: Vec<Bytes>,
     pub(crate) next_args: Option<Vec<Bytes>>,
-    /// Where the own entry of a key lies that the next command is about, perhaps.
+    /// A precomputed store key for the metadata record that the next command probably needs.
     expected: Option<Bytes>,
-    looked: Option<Looked>,
-    /// Bytes of keys' own entries that were written anew before they came among the changes.
+    cached: Option<CachedHead>,
+    /// Bytes of metadata records that were overwritten before they were flushed to `changes`.
     replaced: usize,
-    /// Commands in a row often need the same.
+    /// Cached rank index blocks, which consecutive commands often share.
     pub(crate) blocks: RefCell<KnownBlocks>,
-    /// Replies go to a client, and may be [`Reply::Written`] where both protocols agree.
+    /// Whether replies go directly to a client, and so may be [`Reply::Written`] where RESP2 and
+    /// RESP3 agree.
     pub(crate) may_write_replies: bool,
     moved: Vec<(u16, i64)>,
     keys: i64,
-    /// Met where there was nobody to tell.
+    /// A read error from a method that cannot return one. Reported when the command finishes.
     unreadable: Option<Unreadable>,
 }
 
-/// The key's own entry that was looked at last: most commands need it some times, and the next one often as well.
-struct Looked {
+/// A write-back cache of the most recently used metadata record. Most commands access it several
+/// times, and the next command often uses the same key.
+struct CachedHead {
     place: Bytes,
-    is_there: bool,
-    held: Held,
-    /// [`Changes`] lack it still.
-    is_new: bool,
+    exists: bool,
+    contents: CachedValue,
+    /// Whether the record is dirty, that is, not yet flushed to [`Changes`].
+    is_dirty: bool,
 }
 
-/// What a key's own entry holds.
-enum Held {
-    /// It is not at hand.
+/// The contents of a cached metadata record.
+enum CachedValue {
+    /// Not loaded. In a dirty record, this means that the key is deleted.
     Unknown,
     Bytes(Bytes),
     Head(Head),
 }
 
-impl Looked {
-    /// What it takes to write it.
+impl CachedHead {
+    /// Returns the number of bytes that flushing the record would write.
     fn bytes(&self) -> usize {
-        let held = match &self.held {
-            Held::Unknown => 0,
-            Held::Bytes(bytes) => bytes.len(),
-            Held::Head(head) => head.bytes(),
+        let contents = match &self.contents {
+            CachedValue::Unknown => 0,
+            CachedValue::Bytes(bytes) => bytes.len(),
+            CachedValue::Head(head) => head.bytes(),
         };
-        self.place.len() + held
+        self.place.len() + contents
     }
 }
 
 impl<'t> Evaluation<'t> {
-    /// An entry over the state that `table` shows.
+    /// Starts an evaluation over `table`.
     pub fn new(table: &'t dyn Table, context: Context) -> Evaluation<'t> {
         Evaluation {
             changes: Changes::new(table),
@@ -137,7 +154,7 @@ impl<'t> Evaluation<'t> {
             dropped: Vec::new(),
             next_args: None,
             expected: None,
-            looked: None,
+            cached: None,
             replaced: 0,
             blocks: RefCell::default(),
             may_write_replies: false,
@@ -147,33 +164,39 @@ impl<'t> Evaluation<'t> {
         }
     }
 
-    /// The next command may be about the key whose own entry lies there: see [`Place::head`].
+    /// Passes in the store key ([`Place::head`]) that the next command probably needs, to avoid
+    /// computing it again.
     pub fn expect(&mut self, place: Bytes) {
         self.expected = Some(place);
     }
 
-    /// About so many writes are to come.
+    /// Reserves capacity for about `writes` writes.
     pub fn expect_writes(&mut self, writes: usize) {
         self.changes.reserve(writes);
     }
 
-    /// These blocks are as the table has them.
+    /// Installs a block cache, which must be consistent with the table.
     pub fn knows_blocks(&mut self, blocks: KnownBlocks) {
         *self.blocks.get_mut() = blocks;
     }
 
-    /// Those that it knows, as the table has them once all is written that comes out.
+    /// Takes the block cache, which is consistent with the table once this evaluation's writes are
+    /// applied.
     pub fn take_blocks(&mut self) -> KnownBlocks {
         self.blocks.take()
     }
 
-    /// Whether the next replies go to a client as they are: no script looks at them.
+    /// Sets whether later replies go unchanged to a client, rather than being inspected by a
+    /// script.
     pub fn answers_client(&mut self, answers_client: bool) {
         self.may_write_replies = answers_client;
     }
 
-    /// Carries out a command, its name first, and returns its reply, which may be an error. After [`Unreadable`] the
-    /// evaluation is to be dropped: what it has written may be half of something.
+    /// Executes a command and returns its reply, which may be an error reply. `args` start with the
+    /// command name.
+    ///
+    /// After [`Unreadable`] the caller must drop the evaluation, because it may hold a partial
+    /// update.
     pub fn run(&mut self, args: &[Bytes]) -> Result<Reply, Unreadable> {
         match command::find(args) {
             Ok(spec) => self.run_found(spec, args),
@@ -181,73 +204,74 @@ impl<'t> Evaluation<'t> {
         }
     }
 
-    /// The same where the command's row is known, and its arity right.
+    /// Like [`Evaluation::run`], for a command that has already been looked up and checked for
+    /// arity.
     pub fn run_found(&mut self, spec: &Spec, args: &[Bytes]) -> Result<Reply, Unreadable> {
         self.next_args = None;
-        let reply = self.carry_out(spec, args);
+        let reply = self.execute(spec, args);
         match (self.unreadable.take(), reply) {
             (Some(error), _) | (None, Err(Stop::Unreadable(error))) => Err(error),
             (None, Ok(reply)) => Ok(reply),
-            (None, Err(Stop::Refused(text))) => Ok(Reply::Error(text)),
+            (None, Err(Stop::Rejected(text))) => Ok(Reply::Error(text)),
         }
     }
 
-    fn carry_out(&mut self, spec: &Spec, args: &[Bytes]) -> Result<Reply> {
+    fn execute(&mut self, spec: &Spec, args: &[Bytes]) -> Result<Reply> {
         self.writes = spec.writes;
         if spec.keys == Keys::First(0) {
-            // It may be about all keys.
-            self.settle();
+            // The command may scan all keys, so flush the cached record.
+            self.flush_cached();
         }
         (spec.run)(self, args)
     }
 
-    /// Bytes that were written so far, also of what was replaced since: they rise with each write.
+    /// Returns the bytes written so far, including overwritten data. Increases with every write.
     pub fn bytes(&self) -> usize {
-        let new = self.looked.as_ref().filter(|looked| looked.is_new);
-        self.changes.bytes() + self.replaced + new.map_or(0, Looked::bytes)
+        let new = self.cached.as_ref().filter(|cached| cached.is_dirty);
+        self.changes.bytes() + self.replaced + new.map_or(0, CachedHead::bytes)
     }
 
     /// Returns the keys that a command may have changed, given that it has just written something.
     /// Leaves out keys that the evaluation has only read.
     pub fn changed_keys<'a>(&self, spec: &Spec, args: &'a [Bytes]) -> Vec<&'a Bytes> {
         let mut keys = spec.named_keys_of(args);
-        // Of the commands with several keys, only XREADGROUP changes one without writing its head.
+        // Among multi-key commands, only XREADGROUP changes a key without writing its metadata.
         if keys.len() > 1 && spec.keys != Keys::Streams {
-            let is_pending = self.looked.as_ref().is_some_and(|looked| looked.is_new);
+            let is_pending = self.cached.as_ref().is_some_and(|cached| cached.is_dirty);
             let is_written = |key: &[u8]| {
                 self.changes
                     .written(&self.context.place.head(key))
                     .is_some()
             };
-            keys.retain(|key| is_pending && self.has_looked(key) || is_written(key));
+            keys.retain(|key| is_pending && self.is_cached(key) || is_written(key));
         }
         keys
     }
 
-    /// By how many keys there are more so far.
+    /// Returns the net change in the number of keys so far.
     pub fn keys(&self) -> i64 {
         self.keys
     }
 
-    /// The highest id of a collection so far: see [`Outcome::last_id`].
+    /// Returns the highest collection ID so far. See [`Outcome::last_id`].
     pub fn last_id(&self) -> u64 {
         self.context.last_id
     }
 
-    /// See [`Outcome::next_args`], of the last command.
+    /// Takes the retry arguments of the last command. See [`Outcome::next_args`].
     pub fn take_next_args(&mut self) -> Option<Vec<Bytes>> {
         self.next_args.take()
     }
 
-    /// What the next command finds.
+    /// Returns the state that the next command would see.
     pub fn table(&mut self) -> &dyn Table {
-        self.settle();
+        self.flush_cached();
         &self.changes
     }
 
-    /// Takes over what came of an evaluation over [`Evaluation::table`].
+    /// Merges in the outcome of a nested evaluation over [`Evaluation::table`].
     pub fn take_over(&mut self, outcome: Outcome) {
-        self.settle();
+        self.flush_cached();
         self.blocks.get_mut().follow(&outcome.writes);
         for (key, value) in outcome.writes {
             match value {
@@ -255,7 +279,7 @@ impl<'t> Evaluation<'t> {
                 None => self.changes.delete(key),
             }
         }
-        self.looked = None;
+        self.cached = None;
         self.context.last_id = outcome.last_id;
         self.ended_ms = self.ended_ms.max(outcome.ended_ms);
         self.dropped.extend(outcome.dropped);
@@ -263,9 +287,9 @@ impl<'t> Evaluation<'t> {
         self.moved.extend(outcome.moved);
     }
 
-    /// What came out.
+    /// Ends the evaluation and returns its outcome.
     pub fn finish(mut self) -> Outcome {
-        self.settle();
+        self.flush_cached();
         Outcome {
             writes: self.changes.into_writes(),
             last_id: self.context.last_id,
@@ -276,39 +300,45 @@ impl<'t> Evaluation<'t> {
         }
     }
 
-    /// The head of a key that is there. One whose time has come is not; a command that may write takes it away.
+    /// Returns a key's metadata record, or `None` if the key is missing or has expired. A write
+    /// command also deletes the expired key.
     pub(crate) fn head(&mut self, key: &[u8]) -> Result<Option<Head>> {
-        self.look(key)?;
-        let Some(looked) = self.looked.as_mut().filter(|it| it.is_there) else {
+        self.load(key)?;
+        let Some(cached) = self.cached.as_mut().filter(|it| it.exists) else {
             return Ok(None);
         };
-        let head = match &looked.held {
-            Held::Head(head) => Some(head.clone()),
-            Held::Bytes(bytes) if !self.writes || looked.is_new => {
+        let head = match &cached.contents {
+            CachedValue::Head(head) => Some(head.clone()),
+            CachedValue::Bytes(bytes) if !self.writes || cached.is_dirty => {
                 Some(Head::decode(bytes.clone())?)
             }
-            // It is about to be another.
-            Held::Bytes(_) => match std::mem::replace(&mut looked.held, Held::Unknown) {
-                Held::Bytes(bytes) => Some(Head::decode(bytes)?),
-                _ => None,
-            },
-            Held::Unknown => {
-                let held = self.changes.get(&looked.place)?;
-                held.map(Head::decode).transpose()?
+            // A write will probably replace the record, so take it instead of cloning it.
+            CachedValue::Bytes(_) => {
+                match std::mem::replace(&mut cached.contents, CachedValue::Unknown) {
+                    CachedValue::Bytes(bytes) => Some(Head::decode(bytes)?),
+                    _ => None,
+                }
+            }
+            CachedValue::Unknown => {
+                let contents = self.changes.get(&cached.place)?;
+                contents.map(Head::decode).transpose()?
             }
         };
         let Some(head) = head else {
             return Ok(None);
         };
-        // A large collection's head often stays as it is, and the next command needs it again.
-        if matches!((&looked.held, &head.body), (Held::Unknown, Body::Split(_))) {
-            looked.held = Held::Head(head.clone());
+        // A large collection's record often stays unchanged, and the next command needs it again.
+        if matches!(
+            (&cached.contents, &head.body),
+            (CachedValue::Unknown, Body::Split(_))
+        ) {
+            cached.contents = CachedValue::Head(head.clone());
         }
-        self.unless_ended(key, head)
+        self.unless_expired(key, head)
     }
 
-    fn unless_ended(&mut self, key: &[u8], head: Head) -> Result<Option<Head>> {
-        if !self.has_ended(&head) {
+    fn unless_expired(&mut self, key: &[u8], head: Head) -> Result<Option<Head>> {
+        if !self.has_expired(&head) {
             return Ok(Some(head));
         } else if self.writes {
             self.remove(key, &head);
@@ -316,15 +346,15 @@ impl<'t> Evaluation<'t> {
         Ok(None)
     }
 
-    /// A key's head, whether its time has come or not.
+    /// Returns a key's metadata record, even if the key has expired.
     fn stored_head(&mut self, key: &[u8]) -> Result<Option<Head>, Unreadable> {
         let place = self.context.place.head(key);
         self.table().get(&place)?.map(Head::decode).transpose()
     }
 
-    /// Deletes a key if its time has come, ahead of a command that writes; says whether it had.
-    pub(crate) fn remove_if_ended(&mut self, key: &[u8]) -> Result<bool, Unreadable> {
-        let ended = self.stored_head(key)?.filter(|head| self.has_ended(head));
+    /// Deletes a key if it has expired, before a write command runs. Returns whether it had.
+    pub(crate) fn remove_if_expired(&mut self, key: &[u8]) -> Result<bool, Unreadable> {
+        let ended = self.stored_head(key)?.filter(|head| self.has_expired(head));
         if let Some(head) = &ended {
             self.writes = true;
             self.remove(key, head);
@@ -332,141 +362,140 @@ impl<'t> Evaluation<'t> {
         Ok(ended.is_some())
     }
 
-    /// How many entries a key has beside its head; none: it has no head.
+    /// Returns the number of separately stored elements of a key, or `None` if it has no metadata
+    /// record.
     pub(crate) fn size(&mut self, key: &[u8]) -> Result<Option<u64>, Unreadable> {
         Ok(self.stored_head(key)?.map(|head| match head.body {
-            Body::Whole(_) => 0,
+            Body::Inline(_) => 0,
             Body::Split(split) => split.count,
         }))
     }
 
-    fn has_looked(&self, key: &[u8]) -> bool {
-        let looked = self.looked.as_ref();
-        looked.is_some_and(|looked| is_of(&looked.place, key))
+    fn is_cached(&self, key: &[u8]) -> bool {
+        let cached = self.cached.as_ref();
+        cached.is_some_and(|cached| is_of(&cached.place, key))
     }
 
-    /// Where a key's own entry lies.
-    fn place_of(&mut self, key: &[u8]) -> Bytes {
+    /// Returns the store key of a key's metadata record.
+    fn head_key(&mut self, key: &[u8]) -> Bytes {
         let expected = self.expected.take_if(|place| is_of(place, key));
         expected.unwrap_or_else(|| self.context.place.head(key))
     }
 
-    /// Looks at a key's own entry.
-    fn look(&mut self, key: &[u8]) -> Result<(), Unreadable> {
-        if self.has_looked(key) {
+    /// Loads a key's metadata record into the cache.
+    fn load(&mut self, key: &[u8]) -> Result<(), Unreadable> {
+        if self.is_cached(key) {
             return Ok(());
         }
-        self.settle();
-        let place = self.place_of(key);
-        let held = self.changes.get(&place)?;
-        self.looked = Some(Looked {
+        self.flush_cached();
+        let place = self.head_key(key);
+        let contents = self.changes.get(&place)?;
+        self.cached = Some(CachedHead {
             place,
-            is_there: held.is_some(),
-            held: held.map_or(Held::Unknown, Held::Bytes),
-            is_new: false,
+            exists: contents.is_some(),
+            contents: contents.map_or(CachedValue::Unknown, CachedValue::Bytes),
+            is_dirty: false,
         });
         Ok(())
     }
 
-    /// What was written last comes among the changes.
-    fn settle(&mut self) {
-        if let Some(Looked {
+    /// Empties the cache, writing the record to `changes` if it is dirty.
+    fn flush_cached(&mut self) {
+        if let Some(CachedHead {
             place,
-            held,
-            is_new: true,
+            contents,
+            is_dirty: true,
             ..
-        }) = self.looked.take()
+        }) = self.cached.take()
         {
-            match held {
-                Held::Head(head) => {
+            match contents {
+                CachedValue::Head(head) => {
                     let bytes = self.changes.make(head.bytes(), |it| head.encode_into(it));
                     self.changes.put(place, bytes);
                 }
-                Held::Bytes(bytes) => self.changes.put(place, bytes),
-                Held::Unknown => self.changes.delete(place),
+                CachedValue::Bytes(bytes) => self.changes.put(place, bytes),
+                CachedValue::Unknown => self.changes.delete(place),
             }
         }
     }
 
-    /// Whether a key holds nothing, or something that [`Head::is_plain`]. What it holds is not copied for that.
+    /// Returns whether a key is missing or satisfies [`Head::is_plain`], without copying its value.
     fn is_plain(&mut self, key: &[u8]) -> Result<bool, Unreadable> {
-        if let Some(looked) = self.looked.as_ref().filter(|_| self.has_looked(key)) {
-            return Ok(match &looked.held {
-                Held::Head(head) => {
-                    head.deadline_ms.is_none() && matches!(head.body, Body::Whole(_))
+        if let Some(cached) = self.cached.as_ref().filter(|_| self.is_cached(key)) {
+            return Ok(match &cached.contents {
+                CachedValue::Head(head) => {
+                    head.expires_at_ms.is_none() && matches!(head.body, Body::Inline(_))
                 }
-                Held::Bytes(bytes) => Head::is_plain(bytes),
-                Held::Unknown => !looked.is_there,
+                CachedValue::Bytes(bytes) => Head::is_plain(bytes),
+                CachedValue::Unknown => !cached.exists,
             });
         }
-        self.seen(key, |held| held.is_none_or(Head::is_plain))
+        self.seen(key, |contents| contents.is_none_or(Head::is_plain))
     }
 
-    /// Looks at a key's own entry where it lies, and returns what `see` makes of it.
+    /// Calls `see` on a key's encoded metadata record without copying it, and returns the result.
     fn seen<T>(&mut self, key: &[u8], see: impl Fn(Option<&[u8]>) -> T) -> Result<T, Unreadable> {
-        self.settle();
-        let place = self.place_of(key);
-        let (mut is_there, mut seen) = (false, None);
-        self.changes.see(&place, &mut |held| {
-            (is_there, seen) = (held.is_some(), Some(see(held)));
+        self.flush_cached();
+        let place = self.head_key(key);
+        let (mut exists, mut seen) = (false, None);
+        self.changes.see(&place, &mut |contents| {
+            (exists, seen) = (contents.is_some(), Some(see(contents)));
         })?;
-        self.looked = Some(Looked {
+        self.cached = Some(CachedHead {
             place,
-            is_there,
-            held: Held::Unknown,
-            is_new: false,
+            exists,
+            contents: CachedValue::Unknown,
+            is_dirty: false,
         });
         Ok(seen.unwrap_or_else(|| see(None)))
     }
 
-    /// Writes a key's own entry, or deletes it.
+    /// Writes or deletes a key's metadata record.
     fn write(&mut self, key: &[u8], head: Option<Head>) {
-        self.write_held(key, head.map_or(Held::Unknown, Held::Head));
+        self.write_cached(key, head.map_or(CachedValue::Unknown, CachedValue::Head));
     }
 
-    /// The same, and counts keys. What is not known is deleted.
-    fn write_held(&mut self, key: &[u8], held: Held) {
-        debug_assert!(
-            self.writes,
-            "only commands that are said to write may write"
-        );
-        if let Err(error) = self.look(key) {
+    /// Writes the cached record and updates the key counts. `Unknown` deletes the key.
+    fn write_cached(&mut self, key: &[u8], contents: CachedValue) {
+        debug_assert!(self.writes, "a read-only command attempted to write");
+        if let Err(error) = self.load(key) {
             self.unreadable = Some(error);
         }
-        let Some(looked) = &mut self.looked else {
+        let Some(cached) = &mut self.cached else {
             return;
         };
-        if looked.is_new {
-            self.replaced += looked.bytes();
+        if cached.is_dirty {
+            self.replaced += cached.bytes();
         }
-        let is_there = !matches!(held, Held::Unknown);
-        let more = i64::from(is_there) - i64::from(looked.is_there);
+        let exists = !matches!(contents, CachedValue::Unknown);
+        let more = i64::from(exists) - i64::from(cached.exists);
         if more != 0 {
             self.keys += more;
-            self.moved.push((slot_of(&looked.place).0, more));
+            self.moved.push((slot_of(&cached.place).0, more));
         }
-        (looked.is_there, looked.is_new, looked.held) = (is_there, true, held);
+        (cached.exists, cached.is_dirty, cached.contents) = (exists, true, contents);
     }
 
-    /// Whether a key's time has come; then the log's time is to reach that.
-    pub(crate) fn has_ended(&mut self, head: &Head) -> bool {
-        let ended = head.deadline_ms;
-        let ended = ended.filter(|deadline| *deadline <= self.context.now_ms);
+    /// Returns whether a key has expired. If so, records its expiry time for [`Outcome::ended_ms`].
+    pub(crate) fn has_expired(&mut self, head: &Head) -> bool {
+        let ended = head.expires_at_ms;
+        let ended = ended.filter(|expires_at| *expires_at <= self.context.now_ms);
         self.ended_ms = self.ended_ms.max(ended);
         ended.is_some()
     }
 
-    /// Writes a key's head. Whoever replaces a collection removes it first.
+    /// Writes a key's metadata record. To replace a collection, the caller must remove it first.
     pub(crate) fn put_head(&mut self, key: &[u8], head: Head) {
         self.write(key, Some(head));
     }
 
-    /// Deletes the head of a key that has no parts left.
+    /// Deletes only the metadata record, for a key that has no elements left to delete.
     pub(crate) fn delete_head(&mut self, key: &[u8]) {
         self.write(key, None);
     }
 
-    /// Deletes a key, whose head this is.
+    /// Deletes a key, given its metadata record. A split collection leaves a drop marker for the
+    /// sweeper.
     pub(crate) fn remove(&mut self, key: &[u8], head: &Head) {
         self.delete_head(key);
         if let Body::Split(split) = &head.body {
@@ -479,7 +508,7 @@ impl<'t> Evaluation<'t> {
         }
     }
 
-    /// Replaces whatever the key holds.
+    /// Replaces the key, whatever its type.
     pub(crate) fn replace(&mut self, key: &[u8], head: Head) -> Result<()> {
         if !self.is_plain(key)?
             && let Some(before) = self.head(key)?
@@ -491,55 +520,57 @@ impl<'t> Evaluation<'t> {
         Ok(())
     }
 
-    /// A string and its deadline.
+    /// Returns a string's value and expiry time. Fails if the key has another type.
     pub(crate) fn string(&mut self, key: &[u8]) -> Result<Option<(Bytes, Option<u64>)>> {
         let Some(head) = self.head(key)? else {
             return Ok(None);
         };
-        let deadline_ms = head.deadline_ms;
+        let expires_at_ms = head.expires_at_ms;
         match head.into_string() {
-            Some(value) => Ok(Some((value, deadline_ms))),
-            None => refuse(WRONG_TYPE),
+            Some(value) => Ok(Some((value, expires_at_ms))),
+            None => reject(WRONG_TYPE),
         }
     }
 
-    /// Replaces a string's value; its deadline stays.
-    pub(crate) fn put_string(&mut self, key: &[u8], value: Bytes, deadline_ms: Option<u64>) {
+    /// Writes a string with the given expiry time.
+    pub(crate) fn put_string(&mut self, key: &[u8], value: Bytes, expires_at_ms: Option<u64>) {
         let head = Head {
-            deadline_ms,
+            expires_at_ms,
             ..Head::string(value)
         };
         self.put_head(key, head);
     }
 
-    /// A string that is a number, and its deadline. It is not copied for that.
+    /// Returns an integer string's value and expiry time, avoiding a copy where possible.
     pub(crate) fn number(&mut self, key: &[u8]) -> Result<Option<(i64, Option<u64>)>> {
-        if !self.has_looked(key)
-            && let Some((number, deadline_ms)) = self.seen(key, |held| Head::number(held?))?
-            && deadline_ms.is_none_or(|deadline| deadline > self.context.now_ms)
+        if !self.is_cached(key)
+            && let Some((number, expires_at_ms)) =
+                self.seen(key, |contents| Head::number(contents?))?
+            && expires_at_ms.is_none_or(|expires_at| expires_at > self.context.now_ms)
         {
-            return Ok(Some((number, deadline_ms)));
+            return Ok(Some((number, expires_at_ms)));
         }
-        let Some((value, deadline_ms)) = self.string(key)? else {
+        let Some((value, expires_at_ms)) = self.string(key)? else {
             return Ok(None);
         };
         let number = integer::parse(&value).ok_or(CommandError::NotInteger)?;
-        Ok(Some((number, deadline_ms)))
+        Ok(Some((number, expires_at_ms)))
     }
 
-    /// Replaces a string by a number; its deadline stays.
-    pub(crate) fn put_number(&mut self, key: &[u8], number: i64, deadline_ms: Option<u64>) {
-        let head = Head::encode_number(number, deadline_ms, &mut self.changes);
-        self.write_held(key, Held::Bytes(head));
+    /// Writes an integer string with the given expiry time.
+    pub(crate) fn put_number(&mut self, key: &[u8], number: i64, expires_at_ms: Option<u64>) {
+        let head = Head::encode_number(number, expires_at_ms, &mut self.changes);
+        self.write_cached(key, CachedValue::Bytes(head));
     }
 
-    /// An id for the parts of a collection. Following the time, it is above all that a keyspace had before it was restored.
+    /// Allocates a collection ID. IDs track the clock, so a new one exceeds all IDs that the
+    /// keyspace used before a restore.
     pub(crate) fn new_id(&mut self) -> u64 {
         self.context.last_id = (self.context.last_id + 1).max(self.context.now_ms);
         self.context.last_id
     }
 
-    /// The next random number: SplitMix64.
+    /// Returns the next pseudorandom number (SplitMix64).
     pub(crate) fn random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.random ^ (self.random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -547,7 +578,7 @@ impl<'t> Evaluation<'t> {
         mixed ^ (mixed >> 31)
     }
 
-    /// A random number below `end`; 0 where there is none.
+    /// Returns a random number below `end`, or 0 if `end` is 0.
     pub(crate) fn random_below(&mut self, end: usize) -> usize {
         let scaled = u128::from(self.random()) * end as u128;
         (scaled >> 64) as usize

@@ -1,7 +1,7 @@
-//! Keyspace events: what a command did to its keys, in the names that Redis publishes.
+//! Keyspace events, with the names that Redis publishes.
 //!
-//! They follow from the command, its reply, and its keys before and after it. So commands know nothing of events, and these cost
-//! nothing while they are off.
+//! Events are derived from the command, its reply, and the state of its keys before and after it.
+//! Command handlers therefore know nothing about events, and disabled events cost nothing.
 
 mod classes;
 
@@ -14,20 +14,21 @@ use crate::{Evaluation, Spec, Unreadable};
 
 pub use classes::EventClasses;
 
-/// Something that happened to a key.
+/// A keyspace event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyEvent {
-    /// `set`, `expired`, ...
+    /// The event name, such as `set` or `expired`.
     pub name: &'static str,
     /// The key.
     pub key: Bytes,
 }
 
-/// Of the keys that exist: their parts, where the head counts them.
+/// The keys that exist, each with its number of separately stored elements.
 type Sizes<'a> = BTreeMap<&'a Bytes, u64>;
 
 impl Evaluation<'_> {
-    /// [`Evaluation::run_found`] of a command that writes. Its events of these classes are added to `events`.
+    /// Runs a write command like [`Evaluation::run_found`], and appends its events in `classes` to
+    /// `events`.
     pub fn run_with_events(
         &mut self,
         spec: &Spec,
@@ -44,7 +45,7 @@ impl Evaluation<'_> {
             after,
         };
         for key in &keys {
-            if self.remove_if_ended(key)? {
+            if self.remove_if_expired(key)? {
                 report.add(b'x', "expired", key);
             }
             report
@@ -65,7 +66,8 @@ impl Evaluation<'_> {
     }
 }
 
-/// Whether Redis counts the command as a change. That is not always whether an entry was written.
+/// Returns whether Redis would count the command as a change, which can differ from whether it
+/// wrote anything.
 fn has_effect(name: &str, reply: &Reply, has_written: bool) -> bool {
     match (name, reply) {
         (_, Reply::Error(_)) => false,
@@ -75,7 +77,7 @@ fn has_effect(name: &str, reply: &Reply, has_written: bool) -> bool {
     }
 }
 
-/// The events of one command.
+/// Collects the events of one command.
 struct Report<'a> {
     classes: EventClasses,
     events: &'a mut Vec<KeyEvent>,
@@ -98,7 +100,7 @@ impl<'a> Report<'a> {
             args.get(at)
                 .is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
         };
-        // Pops that choose among keys name theirs first.
+        // A multi-key pop names the chosen key first in its reply.
         let popped = match reply {
             Reply::Array(all) => keys
                 .iter()
@@ -110,8 +112,8 @@ impl<'a> Report<'a> {
         match name {
             "set" | "setnx" | "getset" | "setex" | "psetex" | "mset" | "msetnx" | "rkv.swap" => {
                 keys.iter().for_each(|key| self.changed(b'$', "set", key));
-                let is_deadline = |at| ["ex", "px", "exat", "pxat"].iter().any(|word| is(at, word));
-                if name.ends_with("setex") || name == "set" && (3..args.len()).any(is_deadline) {
+                let is_expiry = |at| ["ex", "px", "exat", "pxat"].iter().any(|word| is(at, word));
+                if name.ends_with("setex") || name == "set" && (3..args.len()).any(is_expiry) {
                     self.changed(b'g', "expire", first);
                 }
             }
@@ -171,7 +173,8 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// The event, behind `new` if it began the key, and before `del` if it emptied it.
+    /// Emits the event, preceded by `new` if it created the key and followed by `del` if it emptied
+    /// the key.
     fn changed(&mut self, class: u8, name: &'static str, key: &'a Bytes) {
         if !self.before.contains_key(key) {
             if !self.after.contains_key(key) {
@@ -184,7 +187,8 @@ impl<'a> Report<'a> {
         self.deleted(key);
     }
 
-    /// The event if the key exists now, else `del` alone.
+    /// Emits the event if the key now exists. Otherwise emits only `del`, if the key existed
+    /// before.
     fn stored(&mut self, class: u8, name: &'static str, key: &'a Bytes) {
         match self.after.contains_key(key) {
             true => self.changed(class, name, key),
@@ -192,7 +196,7 @@ impl<'a> Report<'a> {
         }
     }
 
-    /// `del`, once, if the key is gone.
+    /// Emits `del`, at most once, if the key was deleted.
     fn deleted(&mut self, key: &'a Bytes) {
         if !self.after.contains_key(key) && self.before.remove(key).is_some() {
             self.add(b'g', "del", key);
@@ -215,7 +219,7 @@ const OF_GROUPS: [&str; 5] = [
     "xgroup-delconsumer",
 ];
 
-/// Class and event of a command that changes its first key.
+/// Returns the class and event of a command that modifies its first key.
 fn of_one_key(name: &'static str) -> Option<(u8, &'static str)> {
     Some(match name {
         "persist" => (b'g', name),

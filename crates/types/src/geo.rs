@@ -1,32 +1,33 @@
-//! Places as scores: 26 bits of latitude and as many of longitude, one of each in turn. So places that are near each other have
-//! scores in a few ranges.
+//! Geohash encoding of locations as sorted set scores. A score interleaves 26 bits of latitude with
+//! 26 bits of longitude, so nearby locations fall into a few score ranges.
 
-/// Latitudes that are served: Mercator's map ends there.
+/// The maximum latitude, which is the limit of the Web Mercator projection.
 const LATITUDE: f64 = 85.05112878;
 const LONGITUDE: f64 = 180.0;
 const EARTH_M: f64 = 6_372_797.560_856;
-/// Bits of each coordinate.
+/// The number of bits per coordinate.
 const BITS: u32 = 26;
-/// A search reads at most so many cells.
+/// The maximum number of cells that a search reads.
 const CELLS: u64 = 9;
 /// The scores of points at the highest longitude or latitude, which lie outside all cells.
 const EDGE_SCORES: (u64, u64) = (1 << (2 * BITS), 1 << (2 * BITS + 2));
 
-/// Degrees.
+/// A location in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Point {
     pub(crate) longitude: f64,
     pub(crate) latitude: f64,
 }
 
-/// What is searched around a point, in metres.
+/// A search area around a point, in metres.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Area {
     Circle { radius: f64 },
     Box { width: f64, height: f64 },
 }
 
-/// Every second bit, from the lowest on. The highest coordinate needs one bit more than [`BITS`].
+/// Spreads the bits of `number` to the even positions. The maximum coordinate needs one bit more
+/// than [`BITS`].
 fn spread(number: u64) -> u64 {
     (0..=BITS).fold(0, |all, bit| all | (number >> bit & 1) << (2 * bit))
 }
@@ -35,20 +36,20 @@ fn gathered(bits: u64) -> u64 {
     (0..=BITS).fold(0, |all, bit| all | (bits >> (2 * bit) & 1) << bit)
 }
 
-/// The cell of so many bits in which a coordinate lies.
-fn cell(degrees: f64, most: f64, bits: u32) -> u64 {
+/// Returns the index of the cell that contains a coordinate, at a precision of `bits` bits.
+fn cell(degrees: f64, max_degrees: f64, bits: u32) -> u64 {
     let cells = (1_u64 << bits) as f64;
-    ((degrees + most) / (2.0 * most) * cells) as u64
+    ((degrees + max_degrees) / (2.0 * max_degrees) * cells) as u64
 }
 
-fn middle(cell: u64, most: f64) -> f64 {
+fn middle(cell: u64, max_degrees: f64) -> f64 {
     let cells = (1_u64 << BITS) as f64;
-    let edge = |cell: u64| -most + cell as f64 / cells * (2.0 * most);
-    ((edge(cell) + edge(cell + 1)) / 2.0).clamp(-most, most)
+    let edge = |cell: u64| -max_degrees + cell as f64 / cells * (2.0 * max_degrees);
+    ((edge(cell) + edge(cell + 1)) / 2.0).clamp(-max_degrees, max_degrees)
 }
 
 impl Point {
-    /// None: it lies outside of what is served.
+    /// Returns `None` if the coordinates are out of range.
     pub(crate) fn new(longitude: f64, latitude: f64) -> Option<Point> {
         let is_served = longitude.abs() <= LONGITUDE && latitude.abs() <= LATITUDE;
         is_served.then_some(Point {
@@ -71,21 +72,21 @@ impl Point {
         }
     }
 
-    /// As maps on the web write it: those reach to the poles.
+    /// Returns the standard geohash string, whose latitude range extends to the poles.
     pub(crate) fn geohash(self) -> String {
         const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
         let latitude = cell(self.latitude, 90.0, BITS);
         let longitude = cell(self.longitude, LONGITUDE, BITS);
         let bits = spread(latitude) | spread(longitude) << 1;
         let letter = |at: u32| match at {
-            // There are 52 bits.
+            // The 52 bits fill only ten characters.
             10 => LETTERS[0],
             at => LETTERS[(bits >> (52 - (at + 1) * 5) & 0x1f) as usize],
         };
         (0..11).map(|at| char::from(letter(at))).collect()
     }
 
-    /// In metres.
+    /// Returns the great-circle distance in metres.
     pub(crate) fn distance(self, other: Point) -> f64 {
         let [one, two] = [self, other].map(|point| point.latitude.to_radians());
         let across = other.longitude.to_radians() - self.longitude.to_radians();
@@ -99,7 +100,7 @@ impl Point {
 }
 
 impl Area {
-    /// How far a point of the area is from its middle; none: it lies outside.
+    /// Returns the distance from the centre to `point`, or `None` if it is outside the area.
     pub(crate) fn distance(self, middle: Point, point: Point) -> Option<f64> {
         let distance = middle.distance(point);
         let is_inside = match self {
@@ -117,7 +118,7 @@ impl Area {
         is_inside.then_some(distance)
     }
 
-    /// Ranges of scores, each from its first to before its last, in which all points of the area lie.
+    /// Returns half-open score ranges that cover the area.
     pub(crate) fn scores(self, middle: Point) -> Vec<(u64, u64)> {
         let (width, height) = match self {
             Area::Circle { radius } => (radius, radius),
@@ -128,7 +129,7 @@ impl Area {
             let latitude = middle.latitude + up;
             latitude.clamp(-LATITUDE, LATITUDE)
         });
-        // Degrees of longitude are the shortest where the area is nearest to a pole.
+        // A degree of longitude is shortest at the area's edge nearest to a pole.
         let shortest = south.abs().max(north.abs()).to_radians().cos();
         let chord = (width / EARTH_M / 2.0)
             .min(std::f64::consts::FRAC_PI_2)
@@ -137,7 +138,7 @@ impl Area {
         for bits in (1..=BITS).rev() {
             let all = 1_u64 << bits;
             let (first, last) = (cell(south, LATITUDE, bits), cell(north, LATITUDE, bits));
-            // West of the date line is its east.
+            // Add a full turn so that longitudes wrap around at the antimeridian.
             let west = cell(middle.longitude - across + 2.0 * LONGITUDE, LONGITUDE, bits);
             let east = cell(middle.longitude + across + 2.0 * LONGITUDE, LONGITUDE, bits);
             let columns = (east - west + 1).min(all);
@@ -167,9 +168,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Lost without it: a search misses places, near a pole or across the date line.
         #[test]
-        fn all_places_of_an_area_lie_in_its_ranges(
+        fn score_ranges_cover_every_point_in_the_area(
             middle in (-180.0..180.0, -85.0..85.0),
             other in (-180.0..180.0, -85.0..85.0),
             near in (-0.1..0.1_f64, -0.1..0.1_f64),
@@ -181,16 +181,16 @@ mod tests {
                 longitude: (middle.longitude + near.0).clamp(-180.0, 180.0),
                 latitude: middle.latitude + near.1 / 2.0,
             };
-            for place in [other, near] {
-                let place = Point::of(place.score() as f64);
-                let radius = middle.distance(place) * more + 1.0;
+            for location in [other, near] {
+                let location = Point::of(location.score() as f64);
+                let radius = middle.distance(location) * more + 1.0;
                 let area = Area::Circle { radius };
-                prop_assert!(area.distance(middle, place).is_some());
-                let score = place.score();
+                prop_assert!(area.distance(middle, location).is_some());
+                let score = location.score();
                 let ranges = area.scores(middle);
                 prop_assert!(ranges.len() <= CELLS as usize + 1);
                 let is_in = ranges.iter().any(|(from, to)| (*from..*to).contains(&score));
-                prop_assert!(is_in, "{middle:?} {place:?} {ranges:?}");
+                prop_assert!(is_in, "{middle:?} {location:?} {ranges:?}");
             }
         }
     }

@@ -1,7 +1,14 @@
-//! A key's own entry: its type, when it ends, and a string's bytes, a small collection whole, or what is to be known of
-//! a large one.
+//! The metadata record of a key, called its *head* in identifiers.
 //!
-//! Format 2, a byte of type and flags, 8 bytes of deadline if there is one, the body. Numbers are big-endian.
+//! It holds the key's type and expiry time. Its body is a string's value, a whole small collection,
+//! or the descriptor of a large collection whose elements are separate entries.
+//!
+//! ```text
+//!  format (2) | type and flags | expiry time in ms (optional) | body
+//!    1 byte   |     1 byte     |           8 bytes            |
+//! ```
+//!
+//! Numbers are big-endian.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_resp::integer;
@@ -10,11 +17,11 @@ use crate::{Changes, Unreadable};
 
 const FORMAT: u8 = 2;
 const TYPE: u8 = 0x0f;
-const HAS_DEADLINE: u8 = 0x10;
+const HAS_EXPIRY: u8 = 0x10;
 const IS_SPLIT: u8 = 0x20;
 const IS_UNEVEN: u8 = 0x40;
 
-/// What a key holds.
+/// The type of a key's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Type {
@@ -36,7 +43,7 @@ impl Type {
         Type::Stream,
     ];
 
-    /// As the command TYPE names it.
+    /// Returns the name that the TYPE command reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Type::String => "string",
@@ -49,91 +56,91 @@ impl Type {
     }
 }
 
-/// A key's own entry.
+/// A key's metadata record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) kind: Type,
-    /// The key is gone from this time on, in unix milliseconds.
-    pub(crate) deadline_ms: Option<u64>,
+    /// The expiry time in Unix milliseconds. The key has expired from this time on.
+    pub(crate) expires_at_ms: Option<u64>,
     pub(crate) body: Body,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Body {
-    /// A string's bytes, or all parts of a small collection.
-    Whole(Bytes),
-    /// The parts are entries.
+    /// A string's value, or all elements of a packed collection.
+    Inline(Bytes),
+    /// The elements are stored as separate entries.
     Split(Split),
 }
 
-/// A collection whose parts are entries.
+/// The descriptor of a collection whose elements are stored as separate entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Split {
-    /// Under which its parts lie; each collection has another.
+    /// The unique collection ID, which prefixes the elements' store keys.
     pub(crate) id: u64,
-    /// How many members, fields or elements; 0 only of a stream.
+    /// The number of elements. Only a stream can have 0.
     pub(crate) count: u64,
     pub(crate) ends: Ends,
 }
 
-/// Between which entries the parts lie, so that no range begins among entries that were deleted.
+/// The bounds of a collection's live elements, which let range reads skip tombstones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Ends {
-    /// Hashes and sets are not read from their ends.
+    /// Hashes and sets are never read from their ends.
     None,
     /// The positions of the first and the last element.
     List {
         first: i64,
         last: i64,
-        /// Whether all positions between them are equally far from each other.
+        /// Whether the positions are evenly spaced.
         is_even: bool,
     },
-    /// The lowest and the highest entry by score.
+    /// The lowest and highest rank keys.
     Scores { lowest: Bytes, highest: Bytes },
     Stream {
-        /// No entry lies before this id.
+        /// A lower bound on the IDs of the entries.
         first: u128,
-        /// The last that was given, whether its entry is there or not.
+        /// The last ID assigned, even if its entry has been deleted.
         last: u128,
-        /// The highest that was deleted by its id.
+        /// The highest ID deleted by XDEL.
         deleted: u128,
-        /// How many entries there ever were.
+        /// The number of entries ever added.
         added: u64,
     },
 }
 
 impl Head {
-    /// A string without a deadline.
+    /// Returns the record of a string without a TTL.
     pub(crate) fn string(value: Bytes) -> Head {
         Head {
             kind: Type::String,
-            deadline_ms: None,
-            body: Body::Whole(value),
+            expires_at_ms: None,
+            body: Body::Inline(value),
         }
     }
 
-    /// The bytes of a string; none of a collection.
+    /// Returns the string's value, or `None` for a collection.
     pub(crate) fn into_string(self) -> Option<Bytes> {
         match (self.kind, self.body) {
-            (Type::String, Body::Whole(value)) => Some(value),
+            (Type::String, Body::Inline(value)) => Some(value),
             _ => None,
         }
     }
 
-    /// How long it is when it is encoded.
+    /// Returns the encoded size.
     pub(crate) fn bytes(&self) -> usize {
-        let deadline = self.deadline_ms.map_or(0, |_| size_of::<u64>());
+        let expires_at = self.expires_at_ms.map_or(0, |_| size_of::<u64>());
         let body = match &self.body {
-            Body::Whole(bytes) => bytes.len(),
+            Body::Inline(bytes) => bytes.len(),
             Body::Split(split) => split.bytes(),
         };
-        2 + deadline + body
+        2 + expires_at + body
     }
 
-    /// Appends its [`Head::bytes`].
+    /// Appends the encoded record, which takes [`Head::bytes`] bytes.
     pub(crate) fn encode_into(&self, bytes: &mut BytesMut) {
         let mut flags = match &self.body {
-            Body::Whole(_) => 0,
+            Body::Inline(_) => 0,
             Body::Split(_) => IS_SPLIT,
         };
         if let Body::Split(Split {
@@ -143,55 +150,57 @@ impl Head {
         {
             flags |= IS_UNEVEN;
         }
-        if self.deadline_ms.is_some() {
-            flags |= HAS_DEADLINE;
+        if self.expires_at_ms.is_some() {
+            flags |= HAS_EXPIRY;
         }
         bytes.put_slice(&[FORMAT, self.kind as u8 | flags]);
-        if let Some(deadline) = self.deadline_ms {
-            bytes.put_u64(deadline);
+        if let Some(expires_at) = self.expires_at_ms {
+            bytes.put_u64(expires_at);
         }
         match &self.body {
-            Body::Whole(whole) => bytes.put_slice(whole),
+            Body::Inline(whole) => bytes.put_slice(whole),
             Body::Split(split) => split.encode(bytes),
         }
     }
 
-    /// Whether an entry holds a value or a small collection that does not end: whoever replaces it needs to know no more.
+    /// Returns whether an encoded record is a string or packed collection without a TTL. Such a
+    /// record can be overwritten without decoding it.
     pub(crate) fn is_plain(bytes: &[u8]) -> bool {
-        matches!(bytes, [FORMAT, flags, ..] if flags & (IS_SPLIT | HAS_DEADLINE) == 0)
+        matches!(bytes, [FORMAT, flags, ..] if flags & (IS_SPLIT | HAS_EXPIRY) == 0)
     }
 
-    /// The number that a string's entry holds, and its deadline.
+    /// Returns the value and expiry time if an encoded record is an integer string.
     pub(crate) fn number(bytes: &[u8]) -> Option<(i64, Option<u64>)> {
-        const ENDS: u8 = Type::String as u8 | HAS_DEADLINE;
-        let (deadline_ms, text) = match bytes {
+        const ENDS: u8 = Type::String as u8 | HAS_EXPIRY;
+        let (expires_at_ms, text) = match bytes {
             [FORMAT, 0, text @ ..] => (None, text),
             [FORMAT, ENDS, rest @ ..] => {
-                let (deadline, text) = rest.split_first_chunk()?;
-                (Some(u64::from_be_bytes(*deadline)), text)
+                let (expires_at, text) = rest.split_first_chunk()?;
+                (Some(u64::from_be_bytes(*expires_at)), text)
             }
             _ => return None,
         };
-        Some((integer::parse(text)?, deadline_ms))
+        Some((integer::parse(text)?, expires_at_ms))
     }
 
-    /// The entry of a string that is a number.
+    /// Encodes the record of an integer string.
     pub(crate) fn encode_number(
         number: i64,
-        deadline_ms: Option<u64>,
+        expires_at_ms: Option<u64>,
         changes: &mut Changes<'_>,
     ) -> Bytes {
         let mut text = itoa::Buffer::new();
         let text = text.format(number).as_bytes();
-        let flags = deadline_ms.map_or(0, |_| HAS_DEADLINE);
-        let deadline = deadline_ms.map(u64::to_be_bytes);
-        let deadline = deadline.as_ref().map_or(&[][..], |bytes| bytes);
-        changes.join(&[&[FORMAT, flags], deadline, text])
+        let flags = expires_at_ms.map_or(0, |_| HAS_EXPIRY);
+        let expires_at = expires_at_ms.map(u64::to_be_bytes);
+        let expires_at = expires_at.as_ref().map_or(&[][..], |bytes| bytes);
+        changes.join(&[&[FORMAT, flags], expires_at, text])
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Head, Unreadable> {
-        parse(bytes)
-            .ok_or_else(|| Unreadable("a key's entry is damaged, or of a later version".into()))
+        parse(bytes).ok_or_else(|| {
+            Unreadable("a key's metadata record is corrupt or from a later version".into())
+        })
     }
 }
 
@@ -203,23 +212,23 @@ fn parse(mut bytes: Bytes) -> Option<Head> {
     let kind = Type::ALL
         .into_iter()
         .find(|kind| *kind as u8 == flags & TYPE)?;
-    let deadline_ms = match flags & HAS_DEADLINE {
+    let expires_at_ms = match flags & HAS_EXPIRY {
         0 => None,
         _ => Some(bytes.try_get_u64().ok()?),
     };
     let body = match flags & IS_SPLIT {
-        0 => Body::Whole(bytes),
+        0 => Body::Inline(bytes),
         _ => Body::Split(Split::decode(kind, flags & IS_UNEVEN == 0, bytes)?),
     };
     Some(Head {
         kind,
-        deadline_ms,
+        expires_at_ms,
         body,
     })
 }
 
 impl Split {
-    /// How long it is when it is encoded.
+    /// Returns the encoded size.
     fn bytes(&self) -> usize {
         let ends = match &self.ends {
             Ends::None => 0,
@@ -267,7 +276,7 @@ impl Split {
             Type::Hash | Type::Set => Ends::None,
             Type::Stream => {
                 let (first, last) = (bytes.try_get_u128().ok()?, bytes.try_get_u128().ok()?);
-                // Versions without groups of consumers end here, and take no notice of the rest.
+                // Versions without consumer groups neither write nor read the remaining fields.
                 let (deleted, added) = match bytes.has_remaining() {
                     true => (bytes.try_get_u128().ok()?, bytes.try_get_u64().ok()?),
                     false => (0, count),
@@ -314,7 +323,7 @@ mod tests {
     fn heads() -> Vec<Head> {
         let split = |kind, ends| Head {
             kind,
-            deadline_ms: None,
+            expires_at_ms: None,
             body: Body::Split(Split {
                 id: 7,
                 count: 500,
@@ -339,7 +348,7 @@ mod tests {
         vec![
             Head::string("value".into()),
             Head {
-                deadline_ms: Some(5),
+                expires_at_ms: Some(5),
                 ..Head::string("".into())
             },
             split(Type::Hash, Ends::None),
@@ -350,39 +359,36 @@ mod tests {
         ]
     }
 
-    /// Lost without it: what one version wrote, another cannot read.
     #[test]
-    fn what_is_written_is_read() {
+    fn records_round_trip() {
         assert_eq!(heads()[0].encode(), Bytes::from_static(b"\x02\x00value"));
         for head in heads() {
             let bytes = head.encode();
-            let is_whole = matches!(head.body, Body::Whole(_));
-            let is_plain = is_whole && head.deadline_ms.is_none();
+            let is_inline = matches!(head.body, Body::Inline(_));
+            let is_plain = is_inline && head.expires_at_ms.is_none();
             assert_eq!(Head::is_plain(&bytes), is_plain);
             assert_eq!(head.bytes(), bytes.len());
             assert_eq!(Head::decode(bytes), Ok(head));
         }
     }
 
-    /// Lost without it: a counter loses its deadline, or is another number than the one that was written.
     #[test]
-    fn numbers_are_strings() {
-        for (number, deadline_ms) in [(0, None), (-7, Some(5)), (i64::MIN, None)] {
+    fn integer_fast_path_matches_string_encoding() {
+        for (number, expires_at_ms) in [(0, None), (-7, Some(5)), (i64::MIN, None)] {
             let head = Head {
-                deadline_ms,
+                expires_at_ms,
                 ..Head::string(number.to_string().into())
             };
             let bytes =
-                Head::encode_number(number, deadline_ms, &mut Changes::new(&crate::Nothing));
+                Head::encode_number(number, expires_at_ms, &mut Changes::new(&crate::Nothing));
             assert_eq!(bytes, head.encode());
-            assert_eq!(Head::number(&bytes), Some((number, deadline_ms)));
+            assert_eq!(Head::number(&bytes), Some((number, expires_at_ms)));
         }
         assert_eq!(Head::number(&Head::string("07".into()).encode()), None);
     }
 
-    /// Lost without it: streams of the first version that had any cannot be read.
     #[test]
-    fn short_heads_of_streams_are_read() {
+    fn stream_records_without_group_fields_are_readable() {
         let head = heads().pop().unwrap();
         let whole = head.encode();
         let short = Head::decode(whole.slice(..whole.len() - 24)).unwrap();
@@ -399,9 +405,8 @@ mod tests {
         assert!(Head::decode(whole.slice(..whole.len() - 3)).is_err());
     }
 
-    /// Lost without it: a panic for bytes that a disk has damaged.
     #[test]
-    fn damaged_heads_are_errors() {
+    fn corrupt_records_are_errors() {
         for head in heads().split_off(2) {
             let bytes = head.encode();
             for cut in 0..18 {

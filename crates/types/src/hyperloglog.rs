@@ -1,25 +1,26 @@
-//! HyperLogLog: counts different elements in a few bytes, with an error of about 0.8 %.
+//! HyperLogLog: estimates the number of distinct elements with an error of about 0.8%.
 //!
-//! A string in Redis's own form: `HYLL`, how the registers are written, 11 bytes that say that nothing is counted yet, and 16,384
-//! registers of 6 bits; while few of them are set, in runs.
+//! The value is a string in Redis's format: `HYLL`, an encoding byte, 11 bytes that mark the cached
+//! count as invalid, and 16,384 registers. The registers take 6 bits each (dense), or are
+//! run-length encoded while few are set (sparse).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::refusal::{Result, refuse};
+use crate::error::{Result, reject};
 
 const MAGIC: &[u8] = b"HYLL";
 const HEAD_BYTES: usize = 16;
-/// 2^14 registers, chosen by as many bits of an element's hash.
+/// The number of hash bits that select a register.
 const REGISTER_BITS: u32 = 14;
 const REGISTERS: usize = 1 << REGISTER_BITS;
-/// The other bits, whose zeros are counted.
+/// The remaining hash bits, in which trailing zeros are counted.
 const COUNTED_BITS: u32 = 64 - REGISTER_BITS;
 const DENSE_BYTES: usize = REGISTERS * 6 / 8;
-/// Runs may take so much, and hold no value above this.
-const MOST_RUN_BYTES: usize = 3_000;
-const MOST_RUN_VALUE: u8 = 32;
+/// The limits of the sparse encoding: its size, and the largest register value.
+const MAX_SPARSE_BYTES: usize = 3_000;
+const MAX_SPARSE_VALUE: u8 = 32;
 
-/// The longest run of zeros of each register's elements.
+/// For each register, the longest run of trailing zeros among its elements' hashes, plus one.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Registers(Vec<u8>);
 
@@ -30,11 +31,11 @@ impl Default for Registers {
 }
 
 impl Registers {
-    /// Reads a string.
+    /// Decodes a string. Fails if it is not a valid HyperLogLog.
     pub(crate) fn decode(value: &[u8]) -> Result<Registers> {
         let is_one = value.len() >= HEAD_BYTES && value.starts_with(MAGIC) && value[4] <= 1;
         if !is_one {
-            return refuse("WRONGTYPE Key is not a valid HyperLogLog string value.");
+            return reject("WRONGTYPE Key is not a valid HyperLogLog string value.");
         }
         let body = &value[HEAD_BYTES..];
         let registers = match value[4] {
@@ -42,7 +43,7 @@ impl Registers {
             _ => runs(body),
         };
         registers.map_or_else(
-            || refuse("INVALIDOBJ Corrupted HLL object detected"),
+            || reject("INVALIDOBJ Corrupted HLL object detected"),
             |registers| Ok(Registers(registers)),
         )
     }
@@ -70,8 +71,11 @@ impl Registers {
         value.freeze()
     }
 
-    /// `ZERO` 00zzzzzz: 1 to 64 registers that are 0; `XZERO` 01zzzzzz zzzzzzzz: up to 16,384; `VAL` 1vvvvvzz: 1 to 4 that hold a
-    /// value. None: there are too many, or too high ones.
+    /// Returns the sparse encoding, or `None` if it would be too long or a value is too large.
+    ///
+    /// - `ZERO` (`00zzzzzz`): 1 to 64 zero registers.
+    /// - `XZERO` (`01zzzzzz zzzzzzzz`): up to 16,384 zero registers.
+    /// - `VAL` (`1vvvvvzz`): 1 to 4 registers with the same value.
     fn runs(&self) -> Option<Vec<u8>> {
         let mut runs = Vec::new();
         for run in self.0.chunk_by(|a, b| a == b) {
@@ -83,7 +87,7 @@ impl Registers {
                     runs.extend([0x40 | high, low]);
                 }
                 0 => runs.push((length - 1) as u8),
-                1..=MOST_RUN_VALUE => {
+                1..=MAX_SPARSE_VALUE => {
                     while length > 0 {
                         let some = length.min(4);
                         runs.push(0x80 | (value - 1) << 2 | (some - 1) as u8);
@@ -92,14 +96,14 @@ impl Registers {
                 }
                 _ => return None,
             }
-            if runs.len() > MOST_RUN_BYTES {
+            if runs.len() > MAX_SPARSE_BYTES {
                 return None;
             }
         }
         Some(runs)
     }
 
-    /// Whether the element changes a register.
+    /// Adds an element. Returns whether a register changed.
     pub(crate) fn add(&mut self, element: &[u8]) -> bool {
         let hash = murmur(element);
         let register = &mut self.0[hash as usize % REGISTERS];
@@ -110,21 +114,21 @@ impl Registers {
         is_new
     }
 
-    /// From now on it counts the elements of both.
+    /// Merges `other` in, so that this counts the union.
     pub(crate) fn merge(&mut self, other: &Registers) {
         let pairs = self.0.iter_mut().zip(&other.0);
         pairs.for_each(|(mine, theirs)| *mine = (*theirs).max(*mine));
     }
 
-    /// How many elements there are, about: Ertl's estimate, as Redis makes it.
+    /// Estimates the cardinality with Ertl's method, as Redis does.
     pub(crate) fn count(&self) -> u64 {
         let mut of = [0_u32; 64];
         self.0.iter().for_each(|it| of[usize::from(*it)] += 1);
         let all = REGISTERS as f64;
         let highest = of[COUNTED_BITS as usize + 1];
         let mut sum = all * tau((all - f64::from(highest)) / all);
-        for held in (1..=COUNTED_BITS as usize).rev() {
-            sum = (sum + f64::from(of[held])) * 0.5;
+        for current in (1..=COUNTED_BITS as usize).rev() {
+            sum = (sum + f64::from(of[current])) * 0.5;
         }
         sum += all * sigma(f64::from(of[0]) / all);
         (std::f64::consts::LN_2.recip() * 0.5 * all * all / sum).round() as u64
@@ -143,16 +147,16 @@ fn dense(body: &[u8]) -> Option<Vec<u8>> {
 
 fn runs(body: &[u8]) -> Option<Vec<u8>> {
     let (mut registers, mut rest) = (Vec::with_capacity(REGISTERS), body);
-    while let [first, behind @ ..] = rest {
+    while let [first, tail @ ..] = rest {
         let (value, length);
-        (value, length, rest) = match (first >> 6, behind) {
-            (0, behind) => (0, usize::from(first & 0x3f) + 1, behind),
-            (1, [low, behind @ ..]) => {
+        (value, length, rest) = match (first >> 6, tail) {
+            (0, tail) => (0, usize::from(first & 0x3f) + 1, tail),
+            (1, [low, tail @ ..]) => {
                 let length = usize::from(first & 0x3f) << 8 | usize::from(*low);
-                (0, length + 1, behind)
+                (0, length + 1, tail)
             }
             (1, []) => return None,
-            (_, behind) => ((first >> 2 & 0x1f) + 1, usize::from(first & 3) + 1, behind),
+            (_, tail) => ((first >> 2 & 0x1f) + 1, usize::from(first & 3) + 1, tail),
         };
         registers.resize(registers.len() + length, value);
         if registers.len() > REGISTERS {
@@ -194,7 +198,7 @@ fn tau(mut x: f64) -> f64 {
     }
 }
 
-/// MurmurHash64A, with Redis's seed: so a string that Redis wrote goes on counting the same elements.
+/// MurmurHash64A with Redis's seed, so that values written by Redis stay compatible.
 fn murmur(bytes: &[u8]) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     let mut hash = 0xadc8_3b19 ^ (bytes.len() as u64).wrapping_mul(M);
@@ -218,9 +222,8 @@ fn murmur(bytes: &[u8]) -> u64 {
 mod tests {
     use super::*;
 
-    /// Lost without it: a counter is wrong once it has left its small form, or after a merge.
     #[test]
-    fn counts_are_about_right_in_both_forms() {
+    fn estimates_are_accurate_in_sparse_and_dense_encodings() {
         let mut all = Registers::default();
         let mut half = Registers::default();
         for number in 0..100_000_u32 {

@@ -1,4 +1,4 @@
-//! Finds a write by its store key, in a list that has them in the order in which they were made.
+//! A hash index over a list of writes, by store key.
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
@@ -6,12 +6,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Write;
 
-/// Positions in one list of writes, by the hashes of their keys. It is never iterated, so its order shows nowhere.
+/// Maps store keys to indexes in one list of writes. It is never iterated, so hash order cannot
+/// affect results.
 #[derive(Debug, Clone, Default)]
 pub struct WriteIndex(HashTable<(u64, usize)>);
 
 impl WriteIndex {
-    /// The index of these writes. Of several for one key it finds the last.
+    /// Indexes `writes`. If a key has several writes, the last one is indexed.
     pub fn of(writes: &[Write]) -> WriteIndex {
         let mut index = WriteIndex::default();
         index.reserve(writes.len());
@@ -21,7 +22,7 @@ impl WriteIndex {
         index
     }
 
-    /// The position of the write to this key.
+    /// Returns the index in `writes` of the write to `key`.
     #[inline]
     pub fn find(&self, writes: &[Write], key: &[u8]) -> Option<usize> {
         if self.0.is_empty() {
@@ -31,7 +32,7 @@ impl WriteIndex {
         found.map(|(_, at)| *at)
     }
 
-    /// The same; a key that has no position gets `new`.
+    /// Returns the stored index for `key`, inserting `new` if there is none.
     #[inline]
     pub(crate) fn position_or(&mut self, writes: &[Write], key: &[u8], new: usize) -> &mut usize {
         let hash = xxh3_64(key);

@@ -1,8 +1,11 @@
-//! Redis's data types and their commands, over an ordered table of entries.
+//! Redis's data types and commands, implemented over an ordered key-value table.
 //!
-//! Pure: no replication, no I/O, no clock, no randomness of its own. The leader of a strong keyspace evaluates each command
-//! once; what it writes, and its reply, go into the log. **Invariant:** nothing is changed but through the writes that come
-//! out, and a command that answers with an error writes nothing.
+//! The crate is pure: it has no replication, I/O, clock or source of randomness. The leader of a
+//! strong keyspace evaluates each command once, and the resulting writes and reply go into the Raft
+//! log.
+//!
+//! **Invariant:** state changes only through the returned writes, and a command that replies with
+//! an error writes nothing.
 //!
 //! ```
 //! use std::collections::BTreeMap;
@@ -18,43 +21,55 @@
 //! # Ok::<(), rkv_types::Unreadable>(())
 //! ```
 //!
-//! In reading order: [`table`] what is read · [`changes`] what was written so far, over it, `index` finds a write · [`place`] where entries lie ·
-//! [`evaluation`] one entry of the log, a command or several · [`command`] finds a command's row · `head` a key's own
-//! entry · `members` fields of a hash, members of a set ·
-//! `sorted_set`, `ranking`, `blocks`, `known_blocks` those with scores · `list` elements in a row · `stream` entries with ids, `consumers` who reads them together · `hyperloglog` counts in strings, `geo` places in sorted sets · `commands/` one file for each family of commands · `events` what subscribers hear of them · [`sweep`] what large collections leave.
+//! Modules, in reading order:
+//!
+//! - [`table`]: the read interface to the store.
+//! - [`changes`], `index`: buffered writes over a table, and their index.
+//! - [`place`]: the layout of store keys.
+//! - [`evaluation`]: evaluates the commands of one log entry.
+//! - [`command`], `error`: command lookup, and the ways in which a command can fail.
+//! - `head`, `pack`: a key's metadata record, and the encoding of small collections.
+//! - `members`: the fields of a hash and the members of a set.
+//! - `sorted_set`, `score`, `ranking`, `blocks`, `block_cache`: sorted sets and their rank index.
+//! - `list`: lists.
+//! - `stream`, `consumers`: streams and consumer groups.
+//! - `decimal`, `hyperloglog`, `geo`: exact addition, HyperLogLogs and geohashes.
+//! - `commands`: the handlers, with one file per command family.
+//! - `events`: keyspace events.
+//! - [`sweep`]: background deletion of dropped collections.
 
+mod block_cache;
 mod blocks;
 pub mod changes;
 pub mod command;
 mod commands;
 mod consumers;
 mod decimal;
+mod error;
 pub mod evaluation;
 mod events;
 mod geo;
 mod head;
 mod hyperloglog;
 mod index;
-mod known_blocks;
 mod list;
 mod members;
 mod pack;
 pub mod place;
 mod ranking;
-mod refusal;
 mod score;
 mod sorted_set;
 mod stream;
 mod sweep;
 pub mod table;
 
+pub use block_cache::KnownBlocks;
 pub use changes::{Changes, Write, apply, range_back_over, range_over};
 pub use command::Spec;
 pub use commands::walk::{Ended, scan_from, scan_slot};
 pub use evaluation::{Context, Evaluation, Limits, Outcome};
 pub use events::{EventClasses, KeyEvent};
 pub use index::WriteIndex;
-pub use known_blocks::KnownBlocks;
 pub use place::Place;
 pub use sweep::{ended, notes, sweep};
 pub use table::{Entry, Nothing, Table, Unreadable};

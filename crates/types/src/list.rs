@@ -1,42 +1,46 @@
-//! A list: elements in a row, each at a position.
+//! Lists.
 //!
-//! A small one lies in the head, and a position is an element's place. The elements of a large one are entries, 2^16 apart
-//! when they are pushed. While that is so (the list is *even*), a place tells the position; after a removal or an insertion
-//! in the middle a place is walked to from the nearer end.
+//! An element has an *index*, its rank from the left, and a *position*, which locates it in
+//! storage. A small list is packed into the metadata record, and its positions equal its indexes.
+//!
+//! Each element of a large list is a separate entry, keyed by position. Pushes place elements 2^16
+//! apart, which leaves space for insertions. While the spacing is uniform (the list is *even*), a
+//! position is computed from the index. After an insertion or removal in the middle, it is found by
+//! scanning from the nearer end.
 
 use bytes::Bytes;
 use rkv_ring::Slot;
 
 use crate::changes::after;
+use crate::error::{Result, WRONG_TYPE, reject};
 use crate::head::{Body, Ends, Head, Split, Type};
 use crate::pack::{pack, packed_bytes, unpack};
 use crate::place::Tag;
-use crate::refusal::{Result, WRONG_TYPE, refuse};
 use crate::{Entry, Evaluation, Table};
 
-/// How far elements are from each other.
+/// The distance between the positions of pushed elements.
 const GAP: i64 = 1 << 16;
 
-/// Elements that are read at once.
+/// The number of elements per range read.
 const PAGE: usize = 1000;
 
-/// What a key of this type holds; empty where it is not there.
+/// A list opened for reading or writing. Empty if the key does not exist.
 pub(crate) struct List {
     key: Bytes,
-    deadline_ms: Option<u64>,
+    expires_at_ms: Option<u64>,
     elements: Elements,
     is_changed: bool,
 }
 
 enum Elements {
-    /// Pairs, as all small collections have them, whose names are empty.
+    /// Name-value pairs like those of other packed collections, with empty names.
     Packed(Vec<Entry>),
-    Split(Row),
+    Split(SplitList),
 }
 
-/// The elements are entries.
+/// The descriptor of a list whose elements are separate entries.
 #[derive(Clone, Copy)]
-struct Row {
+struct SplitList {
     id: u64,
     count: u64,
     first: i64,
@@ -53,20 +57,20 @@ pub(crate) enum End {
 
 impl List {
     pub(crate) fn open(on: &mut Evaluation<'_>, key: &Bytes) -> Result<List> {
-        let (deadline_ms, elements) = match on.head(key)? {
+        let (expires_at_ms, elements) = match on.head(key)? {
             None => (None, Elements::Packed(Vec::new())),
-            Some(head) if head.kind != Type::List => return refuse(WRONG_TYPE),
+            Some(head) if head.kind != Type::List => return reject(WRONG_TYPE),
             Some(head) => (
-                head.deadline_ms,
+                head.expires_at_ms,
                 match head.body {
-                    Body::Whole(packed) => Elements::Packed(unpack(packed)?),
-                    Body::Split(split) => Elements::Split(Row::of(&split)),
+                    Body::Inline(packed) => Elements::Packed(unpack(packed)?),
+                    Body::Split(split) => Elements::Split(SplitList::of(&split)),
                 },
             ),
         };
         Ok(List {
             key: key.clone(),
-            deadline_ms,
+            expires_at_ms,
             elements,
             is_changed: false,
         })
@@ -87,7 +91,7 @@ impl List {
         }
     }
 
-    /// Deletes the list with all that it holds.
+    /// Deletes the list and all its elements.
     pub(crate) fn clear(self, on: &mut Evaluation<'_>) {
         on.remove(&self.key, &self.head());
     }
@@ -95,10 +99,10 @@ impl List {
     fn head(&self) -> Head {
         Head {
             kind: Type::List,
-            deadline_ms: self.deadline_ms,
+            expires_at_ms: self.expires_at_ms,
             body: match &self.elements {
-                Elements::Packed(elements) => Body::Whole(pack(elements)),
-                Elements::Split(row) => Body::Split(row.split()),
+                Elements::Packed(elements) => Body::Inline(pack(elements)),
+                Elements::Split(list) => Body::Split(list.split()),
             },
         }
     }
@@ -106,7 +110,7 @@ impl List {
     pub(crate) fn len(&self) -> u64 {
         match &self.elements {
             Elements::Packed(elements) => elements.len() as u64,
-            Elements::Split(row) => row.count,
+            Elements::Split(list) => list.count,
         }
     }
 
@@ -120,188 +124,198 @@ impl List {
                     self.split(on);
                 }
             }
-            Elements::Split(row) => {
+            Elements::Split(list) => {
                 let position = match end {
-                    _ if row.count == 0 => 0,
-                    End::Left => row.first - GAP,
-                    End::Right => row.last + GAP,
+                    _ if list.count == 0 => 0,
+                    End::Left => list.first - GAP,
+                    End::Right => list.last + GAP,
                 };
-                row.take_in(position);
-                let entry = entry(on, &self.key, row.id, position);
+                list.include(position);
+                let entry = entry(on, &self.key, list.id, position);
                 on.changes.put(entry, element.clone());
             }
         }
     }
 
-    /// Takes up to so many elements from an end, the outermost first.
+    /// Pops a limited number of elements from one end, outermost first.
     pub(crate) fn pop(
         &mut self,
         on: &mut Evaluation<'_>,
         end: End,
-        most: u64,
+        max_count: u64,
     ) -> Result<Vec<Bytes>> {
-        let most = most.min(self.len());
+        let max_count = max_count.min(self.len());
         let mut popped = match end {
-            End::Left => self.read(on, 0, most)?,
-            End::Right => self.read(on, self.len() - most, most)?,
+            End::Left => self.read(on, 0, max_count)?,
+            End::Right => self.read(on, self.len() - max_count, max_count)?,
         };
         if end == End::Right {
             popped.reverse();
         }
-        self.cut(on, end, most)?;
+        self.cut(on, end, max_count)?;
         Ok(popped)
     }
 
-    /// Deletes so many elements at an end.
+    /// Deletes `count` elements from one end.
     pub(crate) fn cut(&mut self, on: &mut Evaluation<'_>, end: End, count: u64) -> Result<()> {
         for _ in 0..count {
             let outermost = match &self.elements {
                 Elements::Packed(_) if end == End::Left => 0,
                 Elements::Packed(elements) => elements.len() as i64 - 1,
-                Elements::Split(row) if end == End::Left => row.first,
-                Elements::Split(row) => row.last,
+                Elements::Split(list) if end == End::Left => list.first,
+                Elements::Split(list) => list.last,
             };
             self.delete(on, outermost)?;
         }
         Ok(())
     }
 
-    /// Deletes the element at a position. In a small list those behind it move up.
+    /// Deletes the element at `position`. In a packed list, later elements shift down.
     pub(crate) fn delete(&mut self, on: &mut Evaluation<'_>, position: i64) -> Result<()> {
         self.is_changed = true;
-        let row = match &mut self.elements {
+        let list = match &mut self.elements {
             Elements::Packed(elements) => {
                 elements.remove(position as usize);
                 return Ok(());
             }
-            Elements::Split(row) => row,
+            Elements::Split(list) => list,
         };
-        on.changes.delete(entry(on, &self.key, row.id, position));
-        row.count -= 1;
-        if row.count == 0 {
+        on.changes.delete(entry(on, &self.key, list.id, position));
+        list.count -= 1;
+        if list.count == 0 {
             return Ok(());
         }
-        if position == row.first {
-            row.first = match row.is_even {
-                true => row.first + GAP,
-                false => next(on, &self.key, *row, position, End::Right)?,
+        if position == list.first {
+            list.first = match list.is_even {
+                true => list.first + GAP,
+                false => next(on, &self.key, *list, position, End::Right)?,
             };
-        } else if position == row.last {
-            row.last = match row.is_even {
-                true => row.last - GAP,
-                false => next(on, &self.key, *row, position, End::Left)?,
+        } else if position == list.last {
+            list.last = match list.is_even {
+                true => list.last - GAP,
+                false => next(on, &self.key, *list, position, End::Left)?,
             };
         } else {
-            row.is_even = false;
+            list.is_even = false;
         }
-        row.is_even |= row.count == 1;
+        list.is_even |= list.count == 1;
         Ok(())
     }
 
-    /// So many elements from this place on.
-    pub(crate) fn read(&self, on: &Evaluation<'_>, place: u64, most: u64) -> Result<Vec<Bytes>> {
-        if place >= self.len() || most == 0 {
+    /// Reads a limited number of elements, starting at an index.
+    pub(crate) fn read(
+        &self,
+        on: &Evaluation<'_>,
+        index: u64,
+        max_count: u64,
+    ) -> Result<Vec<Bytes>> {
+        if index >= self.len() || max_count == 0 {
             return Ok(Vec::new());
         }
         let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
         let entries = match &self.elements {
             Elements::Packed(elements) => {
-                let wanted = elements.iter().skip(size(place)).take(size(most));
+                let wanted = elements.iter().skip(size(index)).take(size(max_count));
                 wanted.cloned().collect()
             }
-            Elements::Split(row) => {
-                let from = entry(on, &self.key, row.id, self.position(on, place)?);
-                let to = after(&entry(on, &self.key, row.id, row.last));
-                on.changes.range(&from, &to, size(most))?
+            Elements::Split(list) => {
+                let from = entry(on, &self.key, list.id, self.position(on, index)?);
+                let to = after(&entry(on, &self.key, list.id, list.last));
+                on.changes.range(&from, &to, size(max_count))?
             }
         };
         Ok(entries.into_iter().map(|(_, element)| element).collect())
     }
 
-    /// At most so many elements behind a position, each with its own. A small list is read whole.
-    pub(crate) fn read_behind(
+    /// Reads a limited number of elements after a position, each with its own position. A packed
+    /// list ignores the limit.
+    pub(crate) fn read_after(
         &self,
         on: &Evaluation<'_>,
-        behind: Option<i64>,
-        most: usize,
+        after_position: Option<i64>,
+        max_count: usize,
     ) -> Result<Vec<(i64, Bytes)>> {
-        let row = match &self.elements {
-            Elements::Split(row) if row.count == 0 => return Ok(Vec::new()),
-            Elements::Split(row) => row,
+        let list = match &self.elements {
+            Elements::Split(list) if list.count == 0 => return Ok(Vec::new()),
+            Elements::Split(list) => list,
             Elements::Packed(elements) => {
                 let all = elements.iter().enumerate();
                 let all = all.map(|(at, (_, element))| (at as i64, element.clone()));
-                return Ok(all.filter(|(at, _)| Some(*at) > behind).collect());
+                return Ok(all.filter(|(at, _)| Some(*at) > after_position).collect());
             }
         };
-        // No range begins among what was deleted in front of the first.
-        let first = behind.map_or(row.first, |behind| row.first.max(behind.saturating_add(1)));
-        if first > row.last {
+        // Start no earlier than the first element, to skip the tombstones before it.
+        let first = after_position.map_or(list.first, |after_position| {
+            list.first.max(after_position.saturating_add(1))
+        });
+        if first > list.last {
             return Ok(Vec::new());
         }
-        let entries = page(on, &self.key, row.id, (first, row.last), most)?.into_iter();
+        let entries = page(on, &self.key, list.id, (first, list.last), max_count)?.into_iter();
         Ok(entries
             .map(|(key, element)| (position_in(&key), element))
             .collect())
     }
 
-    /// Replaces the element at a place that there is.
+    /// Replaces the element at an index, which must be in range.
     pub(crate) fn set(
         &mut self,
         on: &mut Evaluation<'_>,
-        place: u64,
+        index: u64,
         element: &Bytes,
     ) -> Result<()> {
-        let position = self.position(on, place)?;
+        let position = self.position(on, index)?;
         match &mut self.elements {
             Elements::Packed(elements) => {
                 elements[position as usize].1 = element.clone();
                 self.is_changed = true;
             }
-            Elements::Split(row) => {
-                let entry = entry(on, &self.key, row.id, position);
+            Elements::Split(list) => {
+                let entry = entry(on, &self.key, list.id, position);
                 on.changes.put(entry, element.clone());
             }
         }
         Ok(())
     }
 
-    /// Shows elements with their positions from an end on, until `see` answers false.
+    /// Calls `see` with each position and element, starting from one end, until it returns `false`.
     pub(crate) fn walk(
         &self,
         on: &Evaluation<'_>,
         from: End,
         see: &mut dyn FnMut(i64, &Bytes) -> bool,
     ) -> Result<()> {
-        let row = match &self.elements {
-            Elements::Split(row) if row.count > 0 => row,
+        let list = match &self.elements {
+            Elements::Split(list) if list.count > 0 => list,
             Elements::Split(_) => return Ok(()),
             Elements::Packed(elements) => {
                 let count = elements.len();
-                let places = (0..count).map(|at| {
+                let indexes = (0..count).map(|at| {
                     if from == End::Left {
                         at
                     } else {
                         count - 1 - at
                     }
                 });
-                let _ = places.into_iter().all(|at| see(at as i64, &elements[at].1));
+                let _ = indexes
+                    .into_iter()
+                    .all(|at| see(at as i64, &elements[at].1));
                 return Ok(());
             }
         };
-        let (mut start, mut end) = (row.first, row.last);
+        let (mut start, mut end) = (list.first, list.last);
         while start <= end {
             let page = match from {
                 End::Left => {
                     let range = (start, end);
-                    let page = page(on, &self.key, row.id, range, PAGE)?;
+                    let page = page(on, &self.key, list.id, range, PAGE)?;
                     let last = page.last().map_or(end, |(key, _)| position_in(key));
                     start = if page.len() < PAGE { end + 1 } else { last + 1 };
                     page
                 }
                 End::Right => {
                     let low = start.max(end.saturating_sub(PAGE as i64 * GAP));
-                    let mut page = page(on, &self.key, row.id, (low, end), usize::MAX)?;
+                    let mut page = page(on, &self.key, list.id, (low, end), usize::MAX)?;
                     page.reverse();
                     end = low - 1;
                     page
@@ -315,21 +329,21 @@ impl List {
         Ok(())
     }
 
-    /// Inserts an element beside another, which is at this place and position.
+    /// Inserts an element next to the one with the given index and position.
     pub(crate) fn insert(
         &mut self,
         on: &mut Evaluation<'_>,
-        (place, position): (u64, i64),
+        (index, position): (u64, i64),
         side: End,
         element: &Bytes,
     ) -> Result<()> {
         let outermost = if side == End::Left { 0 } else { self.len() - 1 };
-        if place == outermost {
+        if index == outermost {
             self.push(on, side, element);
             return Ok(());
         }
         self.is_changed = true;
-        let row = match &mut self.elements {
+        let list = match &mut self.elements {
             Elements::Packed(elements) => {
                 let at = position as usize + usize::from(side == End::Right);
                 elements.insert(at, (Bytes::new(), element.clone()));
@@ -338,34 +352,34 @@ impl List {
                 }
                 return Ok(());
             }
-            Elements::Split(row) => row,
+            Elements::Split(list) => list,
         };
-        let neighbour = next(on, &self.key, *row, position, side)?;
+        let neighbour = next(on, &self.key, *list, position, side)?;
         let (left, right) = (position.min(neighbour), position.max(neighbour));
         let mut between = left + (right - left) / 2;
         if between == left {
-            let is_left_shorter = place < row.count / 2;
-            between = spread(on, &self.key, row, (left, right), is_left_shorter)?;
+            let is_left_shorter = index < list.count / 2;
+            between = spread(on, &self.key, list, (left, right), is_left_shorter)?;
         }
-        row.count += 1;
-        row.is_even = false;
+        list.count += 1;
+        list.is_even = false;
         on.changes
-            .put(entry(on, &self.key, row.id, between), element.clone());
+            .put(entry(on, &self.key, list.id, between), element.clone());
         Ok(())
     }
 
-    /// Where the element of a place is.
-    fn position(&self, on: &Evaluation<'_>, place: u64) -> Result<i64> {
-        let row = match &self.elements {
-            Elements::Packed(_) => return Ok(place as i64),
-            Elements::Split(row) if row.is_even => return Ok(row.first + place as i64 * GAP),
-            Elements::Split(row) => row,
+    /// Returns the position of the element at an index.
+    fn position(&self, on: &Evaluation<'_>, index: u64) -> Result<i64> {
+        let list = match &self.elements {
+            Elements::Packed(_) => return Ok(index as i64),
+            Elements::Split(list) if list.is_even => return Ok(list.first + index as i64 * GAP),
+            Elements::Split(list) => list,
         };
-        let (from, mut steps) = match place < row.count / 2 {
-            true => (End::Left, place),
-            false => (End::Right, row.count - 1 - place),
+        let (from, mut steps) = match index < list.count / 2 {
+            true => (End::Left, index),
+            false => (End::Right, list.count - 1 - index),
         };
-        let mut found = row.first;
+        let mut found = list.first;
         self.walk(on, from, &mut |position, _| {
             found = position;
             steps = steps.wrapping_sub(1);
@@ -374,13 +388,13 @@ impl List {
         Ok(found)
     }
 
-    /// Makes the elements entries.
+    /// Converts a packed list to separate entries.
     fn split(&mut self, on: &mut Evaluation<'_>) {
         let Elements::Packed(elements) = &mut self.elements else {
             return;
         };
         let elements = std::mem::take(elements);
-        let mut row = Row {
+        let mut list = SplitList {
             id: on.new_id(),
             count: 0,
             first: 0,
@@ -389,26 +403,26 @@ impl List {
         };
         for (at, (_, element)) in elements.into_iter().enumerate() {
             let position = at as i64 * GAP;
-            row.take_in(position);
+            list.include(position);
             on.changes
-                .put(entry(on, &self.key, row.id, position), element);
+                .put(entry(on, &self.key, list.id, position), element);
         }
-        self.elements = Elements::Split(row);
+        self.elements = Elements::Split(list);
         self.is_changed = true;
     }
 }
 
-impl Row {
-    fn of(split: &Split) -> Row {
+impl SplitList {
+    fn of(split: &Split) -> SplitList {
         let Ends::List {
             first,
             last,
             is_even,
         } = split.ends
         else {
-            unreachable!("the head of a list has its positions");
+            unreachable!("a list's metadata has list bounds");
         };
-        Row {
+        SplitList {
             id: split.id,
             count: split.count,
             first,
@@ -429,8 +443,8 @@ impl Row {
         }
     }
 
-    /// Counts an element at an end.
-    fn take_in(&mut self, position: i64) {
+    /// Accounts for an element added at either end.
+    fn include(&mut self, position: i64) {
         if self.count == 0 {
             (self.first, self.last, self.is_even) = (position, position, true);
         }
@@ -443,64 +457,65 @@ impl Row {
 fn entry(on: &Evaluation<'_>, key: &[u8], id: u64, position: i64) -> Bytes {
     let slot = Slot::of(key).0;
     let position = (position ^ i64::MIN).to_be_bytes();
-    let place = on.context.place;
-    place.part(slot, id, Tag::Element, &[&position])
+    on.context.place.part(slot, id, Tag::Element, &[&position])
 }
 
 fn position_in(entry: &[u8]) -> i64 {
-    let position = entry.last_chunk().expect("a position stands there");
+    let position = entry
+        .last_chunk()
+        .expect("an element's key ends with its position");
     i64::from_be_bytes(*position) ^ i64::MIN
 }
 
-/// The first elements from a position to another, both within.
+/// Returns the first elements with positions in `from..=to`.
 fn page(
     on: &Evaluation<'_>,
     key: &[u8],
     id: u64,
     (from, to): (i64, i64),
-    most: usize,
+    max_count: usize,
 ) -> Result<Vec<Entry>> {
     let from = entry(on, key, id, from);
     let to = after(&entry(on, key, id, to));
-    Ok(on.changes.range(&from, &to, most)?)
+    Ok(on.changes.range(&from, &to, max_count)?)
 }
 
-/// The position beside another, which is not the last on that side.
-fn next(on: &Evaluation<'_>, key: &[u8], row: Row, position: i64, side: End) -> Result<i64> {
+/// Returns the position of the neighbouring element on `side`, which must exist.
+fn next(on: &Evaluation<'_>, key: &[u8], list: SplitList, position: i64, side: End) -> Result<i64> {
     if side == End::Right {
-        let found = page(on, key, row.id, (position + 1, row.last), 1)?;
+        let found = page(on, key, list.id, (position + 1, list.last), 1)?;
         return Ok(found.first().map_or(position, |(key, _)| position_in(key)));
     }
-    // not every engine reads from a range's end: so a short one, and a longer one where all was deleted
+    // Not every engine iterates backwards, so read a short range and widen it while it is empty.
     let mut width = 2 * GAP;
     loop {
-        let low = row.first.max(position.saturating_sub(width));
-        let found = page(on, key, row.id, (low, position - 1), usize::MAX)?;
+        let low = list.first.max(position.saturating_sub(width));
+        let found = page(on, key, list.id, (low, position - 1), usize::MAX)?;
         match found.last() {
             Some((key, _)) => return Ok(position_in(key)),
-            None if low == row.first => return Ok(position),
+            None if low == list.first => return Ok(position),
             None => width = width.saturating_mul(8),
         }
     }
 }
 
-/// Makes room between two neighbours: the elements on the shorter side move outwards, 2^16 apart again. Returns the
-/// position in between.
+/// Makes space between two adjacent positions by moving the elements on the shorter side outwards,
+/// 2^16 apart again. Returns the free position between them.
 fn spread(
     on: &mut Evaluation<'_>,
     key: &[u8],
-    row: &mut Row,
+    list: &mut SplitList,
     (left, right): (i64, i64),
     is_left_shorter: bool,
 ) -> Result<i64> {
-    let at = |on: &Evaluation<'_>, position| entry(on, key, row.id, position);
+    let at = |on: &Evaluation<'_>, position| entry(on, key, list.id, position);
     let (fixed, step, moved) = match is_left_shorter {
         true => {
-            let (from, to) = (at(on, row.first), after(&at(on, left)));
+            let (from, to) = (at(on, list.first), after(&at(on, left)));
             (right, -GAP, on.changes.range_back(&from, &to, usize::MAX)?)
         }
         false => {
-            let moved = page(on, key, row.id, (right, row.last), usize::MAX)?;
+            let moved = page(on, key, list.id, (right, list.last), usize::MAX)?;
             (left, GAP, moved)
         }
     };
@@ -513,8 +528,8 @@ fn spread(
         on.changes.put(at(on, position), element);
     }
     match is_left_shorter {
-        true => row.first = position,
-        false => row.last = position,
+        true => list.first = position,
+        false => list.last = position,
     }
     Ok(fixed + step)
 }

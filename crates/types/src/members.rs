@@ -1,64 +1,68 @@
-//! The fields of a hash, the members of a set or of a sorted set: names with values, in the order of their hashes.
+//! Name-value storage for hash fields and for set and sorted set members, ordered by the hash of
+//! the name.
 //!
-//! A few lie packed in the head; more are entries of their own, and stay so. Only this file knows which.
+//! A small collection is packed into the metadata record. Once it outgrows the limits, each element
+//! becomes a separate entry, and the collection is never packed again. This module hides the
+//! difference from command handlers.
 
 use bytes::Bytes;
 use rkv_ring::Slot;
 
 use crate::changes::after;
+use crate::error::{Result, WRONG_TYPE, reject};
 use crate::head::{Body, Ends, Head, Split, Type};
 use crate::pack::{pack, packed_bytes, unpack};
 use crate::place::{HASH_BYTES, ID, Tag, hash};
-use crate::refusal::{Result, WRONG_TYPE, refuse};
 use crate::{Entry, Evaluation, Table};
 
-/// Entries that are read at once.
+/// The number of entries per range read.
 const PAGE: usize = 1000;
 
-/// Up to so many members a random pick is uniform; of more it is one of the neighbours of a random hash.
+/// Random picks are uniform up to this many members. In larger collections, a pick is one of the
+/// members that follow a random hash.
 const UNIFORM: u64 = 1000;
 const NEIGHBOURS: usize = 64;
 
-/// What a collection of named parts holds; empty where the key is not there.
+/// A collection of named elements. Empty if the key does not exist.
 #[derive(Debug)]
 pub(crate) struct Members {
     pub(crate) key: Bytes,
     kind: Type,
-    deadline_ms: Option<u64>,
+    expires_at_ms: Option<u64>,
     pub(crate) parts: Parts,
     is_changed: bool,
-    /// The entry that is about to be written, and what it holds.
-    looked: Option<(Bytes, Option<Bytes>)>,
+    /// The store key and current value of the element that is about to be written.
+    cached: Option<(Bytes, Option<Bytes>)>,
 }
 
 #[derive(Debug)]
 pub(crate) enum Parts {
-    /// In the order of their hashes.
+    /// Ordered by the hash of the name.
     Packed(Vec<Entry>),
     Split(Split),
 }
 
 impl Members {
-    /// What the key holds, which is of this type or nothing.
+    /// Opens the collection at `key`. Fails if the key has another type.
     pub(crate) fn open(on: &mut Evaluation<'_>, key: &Bytes, kind: Type) -> Result<Members> {
         let Some(head) = on.head(key)? else {
             return Ok(Members::empty(key, kind));
         };
         if head.kind != kind {
-            return refuse(WRONG_TYPE);
+            return reject(WRONG_TYPE);
         }
         let parts = match head.body {
-            Body::Whole(packed) => Parts::Packed(unpack(packed)?),
+            Body::Inline(packed) => Parts::Packed(unpack(packed)?),
             Body::Split(split) => Parts::Split(split),
         };
         Ok(Members {
-            deadline_ms: head.deadline_ms,
+            expires_at_ms: head.expires_at_ms,
             parts,
             ..Members::empty(key, kind)
         })
     }
 
-    /// A collection that is begun, whatever the key held before.
+    /// Deletes `key`, whatever its type, and returns an empty collection to replace it.
     pub(crate) fn replacing(on: &mut Evaluation<'_>, key: &Bytes, kind: Type) -> Result<Members> {
         if let Some(head) = on.head(key)? {
             on.remove(key, &head);
@@ -70,14 +74,14 @@ impl Members {
         Members {
             key: key.clone(),
             kind,
-            deadline_ms: None,
+            expires_at_ms: None,
             parts: Parts::Packed(Vec::new()),
             is_changed: false,
-            looked: None,
+            cached: None,
         }
     }
 
-    /// Writes the head if it is another.
+    /// Writes the metadata record if it has changed. An empty collection deletes the key.
     pub(crate) fn save(mut self, on: &mut Evaluation<'_>) {
         self.split_if_large(on);
         if !self.is_changed {
@@ -85,7 +89,7 @@ impl Members {
         }
         let is_empty = self.len() == 0;
         let body = match self.parts {
-            Parts::Packed(parts) => Body::Whole(pack(&parts)),
+            Parts::Packed(parts) => Body::Inline(pack(&parts)),
             Parts::Split(split) => Body::Split(split),
         };
         if is_empty {
@@ -93,7 +97,7 @@ impl Members {
         } else {
             let head = Head {
                 kind: self.kind,
-                deadline_ms: self.deadline_ms,
+                expires_at_ms: self.expires_at_ms,
                 body,
             };
             on.put_head(&self.key, head);
@@ -114,7 +118,8 @@ impl Members {
         }
     }
 
-    /// What `see` makes of the value, where the name is about to get another value, which depends on this one.
+    /// Calls `see` on the value of `name`, and caches the lookup for a following `put` of the same
+    /// name.
     pub(crate) fn look<T>(
         &mut self,
         on: &Evaluation<'_>,
@@ -123,15 +128,15 @@ impl Members {
     ) -> Result<Option<T>> {
         if let Parts::Split(split) = &self.parts {
             let entry = self.entry(on, split.id, name);
-            let held = on.changes.get(&entry)?;
-            let seen = held.as_deref().map(see);
-            self.looked = Some((entry, held));
+            let current = on.changes.get(&entry)?;
+            let seen = current.as_deref().map(see);
+            self.cached = Some((entry, current));
             return Ok(seen);
         }
         Ok(self.get(on, name)?.as_deref().map(see))
     }
 
-    /// Returns the value that the name had before.
+    /// Sets the value of `name` and returns the previous value.
     pub(crate) fn put(
         &mut self,
         on: &mut Evaluation<'_>,
@@ -150,9 +155,9 @@ impl Members {
                 }
             }
             Parts::Split(split) => {
-                let looked = self.looked.take_if(|(entry, _)| name_of(entry) == name);
-                let (entry, before) = match looked {
-                    Some(looked) => looked,
+                let cached = self.cached.take_if(|(entry, _)| name_of(entry) == name);
+                let (entry, before) = match cached {
+                    Some(cached) => cached,
                     None => {
                         let entry = entry(on, &self.key, self.kind, split.id, name);
                         let before = on.changes.get(&entry)?;
@@ -177,7 +182,7 @@ impl Members {
         Ok(before)
     }
 
-    /// Returns the value that the name had.
+    /// Deletes `name` and returns its value.
     pub(crate) fn delete(&mut self, on: &mut Evaluation<'_>, name: &[u8]) -> Result<Option<Bytes>> {
         let before = match &mut self.parts {
             Parts::Packed(parts) => position(parts, name).ok().map(|at| parts.remove(at).1),
@@ -195,7 +200,7 @@ impl Members {
         Ok(before)
     }
 
-    /// All names with their values.
+    /// Returns all names with their values.
     pub(crate) fn all(&self, on: &Evaluation<'_>) -> Result<Vec<Entry>> {
         let split = match &self.parts {
             Parts::Packed(parts) => return Ok(parts.clone()),
@@ -215,12 +220,13 @@ impl Members {
         }
     }
 
-    /// The next `most` names or some more from this hash on, and the hash to go on from, 0 at the end.
+    /// Returns a page of about the requested size, starting at hash `from`, and the hash at which
+    /// to resume, which is 0 at the end.
     pub(crate) fn scan(
         &self,
         on: &Evaluation<'_>,
         from: u64,
-        most: usize,
+        max_count: usize,
     ) -> Result<(Vec<Entry>, u64)> {
         let split = match &self.parts {
             Parts::Packed(parts) => return Ok((parts.clone(), 0)),
@@ -229,7 +235,7 @@ impl Members {
         let Some(start) = self.start_at(on, split.id, from) else {
             return Ok((Vec::new(), 0));
         };
-        let mut wanted = most.saturating_add(1);
+        let mut wanted = max_count.saturating_add(1);
         loop {
             let page = self.entries(on, split.id, &start, wanted)?;
             let is_last = page.len() < wanted;
@@ -237,7 +243,7 @@ impl Members {
             if is_last {
                 return Ok((parts, 0));
             }
-            // those that share the next hash come together
+            // Keep names with the same hash in the same page.
             let next = parts.last().map_or([0; HASH_BYTES], |(name, _)| hash(name));
             parts.retain(|(name, _)| hash(name) < next);
             if !parts.is_empty() {
@@ -248,14 +254,14 @@ impl Members {
         }
     }
 
-    /// One at random.
+    /// Returns a random element, or `None` if the collection is empty.
     pub(crate) fn pick(&self, on: &mut Evaluation<'_>) -> Result<Option<Entry>> {
         let mut near = match &self.parts {
             Parts::Split(split) if split.count > UNIFORM => {
                 let from = on.random() >> (64 - 8 * HASH_BYTES);
                 let from = self
                     .start_at(on, split.id, from)
-                    .expect("it is no longer than a hash");
+                    .expect("the value fits in a hash");
                 let near = self.entries(on, split.id, &from, NEIGHBOURS)?;
                 near.into_iter().map(named).collect()
             }
@@ -268,7 +274,7 @@ impl Members {
         Ok((!near.is_empty()).then(|| near.swap_remove(at)))
     }
 
-    /// So many different ones at random, or all.
+    /// Returns `count` distinct random elements, or all elements if there are fewer.
     pub(crate) fn pick_different(&self, on: &mut Evaluation<'_>, count: u64) -> Result<Vec<Entry>> {
         let mut picked = Vec::new();
         if self.len() <= UNIFORM || count.saturating_mul(4) >= self.len() {
@@ -290,12 +296,12 @@ impl Members {
         Ok(picked)
     }
 
-    /// The head is to be written, whatever else has changed.
+    /// Marks the metadata record as changed, so that `save` writes it.
     pub(crate) fn note_change(&mut self) {
         self.is_changed = true;
     }
 
-    /// Makes the parts entries if they take too many bytes for a head.
+    /// Splits a packed collection that exceeds the byte limit.
     pub(crate) fn split_if_large(&mut self, on: &mut Evaluation<'_>) {
         if let Parts::Packed(parts) = &self.parts
             && packed_bytes(parts) > on.context.limits.packed_bytes
@@ -304,7 +310,7 @@ impl Members {
         }
     }
 
-    /// Makes the parts entries.
+    /// Converts a packed collection to separate entries.
     fn split(&mut self, on: &mut Evaluation<'_>) {
         let Parts::Packed(parts) = &mut self.parts else {
             return;
@@ -333,7 +339,7 @@ impl Members {
         entry(on, &self.key, self.kind, id, name)
     }
 
-    /// Where the parts of this hash begin; none above the highest.
+    /// Returns the first store key for `hash`, or `None` if `hash` exceeds 48 bits.
     fn start_at(&self, on: &Evaluation<'_>, id: u64, hash: u64) -> Option<Bytes> {
         let [0, 0, hash @ ..] = hash.to_be_bytes() else {
             return None;
@@ -346,18 +352,18 @@ impl Members {
         on: &Evaluation<'_>,
         id: u64,
         from: &[u8],
-        most: usize,
+        max_count: usize,
     ) -> Result<Vec<Entry>> {
         let mut end = self.prefix(on, id).to_vec();
-        *end.last_mut().expect("a tag stands there") += 1;
-        Ok(on.changes.range(from, &end, most)?)
+        *end.last_mut().expect("the prefix ends with a tag") += 1;
+        Ok(on.changes.range(from, &end, max_count)?)
     }
 }
 
-/// Where a part's name begins in its store key.
+/// The offset of an element's name in its store key.
 const NAME: usize = ID.end + 1 + HASH_BYTES;
 
-/// A part's name and value.
+/// Converts a store entry to the element's name and value.
 fn named((key, value): Entry) -> Entry {
     (key.slice(NAME..), value)
 }
@@ -380,7 +386,7 @@ fn entry(on: &Evaluation<'_>, key: &[u8], kind: Type, id: u64, name: &[u8]) -> B
     place.part(slot, id, tag(kind), &[&hash(name), name])
 }
 
-/// Where the name stands, or where it belongs.
+/// Binary-searches for `name`. Returns its index, or the index at which to insert it.
 fn position(parts: &[Entry], name: &[u8]) -> Result<usize, usize> {
     let wanted = (hash(name), name);
     parts.binary_search_by(|(other, _)| (hash(other), &other[..]).cmp(&wanted))

@@ -1,14 +1,14 @@
-//! All parts of a small collection as one value: the length of a name, the name, the length of its value, the value, and
-//! so on, in the order in which they would lie as entries.
+//! The packed encoding of a small collection: a sequence of `name length, name, value length,
+//! value`, in the order that the elements would have as separate entries.
 //!
-//! What follows from that order is left out: the hash before a name, and a list's positions. A length takes 7 bits a byte,
-//! the lowest first; the top bit says that more follow.
+//! Name hashes and list positions are not stored, because they can be derived. Lengths are LEB128
+//! varints: 7 bits per byte, least significant first, with the top bit set if more bytes follow.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::{Entry, Unreadable};
 
-/// Bytes that the parts take as one value.
+/// Returns the packed size of the elements in bytes.
 pub(crate) fn packed_bytes(parts: &[Entry]) -> usize {
     let length = |bytes: &Bytes| bytes.len() + if bytes.len() < 128 { 1 } else { 2 };
     let part = |(name, value): &Entry| length(name) + length(value);
@@ -30,24 +30,24 @@ pub(crate) fn unpack(mut bytes: Bytes) -> Result<Vec<Entry>, Unreadable> {
     let mut parts = Vec::new();
     while !bytes.is_empty() {
         let part = take(&mut bytes).zip(take(&mut bytes));
-        parts.push(part.ok_or_else(damaged)?);
+        parts.push(part.ok_or_else(corrupt)?);
     }
     Ok(parts)
 }
 
-/// The values alone, where they lie.
+/// Returns only the values, without copying them.
 pub(crate) fn values(mut bytes: &[u8]) -> Result<Vec<&[u8]>, Unreadable> {
-    // About as many as short ones that fill it.
+    // Estimate the count by assuming short values.
     let mut values = Vec::with_capacity(bytes.len() / 8);
     while !bytes.is_empty() {
         let part = take_slice(&mut bytes).and_then(|_| take_slice(&mut bytes));
-        values.push(part.ok_or_else(damaged)?);
+        values.push(part.ok_or_else(corrupt)?);
     }
     Ok(values)
 }
 
-fn damaged() -> Unreadable {
-    Unreadable("a small collection is damaged".into())
+fn corrupt() -> Unreadable {
+    Unreadable("corrupt packed collection".into())
 }
 
 fn put_length(mut length: usize, bytes: &mut BytesMut) {
@@ -84,9 +84,8 @@ fn take_length(bytes: &mut impl Buf) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// Lost without it: what one version wrote, another cannot read; or a panic for bytes that a disk has damaged.
     #[test]
-    fn what_is_packed_is_unpacked() {
+    fn packing_round_trips_and_rejects_corrupt_input() {
         let long = Bytes::from(vec![b'x'; 300]);
         let parts = vec![("a".into(), "1".into()), (long.clone(), "".into())];
         let packed = pack(&parts);
@@ -94,12 +93,12 @@ mod tests {
         assert_eq!(packed.len(), packed_bytes(&parts));
         assert_eq!(unpack(packed.clone()), Ok(parts));
         assert_eq!(values(&packed), Ok(vec![&b"1"[..], b""]));
-        for damaged in [
+        for corrupt in [
             packed.slice(..packed.len() - 1),
             Bytes::from_static(&[0xff; 9]),
         ] {
-            assert!(unpack(damaged.clone()).is_err());
-            assert!(values(&damaged).is_err());
+            assert!(unpack(corrupt.clone()).is_err());
+            assert!(values(&corrupt).is_err());
         }
     }
 }

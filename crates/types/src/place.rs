@@ -1,35 +1,43 @@
-//! Where entries lie in the store.
+//! The layout of store keys.
 //!
-//! Heads lie where strings lie: space, service, slot, plot, 6 bytes of the key's hash, the key. The parts of collections
-//! lie in the same slot under the plot's number with its top bit set: a part can never be taken for a key, whatever its
-//! bytes are, and who walks the keys does not step over parts. All numbers are big-endian.
+//! ```text
+//!  metadata: space | service | slot | plot        | hash of key (6) | key
+//!  element:  space | service | slot | plot + 2^31 | collection ID (8) | tag | ...
+//!              1        1        2      4
+//! ```
+//!
+//! A *plot* is the storage ID that separates one replica's data from that of others in the same
+//! store. Metadata records (*heads*) use the same layout as the store's ordinary keys. A
+//! collection's elements are in the same slot, with the plot's top bit set. An element can
+//! therefore never be mistaken for a key, and a key scan does not have to skip elements. All
+//! numbers are big-endian.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_ring::Slot;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Set in the number of the plot for everything that is no head.
+/// The bit set in the plot of every entry that is not a metadata record.
 const PARTS: u32 = 1 << 31;
 
-/// Where the number of the plot stands in a store key.
+/// The byte range of the plot in a store key.
 const PLOT: std::ops::Range<usize> = 4..8;
 
-/// Where a collection's id stands in the store key of a part.
+/// The byte range of the collection ID in an element's store key.
 pub(crate) const ID: std::ops::Range<usize> = 8..16;
 
-/// What the store keys of a collection's parts of one kind begin with: all up to the tag.
+/// The store key prefix of a collection's elements, up to and including the tag.
 pub(crate) type Stem = [u8; ID.end + 1];
 
-/// How many bytes of a hash stand in a store key.
+/// The number of hash bytes in a store key.
 pub const HASH_BYTES: usize = 6;
 
 const END: [u8; 32] = [0xff; 32];
 
-/// Most store keys are no longer.
+/// An inline buffer size that fits most store keys.
 const SHORT: usize = 96;
 
-/// Bytes that are put together for a look.
+/// A temporary key for a lookup, usually without a heap allocation.
 pub(crate) type Short = SmallVec<[u8; SHORT]>;
 
 pub(crate) fn joined(pieces: &[&[u8]]) -> Short {
@@ -40,14 +48,14 @@ pub(crate) fn joined(pieces: &[&[u8]]) -> Short {
     joined
 }
 
-/// The part of the store that a replica's data lies in.
+/// The store key prefix of one replica's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// What kind of entries they are: 1 for data.
+    /// The kind of entry: 1 for data.
     pub space: u8,
-    /// The service's number.
+    /// The service number.
     pub service: u8,
-    /// The plot's, below 2^31.
+    /// The replica's storage ID. Must be below 2^31.
     pub plot: u32,
 }
 
@@ -61,42 +69,43 @@ impl Default for Place {
     }
 }
 
-/// What a part is, as it stands in its store key.
+/// The kind of an element entry. Each variant lists the key suffix after the tag, and the value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tag {
-    /// A collection that was dropped and whose parts are still there: under the id 0, which none has.
+    /// A drop marker for a collection whose elements have not been swept yet. Stored under
+    /// collection ID 0, which is never allocated.
     Dropped = 0,
-    /// A hash's field: its hash, the field; its value.
+    /// A hash field. Key: hash, field. Value: the field's value.
     Field = 1,
-    /// A set's member: its hash, the member.
+    /// A set member. Key: hash, member. No value.
     Member = 2,
-    /// A sorted set's member: its hash, the member; its score.
+    /// A sorted set member. Key: hash, member. Value: score.
     Score = 3,
-    /// The same by score: its score, the member; nothing.
+    /// A sorted set member in score order. Key: score, member. No value.
     Rank = 4,
-    /// A block of those: where it ends; how many it has, where it begins.
+    /// A rank index block. Key: end. Value: count, start.
     Block = 5,
-    /// A list's element: its position; the element.
+    /// A list element. Key: position. Value: the element.
     Element = 6,
-    /// A stream's entry: its id; its fields.
+    /// A stream entry. Key: ID. Value: its fields.
     Item = 7,
-    /// A group of a stream's consumers: its name; how far it has read.
+    /// A consumer group. Key: name. Value: its read progress.
     Group = 8,
-    /// An entry that a group has delivered and nobody has acknowledged: the group, the id; who has it.
+    /// A pending stream entry. Key: group, ID. Value: delivery time, delivery count, consumer.
     Pending = 9,
-    /// A consumer: the group, the name; when it was seen.
+    /// A consumer. Key: group, name. Value: seen time, pending count.
     Consumer = 10,
 }
 
 impl Place {
-    /// The store key of a key's head.
+    /// Returns the store key of a key's metadata record.
     pub fn head(self, key: &[u8]) -> Bytes {
         let mut bytes = Vec::with_capacity(Place::head_bytes(key));
         self.put_head(&mut bytes, key);
         bytes.into()
     }
 
-    /// Appends [`Place::head`] to a buffer that many share.
+    /// Appends [`Place::head`] to a shared buffer.
     #[inline]
     pub fn put_head(self, buffer: &mut Vec<u8>, key: &[u8]) {
         buffer.extend_from_slice(&self.first_bytes(Slot::of(key).0, 0));
@@ -104,30 +113,31 @@ impl Place {
         buffer.extend_from_slice(key);
     }
 
-    /// How long the store key of a key's head is.
+    /// Returns the length of [`Place::head`].
     pub fn head_bytes(key: &[u8]) -> usize {
         PLOT.end + HASH_BYTES + key.len()
     }
 
-    /// Where the heads of a slot's keys lie whose hash is at or above `hash`: the first store key, and the first behind the last.
+    /// Returns the half-open store key range of the metadata records in `slot` whose hash is at
+    /// least `hash`.
     pub fn heads(self, slot: u16, hash: u64) -> (Bytes, Bytes) {
         let hash = &hash.to_be_bytes()[8 - HASH_BYTES..];
         let mut from = self.prefix(slot, 0, HASH_BYTES);
         from.put_slice(hash);
-        // No key's hash and name begin with so many of these.
+        // No real hash and key start with this many 0xff bytes.
         let mut to = self.prefix(slot, 0, END.len());
         to.put_slice(&END);
         (from.freeze(), to.freeze())
     }
 
-    /// What the store keys of a collection's parts of one kind begin with.
+    /// Returns the store key prefix of a collection's elements with this tag.
     pub(crate) fn parts(self, slot: u16, id: u64, tag: Tag) -> BytesMut {
         let mut bytes = self.collection(slot, id);
         bytes.put_u8(tag as u8);
         bytes
     }
 
-    /// The same as [`Place::parts`], for many keys.
+    /// Like [`Place::parts`], as an array that can be reused for many keys.
     pub(crate) fn stem(self, slot: u16, id: u64, tag: Tag) -> Stem {
         let mut stem = [tag as u8; ID.end + 1];
         stem[..ID.start].copy_from_slice(&self.first_bytes(slot, PARTS));
@@ -135,7 +145,7 @@ impl Place {
         stem
     }
 
-    /// The store key of one part: `name` is what tells it from others of its kind, in pieces.
+    /// Returns the store key of one element. The pieces of `name` form the suffix after the tag.
     pub(crate) fn part(self, slot: u16, id: u64, tag: Tag, name: &[&[u8]]) -> Bytes {
         let more = name.iter().map(|piece| piece.len()).sum::<usize>();
         let stem = self.stem(slot, id, tag);
@@ -145,7 +155,7 @@ impl Place {
         bytes.into()
     }
 
-    /// What the store keys of all parts of a collection begin with.
+    /// Returns the store key prefix of all elements of a collection.
     pub(crate) fn collection(self, slot: u16, id: u64) -> BytesMut {
         let mut bytes = self.prefix(slot, PARTS, 64);
         bytes.put_u64(id);
@@ -158,16 +168,16 @@ impl Place {
         bytes
     }
 
-    /// Space, service, slot and plot.
+    /// Encodes the space, service, slot and plot.
     fn first_bytes(self, slot: u16, mark: u32) -> [u8; PLOT.end] {
-        debug_assert!(self.plot < PARTS, "plots are numbered below 2^31");
+        debug_assert!(self.plot < PARTS, "a plot must be below 2^31");
         let [high, low] = slot.to_be_bytes();
         let [a, b, c, d] = (self.plot | mark).to_be_bytes();
         [self.space, self.service, high, low, a, b, c, d]
     }
 }
 
-/// The slot of a store key, and whether it is a head's.
+/// Returns the slot of a store key, and whether the key is that of a metadata record.
 #[inline]
 pub fn slot_of(key: &[u8]) -> (u16, bool) {
     match key {
@@ -176,31 +186,32 @@ pub fn slot_of(key: &[u8]) -> (u16, bool) {
     }
 }
 
-/// Whether it is the store key of a collection's part of this kind.
+/// Returns whether `key` is the store key of an element with this tag.
 pub(crate) fn is_part(key: &[u8], tag: Tag) -> bool {
     !slot_of(key).1 && key.get(ID.end) == Some(&(tag as u8))
 }
 
-/// Whether a head's store key is that of this key.
+/// Returns whether `head` is the store key of the metadata record of `key`.
 pub(crate) fn is_of(head: &[u8], key: &[u8]) -> bool {
     head.get(PLOT.end + HASH_BYTES..) == Some(key)
 }
 
-/// The key and its hash of a head's store key.
+/// Extracts the user key and its hash from the store key of a metadata record.
 pub fn key_of(head: &Bytes) -> (Bytes, u64) {
     let hash = head[PLOT.end..PLOT.end + HASH_BYTES].iter();
     let hash = hash.fold(0, |sum, byte| sum << 8 | u64::from(*byte));
     (head.slice(PLOT.end + HASH_BYTES..), hash)
 }
 
-/// The store key of the same entry under another plot: that of the replica which applies what another evaluated.
+/// Returns `key` with its plot (storage ID) replaced. A replica uses this to apply writes that
+/// another replica evaluated.
 pub fn replot(key: &[u8], plot: u32) -> Bytes {
     let mut bytes = Vec::with_capacity(key.len());
     put_replotted(&mut bytes, key, plot);
     bytes.into()
 }
 
-/// [`replot`] for a look, without keeping it.
+/// Calls `look` with the result of [`replot`], without allocating for short keys.
 pub fn replotted<T>(key: &[u8], plot: u32, look: impl FnOnce(&[u8]) -> T) -> T {
     let mut short = [0; SHORT];
     match short.get_mut(..key.len()) {
@@ -213,7 +224,7 @@ pub fn replotted<T>(key: &[u8], plot: u32, look: impl FnOnce(&[u8]) -> T) -> T {
     }
 }
 
-/// Appends what [`replot`] returns to a buffer that many share.
+/// Appends the result of [`replot`] to a shared buffer.
 #[inline]
 pub fn put_replotted(buffer: &mut Vec<u8>, key: &[u8], plot: u32) {
     let begin = buffer.len();
@@ -230,7 +241,7 @@ fn set_plot(key: &mut [u8], plot: u32) {
     }
 }
 
-/// The hash by which keys, fields and members are ordered.
+/// Returns the hash by which keys, fields and members are ordered.
 pub fn hash(bytes: &[u8]) -> [u8; HASH_BYTES] {
     let [a, b, c, d, e, f, ..] = xxh3_64(bytes).to_be_bytes();
     [a, b, c, d, e, f]
@@ -240,9 +251,8 @@ pub fn hash(bytes: &[u8]) -> [u8; HASH_BYTES] {
 mod tests {
     use super::*;
 
-    /// Lost without it: keys that the store's own readers look for elsewhere.
     #[test]
-    fn a_head_lies_where_the_store_looks_for_a_key() {
+    fn metadata_key_matches_the_store_layout() {
         let place = Place {
             space: 1,
             service: 1,
@@ -254,9 +264,8 @@ mod tests {
         assert_eq!(place.head(b"foo")[..], expected);
     }
 
-    /// Lost without it: a follower writes into the leader's plot, which may be another group's on its store.
     #[test]
-    fn an_entry_moves_to_another_plot() {
+    fn replot_replaces_only_the_plot() {
         let (here, there) = (
             Place::default(),
             Place {
@@ -266,8 +275,8 @@ mod tests {
         );
         for name in [&b"a"[..], &[7; SHORT]] {
             assert_eq!(replot(&here.head(name), 9), there.head(name));
-            let is_there = replotted(&here.head(name), 9, |key| *key == there.head(name));
-            assert!(is_there);
+            let exists = replotted(&here.head(name), 9, |key| *key == there.head(name));
+            assert!(exists);
         }
         let part = |place: Place| place.parts(5, 6, Tag::Dropped).freeze();
         assert_eq!(replot(&part(here), 9), part(there));

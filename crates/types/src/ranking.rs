@@ -1,38 +1,39 @@
-//! The members of a large sorted set by score: an entry each, and [`Blocks`] that count them.
+//! The score index of a large sorted set: one entry per member, and [`Blocks`] that count them.
 //!
-//! A member's *rank key* is its score's 8 bytes and its name. No range begins before the lowest member or ends behind the
-//! highest, which the head knows: engines are slow where much was deleted.
+//! A member's *rank key* is its 8-byte encoded score followed by its name. Range reads are clamped
+//! to the lowest and highest rank keys, which the metadata record stores, because storage engines
+//! are slow to skip tombstones.
 
 use bytes::{BufMut, Bytes};
 use rkv_ring::Slot;
 
 use crate::blocks::{Block, Blocks};
 use crate::changes::after;
+use crate::error::Result;
 use crate::head::{Ends, Split};
 use crate::place::{Stem, Tag};
-use crate::refusal::Result;
 use crate::{Entry, Evaluation, Table};
 
-/// Above all rank keys.
+/// An upper bound on all rank keys.
 pub(crate) const END: &[u8] = &[0xff; 8];
 
-/// What is shown of a range.
+/// The offset, limit and direction of a range read.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Window {
     pub(crate) skip: u64,
-    pub(crate) most: u64,
-    /// From its end on.
+    pub(crate) max_count: u64,
+    /// Whether to read in descending order.
     pub(crate) is_reverse: bool,
 }
 
 impl Window {
     pub(crate) const ALL: Window = Window {
         skip: 0,
-        most: u64::MAX,
+        max_count: u64::MAX,
         is_reverse: false,
     };
     const FIRST: Window = Window {
-        most: 1,
+        max_count: 1,
         ..Window::ALL
     };
     const LAST: Window = Window {
@@ -41,7 +42,7 @@ impl Window {
     };
 }
 
-/// The entries by score of one sorted set.
+/// The score index of one sorted set.
 pub(crate) struct Ranking {
     members: Stem,
     blocks: Blocks,
@@ -57,7 +58,7 @@ impl Ranking {
         }
     }
 
-    /// Begins the ranking with all members; blocks come with the first that is added.
+    /// Builds the index from all rank keys. Blocks are created by later insertions.
     pub(crate) fn begin(&self, on: &mut Evaluation<'_>, split: &mut Split, mut ranks: Vec<Bytes>) {
         ranks.sort();
         if let [lowest, .., highest] | [lowest @ highest] = &ranks[..] {
@@ -71,7 +72,7 @@ impl Ranking {
         }
     }
 
-    /// Adds a member, which the set counts already.
+    /// Adds a member. `split.count` must already include it.
     pub(crate) fn insert(
         &self,
         on: &mut Evaluation<'_>,
@@ -99,23 +100,23 @@ impl Ranking {
         if self.blocks.recount(on, rank, 1) {
             return Ok(());
         }
-        let most = on.context.limits.block_members;
+        let max_count = on.context.limits.block_members;
         let block = match self.blocks.of(on, rank)? {
             Some(block) => Block {
                 count: block.count + 1,
                 ..block
             },
-            None if split.count <= most => return Ok(()),
+            None if split.count <= max_count => return Ok(()),
             None => Block::all(split.count),
         };
-        match block.count <= most {
+        match block.count <= max_count {
             true => self.blocks.put(on, &block),
             false => self.divide(on, split, block)?,
         }
         Ok(())
     }
 
-    /// Makes two blocks of one.
+    /// Splits a block into two halves.
     fn divide(&self, on: &mut Evaluation<'_>, split: &Split, block: Block) -> Result<()> {
         let half = block.count / 2;
         let window = Window {
@@ -124,7 +125,7 @@ impl Ranking {
         };
         let middle = self.read(on, split, (&block.start, &block.end), window)?;
         let middle = middle.first();
-        let middle = middle.expect("a block has as many members as it says");
+        let middle = middle.expect("a block's count matches its members");
         let upper = Block {
             start: middle.clone(),
             end: block.end,
@@ -140,7 +141,7 @@ impl Ranking {
         Ok(())
     }
 
-    /// Removes a member, which the set no longer counts.
+    /// Removes a member. `split.count` must already exclude it.
     pub(crate) fn remove(
         &self,
         on: &mut Evaluation<'_>,
@@ -172,7 +173,7 @@ impl Ranking {
         }
     }
 
-    /// How many members lie below a rank key.
+    /// Returns the number of members below `rank`.
     pub(crate) fn below(&self, on: &Evaluation<'_>, split: &Split, rank: &[u8]) -> Result<u64> {
         let block = self.blocks.of(on, rank)?;
         let start = block.map_or(Bytes::new(), |block| block.start);
@@ -180,24 +181,24 @@ impl Ranking {
         Ok(self.blocks.before(on, ends(split).0, &start)? + within.len() as u64)
     }
 
-    /// The rank keys of so many members from this place on.
+    /// Returns a limited number of rank keys, starting at an index.
     pub(crate) fn at(
         &self,
         on: &Evaluation<'_>,
         split: &Split,
-        place: u64,
-        most: u64,
+        index: u64,
+        max_count: u64,
     ) -> Result<Vec<Bytes>> {
-        let (start, before) = self.blocks.at(on, ends(split).0, split.count, place)?;
+        let (start, before) = self.blocks.at(on, ends(split).0, split.count, index)?;
         let window = Window {
-            skip: place - before,
-            most,
+            skip: index - before,
+            max_count,
             is_reverse: false,
         };
         self.read(on, split, (&start, END), window)
     }
 
-    /// The rank keys from the first to before the second that the window shows.
+    /// Returns the rank keys in `from..to` that `window` selects.
     pub(crate) fn read(
         &self,
         on: &Evaluation<'_>,
@@ -208,7 +209,7 @@ impl Ranking {
         let (lowest, highest) = ends(split);
         let end = after(highest);
         let (from, to) = (from.max(lowest), to.min(&end));
-        let wanted = usize::try_from(window.skip.saturating_add(window.most));
+        let wanted = usize::try_from(window.skip.saturating_add(window.max_count));
         let wanted = wanted.unwrap_or(usize::MAX);
         let entries = match window.is_reverse {
             false => {
@@ -224,7 +225,8 @@ impl Ranking {
             .collect())
     }
 
-    /// The last entries of a range, a block at a time: not every engine reads long ranges from their ends.
+    /// Reads a range backwards one block at a time, because not every engine can read a long range
+    /// in reverse.
     fn read_back(
         &self,
         on: &Evaluation<'_>,
@@ -248,21 +250,21 @@ impl Ranking {
     }
 }
 
-/// The lowest and the highest rank key.
+/// Returns the lowest and highest rank keys.
 fn ends(split: &Split) -> (&Bytes, &Bytes) {
     match &split.ends {
         Ends::Scores { lowest, highest } => (lowest, highest),
-        _ => unreachable!("the ranking was begun"),
+        _ => unreachable!("the score index has been built"),
     }
 }
 
-/// Whether the head names this rank key.
+/// Returns whether `rank` is the lowest or highest rank key.
 pub(crate) fn is_at_an_end(split: &Split, rank: &[u8]) -> bool {
     let (lowest, highest) = ends(split);
     lowest == rank || highest == rank
 }
 
-/// A store key of this stem.
+/// Returns the store key made of `stem` and `rank`.
 pub(crate) fn under(stem: &Stem, rank: &[u8]) -> Bytes {
     let mut key = Vec::with_capacity(stem.len() + rank.len());
     key.put_slice(stem);

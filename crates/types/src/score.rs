@@ -1,11 +1,12 @@
-//! Scores of sorted sets: numbers as texts, and as bytes that sort like them.
+//! Sorted set scores: parsing, and an order-preserving encoding.
 
-use crate::refusal::{NOT_A_FLOAT, Result, refuse};
+use crate::error::{NOT_A_FLOAT, Result, reject};
 
-/// The bytes of a score: its sign bit flipped, of a negative one all bits. So a lower score has lower bytes, and the number
-/// that they are has the next higher score behind it. Negative zero is zero.
+/// Encodes a score so that integer order matches numeric order, by flipping the sign bit of a
+/// positive score and all bits of a negative one. Adding 1 gives the next higher score. Negative
+/// zero is encoded as zero.
 pub(crate) fn encode(score: f64) -> u64 {
-    debug_assert!(!score.is_nan(), "a score that is no number was refused");
+    debug_assert!(!score.is_nan(), "NaN scores are rejected earlier");
     let bits = (score + 0.0).to_bits();
     match bits >> 63 {
         0 => bits | 1 << 63,
@@ -20,11 +21,11 @@ pub(crate) fn decode(bits: u64) -> f64 {
     })
 }
 
-/// The score that an argument is.
+/// Parses a score argument.
 pub(crate) fn parse(text: &[u8]) -> Result<f64> {
     match number(text) {
         Some(score) => Ok(score),
-        None => refuse(NOT_A_FLOAT),
+        None => reject(NOT_A_FLOAT),
     }
 }
 
@@ -49,9 +50,8 @@ pub(crate) fn saturating(text: &[u8]) -> Option<f64> {
 mod tests {
     use super::*;
 
-    /// Lost without it: a leaderboard in another order than its scores.
     #[test]
-    fn bytes_sort_as_scores_do() {
+    fn encoding_preserves_order() {
         let scores = [
             f64::NEG_INFINITY,
             -1e300,
@@ -74,9 +74,8 @@ mod tests {
         assert_eq!(encode(-0.0), encode(0.0));
     }
 
-    /// Lost without it: a score that Redis refuses is taken, or the reverse.
     #[test]
-    fn texts_are_read_as_redis_reads_them() {
+    fn parsing_matches_redis() {
         for (text, expected) in [
             ("1.5", Some(1.5)),
             ("-1e3", Some(-1000.0)),

@@ -1,21 +1,21 @@
-//! A sorted set: members with scores, and the same in the order of their scores.
+//! Sorted sets, accessible by member and in score order.
 //!
-//! A small one is sorted when it is asked for; a large one keeps a [`Ranking`].
+//! A packed set is sorted on demand. A large set maintains a [`Ranking`].
 
 use bytes::{Buf, BufMut, Bytes};
 
+use crate::error::Result;
 use crate::head::{Ends, Split, Type};
 use crate::members::{Members, Parts};
 use crate::place::joined;
 use crate::ranking::{Ranking, Window, is_at_an_end};
-use crate::refusal::Result;
 use crate::score::{decode, encode};
 use crate::{Entry, Evaluation};
 
 /// A member and its score.
 pub(crate) type Scored = (Bytes, f64);
 
-/// What a key of this type holds; empty where it is not there.
+/// A sorted set opened for reading or writing. Empty if the key does not exist.
 pub(crate) struct SortedSet {
     pub(crate) members: Members,
 }
@@ -26,7 +26,7 @@ impl SortedSet {
         Ok(SortedSet { members })
     }
 
-    /// One that is begun, whatever the key held before.
+    /// Deletes `key`, whatever its type, and returns an empty set to replace it.
     pub(crate) fn replacing(on: &mut Evaluation<'_>, key: &Bytes) -> Result<SortedSet> {
         let members = Members::replacing(on, key, Type::SortedSet)?;
         Ok(SortedSet { members })
@@ -47,12 +47,12 @@ impl SortedSet {
         Ok(self.members.get(on, member)?.map(score_of))
     }
 
-    /// The same where the member may get another score, which depends on this one.
+    /// Like `score`, but caches the lookup for a following `put` of the same member.
     pub(crate) fn look(&mut self, on: &Evaluation<'_>, member: &[u8]) -> Result<Option<f64>> {
         self.members.look(on, member, |value| score_of(value))
     }
 
-    /// Adds a member or gives it another score.
+    /// Adds a member or updates its score.
     pub(crate) fn put(
         &mut self,
         on: &mut Evaluation<'_>,
@@ -60,8 +60,8 @@ impl SortedSet {
         score: f64,
     ) -> Result<()> {
         let value = encode(score).to_be_bytes();
-        let held = on.changes.join(&[&value]);
-        let before = self.members.put(on, member, held)?;
+        let current = on.changes.join(&[&value]);
+        let before = self.members.put(on, member, current)?;
         if before.as_deref() == Some(&value[..]) || self.begin_ranking(on)? {
             return Ok(());
         }
@@ -84,7 +84,7 @@ impl SortedSet {
         Ok(())
     }
 
-    /// Whether the member was there.
+    /// Deletes a member. Returns whether it existed.
     pub(crate) fn delete(&mut self, on: &mut Evaluation<'_>, member: &[u8]) -> Result<bool> {
         let Some(score) = self.members.delete(on, member)? else {
             return Ok(false);
@@ -95,7 +95,7 @@ impl SortedSet {
         Ok(true)
     }
 
-    /// The members whose rank keys lie from the first to before the second, as the window shows them.
+    /// Returns the members in a half-open range of rank keys that `window` selects.
     pub(crate) fn read(
         &self,
         on: &Evaluation<'_>,
@@ -112,13 +112,13 @@ impl SortedSet {
                 if window.is_reverse {
                     ranks.reverse();
                 }
-                cut(ranks, window.skip, window.most)
+                cut(ranks, window.skip, window.max_count)
             }
         };
         Ok(ranks.into_iter().map(scored).collect())
     }
 
-    /// How many members lie below a rank key.
+    /// Returns the number of members below `rank`.
     pub(crate) fn below(&self, on: &Evaluation<'_>, rank: &[u8]) -> Result<u64> {
         match &self.members.parts {
             Parts::Split(split) => {
@@ -131,18 +131,23 @@ impl SortedSet {
         }
     }
 
-    /// So many members from this place on, the lowest score first.
-    pub(crate) fn at(&self, on: &Evaluation<'_>, place: u64, most: u64) -> Result<Vec<Scored>> {
+    /// Returns a limited number of members in ascending score order, starting at an index.
+    pub(crate) fn at(
+        &self,
+        on: &Evaluation<'_>,
+        index: u64,
+        max_count: u64,
+    ) -> Result<Vec<Scored>> {
         let ranks = match &self.members.parts {
             Parts::Split(split) => {
-                Ranking::new(on, &self.members.key, split.id).at(on, split, place, most)?
+                Ranking::new(on, &self.members.key, split.id).at(on, split, index, max_count)?
             }
-            Parts::Packed(parts) => cut(sorted(parts), place, most),
+            Parts::Packed(parts) => cut(sorted(parts), index, max_count),
         };
         Ok(ranks.into_iter().map(scored).collect())
     }
 
-    /// The ranking of a large set.
+    /// Returns the score index, or `None` for a packed set.
     fn ranking(&mut self, on: &Evaluation<'_>) -> Option<(Ranking, &mut Split)> {
         match &mut self.members.parts {
             Parts::Split(split) => Some((Ranking::new(on, &self.members.key, split.id), split)),
@@ -150,7 +155,7 @@ impl SortedSet {
         }
     }
 
-    /// Whether the set has just become a large one, whose ranking this then begins.
+    /// Builds the score index if the set has just been split. Returns whether it did.
     fn begin_ranking(&mut self, on: &mut Evaluation<'_>) -> Result<bool> {
         match &self.members.parts {
             Parts::Split(split) if split.ends == Ends::None => {}
@@ -165,7 +170,7 @@ impl SortedSet {
     }
 }
 
-/// The bytes by which members are ordered: the score, then the name.
+/// Returns the key by which members are ordered: the encoded score, then the name.
 pub(crate) fn rank_key(score: &[u8], member: &[u8]) -> Bytes {
     let mut rank = Vec::with_capacity(score.len() + member.len());
     rank.put_slice(score);
@@ -180,12 +185,12 @@ fn sorted(parts: &[Entry]) -> Vec<Bytes> {
     ranks
 }
 
-fn cut(ranks: Vec<Bytes>, skip: u64, most: u64) -> Vec<Bytes> {
+fn cut(ranks: Vec<Bytes>, skip: u64, max_count: u64) -> Vec<Bytes> {
     let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
     ranks
         .into_iter()
         .skip(size(skip))
-        .take(size(most))
+        .take(size(max_count))
         .collect()
 }
 

@@ -1,40 +1,40 @@
-//! A stream: entries with rising ids, each with fields.
+//! Streams: entries with increasing IDs, each holding field-value pairs.
 //!
-//! It has no small form, and stays when it has no entries: its last id is never given again.
+//! A stream has no packed form. It still exists when it is empty, so that its IDs are never reused.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_ring::Slot;
 
 use crate::changes::after;
+use crate::error::{Result, WRONG_TYPE, reject};
 use crate::head::{Body, Ends, Head, Split, Type};
 use crate::pack::{pack, unpack};
 use crate::place::Tag;
-use crate::refusal::{Result, WRONG_TYPE, refuse};
 use crate::{Entry, Evaluation, Table};
 
-/// The first 8 bytes are milliseconds, the others count within them.
+/// A stream entry ID: milliseconds in the upper 64 bits, and a sequence number in the lower 64.
 pub(crate) type Id = u128;
 
-/// Entries that are read at once.
+/// The number of entries per range read.
 const PAGE: usize = 1_000;
 
-/// What a key of this type holds.
+/// A stream opened for reading or writing.
 pub(crate) struct Stream {
     key: Bytes,
-    deadline_ms: Option<u64>,
+    expires_at_ms: Option<u64>,
     id: u64,
     pub(crate) count: u64,
     first: Id,
-    /// The last id that was given.
+    /// The last ID assigned.
     pub(crate) last: Id,
-    /// The highest that was deleted by its id.
+    /// The highest ID deleted by XDEL.
     pub(crate) deleted: Id,
-    /// How many entries there ever were.
+    /// The number of entries ever added.
     pub(crate) added: u64,
 }
 
 impl Stream {
-    /// None: there is nothing.
+    /// Opens the stream at `key`. Returns `None` if the key does not exist.
     pub(crate) fn open(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Option<Stream>> {
         let Some(head) = on.head(key)? else {
             return Ok(None);
@@ -55,7 +55,7 @@ impl Stream {
                 }),
             ) => Ok(Some(Stream {
                 key: key.clone(),
-                deadline_ms: head.deadline_ms,
+                expires_at_ms: head.expires_at_ms,
                 id,
                 count,
                 first,
@@ -63,15 +63,15 @@ impl Stream {
                 deleted,
                 added,
             })),
-            _ => refuse(WRONG_TYPE),
+            _ => reject(WRONG_TYPE),
         }
     }
 
-    /// One without entries.
+    /// Creates an empty stream.
     pub(crate) fn new(on: &mut Evaluation<'_>, key: &Bytes) -> Stream {
         Stream {
             key: key.clone(),
-            deadline_ms: None,
+            expires_at_ms: None,
             id: on.new_id(),
             count: 0,
             first: 0,
@@ -90,7 +90,7 @@ impl Stream {
         };
         let head = Head {
             kind: Type::Stream,
-            deadline_ms: self.deadline_ms,
+            expires_at_ms: self.expires_at_ms,
             body: Body::Split(Split {
                 id: self.id,
                 count: self.count,
@@ -100,34 +100,34 @@ impl Stream {
         on.put_head(&self.key, head);
     }
 
-    /// What the store keys of its parts of one kind begin with.
+    /// Returns the store key prefix of the stream's elements with this tag.
     pub(crate) fn parts(&self, on: &Evaluation<'_>, tag: Tag) -> BytesMut {
         let slot = Slot::of(&self.key).0;
         on.context.place.parts(slot, self.id, tag)
     }
 
-    fn place(&self, on: &Evaluation<'_>, id: Id) -> Bytes {
-        let mut place = self.parts(on, Tag::Item);
-        place.put_u128(id);
-        place.freeze()
+    fn store_key(&self, on: &Evaluation<'_>, id: Id) -> Bytes {
+        let mut store_key = self.parts(on, Tag::Item);
+        store_key.put_u128(id);
+        store_key.freeze()
     }
 
-    /// Adds an entry, whose id is above the last.
+    /// Appends an entry. `id` must be greater than the last ID.
     pub(crate) fn add(&mut self, on: &mut Evaluation<'_>, id: Id, fields: &[Entry]) {
         if self.count == 0 {
             self.first = id;
         }
         (self.last, self.count, self.added) = (id, self.count + 1, self.added + 1);
-        on.changes.put(self.place(on, id), pack(fields));
+        on.changes.put(self.store_key(on, id), pack(fields));
     }
 
-    /// Deletes an entry; false: there is none.
+    /// Deletes an entry. Returns `false` if it does not exist.
     pub(crate) fn delete(&mut self, on: &mut Evaluation<'_>, id: Id) -> Result<bool> {
-        let place = self.place(on, id);
-        if on.changes.get(&place)?.is_none() {
+        let store_key = self.store_key(on, id);
+        if on.changes.get(&store_key)?.is_none() {
             return Ok(false);
         }
-        on.changes.delete(place);
+        on.changes.delete(store_key);
         self.count -= 1;
         self.deleted = self.deleted.max(id);
         if id == self.first && self.count > 0 {
@@ -137,14 +137,14 @@ impl Stream {
         Ok(true)
     }
 
-    /// The id of its first entry; 0: there is none.
+    /// Returns the ID of the first entry, or 0 if the stream is empty.
     pub(crate) fn first(&self) -> Id {
         if self.count == 0 { 0 } else { self.first }
     }
 
-    /// The fields of an entry.
+    /// Returns the packed fields of an entry.
     pub(crate) fn get(&self, on: &Evaluation<'_>, id: Id) -> Result<Option<Bytes>> {
-        Ok(on.changes.get(&self.place(on, id))?)
+        Ok(on.changes.get(&self.store_key(on, id))?)
     }
 
     /// Returns the number of entries with an ID below `end`, but at most `limit`.
@@ -160,16 +160,19 @@ impl Stream {
         Ok(count.min(limit))
     }
 
-    /// Deletes up to `most` of the oldest entries, only those below `end` if that is given.
+    /// Deletes a limited number of the oldest entries, only those below `end` if that is given.
+    /// Returns the number deleted.
     pub(crate) fn trim(
         &mut self,
         on: &mut Evaluation<'_>,
-        most: u64,
+        max_count: u64,
         end: Option<Id>,
     ) -> Result<u64> {
         let mut trimmed = 0;
-        while trimmed < most && self.count > 0 {
-            let page = usize::try_from(most - trimmed).unwrap_or(PAGE).min(PAGE);
+        while trimmed < max_count && self.count > 0 {
+            let page = usize::try_from(max_count - trimmed)
+                .unwrap_or(PAGE)
+                .min(PAGE);
             let first = self.read(on, self.first, Id::MAX, page + 1)?;
             let gone = first
                 .iter()
@@ -177,7 +180,7 @@ impl Stream {
                 .take_while(|(id, _)| end.is_none_or(|end| *id < end));
             let gone = gone.map(|(id, _)| *id).collect::<Vec<Id>>();
             for id in &gone {
-                on.changes.delete(self.place(on, *id));
+                on.changes.delete(self.store_key(on, *id));
             }
             self.count -= gone.len() as u64;
             trimmed += gone.len() as u64;
@@ -190,37 +193,42 @@ impl Stream {
         Ok(trimmed)
     }
 
-    /// The first entries from one id to another, both included.
+    /// Returns the first entries in `from..=to`.
     pub(crate) fn read(
         &self,
         on: &Evaluation<'_>,
         from: Id,
         to: Id,
-        most: usize,
+        max_count: usize,
     ) -> Result<Vec<(Id, Bytes)>> {
         let (from, to) = (from.max(self.first), to.min(self.last));
         if from > to || self.count == 0 {
             return Ok(Vec::new());
         }
-        let (from, to) = (self.place(on, from), after(&self.place(on, to)));
-        let entries = on.changes.range(&from, &to, most)?.into_iter();
-        let id = |place: &Bytes| place[place.len() - 16..].try_into().map(Id::from_be_bytes);
+        let (from, to) = (self.store_key(on, from), after(&self.store_key(on, to)));
+        let entries = on.changes.range(&from, &to, max_count)?.into_iter();
+        let id = |store_key: &Bytes| {
+            store_key[store_key.len() - 16..]
+                .try_into()
+                .map(Id::from_be_bytes)
+        };
         Ok(entries
-            .filter_map(|(place, fields)| Some((id(&place).ok()?, fields)))
+            .filter_map(|(store_key, fields)| Some((id(&store_key).ok()?, fields)))
             .collect())
     }
 
-    /// The last entries, the last first. Engines read forwards alone: ever longer pieces before the end are read.
+    /// Returns the last entries in `from..=to`, newest first. Storage engines only iterate
+    /// forwards, so this reads exponentially growing ranges back from the end.
     pub(crate) fn read_back(
         &self,
         on: &Evaluation<'_>,
         from: Id,
         to: Id,
-        most: usize,
+        max_count: usize,
     ) -> Result<Vec<(Id, Bytes)>> {
         let (from, mut to) = (from.max(self.first), to.min(self.last));
         let (mut found, mut span) = (Vec::new(), 1_000_u128 << 64);
-        while found.len() < most && from <= to {
+        while found.len() < max_count && from <= to {
             let start = to.saturating_sub(span).max(from);
             let mut piece = self.read(on, start, to, usize::MAX)?;
             piece.reverse();
@@ -230,12 +238,12 @@ impl Stream {
             }
             (to, span) = (start - 1, span.saturating_mul(8));
         }
-        found.truncate(most);
+        found.truncate(max_count);
         Ok(found)
     }
 }
 
-/// The fields of an entry.
+/// Unpacks the fields of an entry.
 pub(crate) fn fields(entry: Bytes) -> Result<Vec<Entry>> {
     Ok(unpack(entry)?)
 }

@@ -1,45 +1,48 @@
-//! Deletes the parts of collections that were dropped.
+//! Background deletion of dropped collections.
 //!
-//! A large collection is dropped by deleting its head, at once. A note keeps its id, and the leader then deletes its parts
-//! in pages. The note holds how far that has got, so that no page begins among entries that were deleted.
+//! Dropping a large collection deletes its metadata record immediately and writes a *drop marker*
+//! (a "note") with the collection's ID. The leader then deletes the elements in pages. The marker's
+//! value records the progress, so that no page has to skip the tombstones of earlier pages.
 
 use bytes::Bytes;
 
 use crate::changes::after;
 use crate::commands::walk::{self, Ended};
+use crate::error::Stop;
 use crate::place::{ID, Tag};
-use crate::refusal::Stop;
 use crate::{Context, Evaluation, Place, Table, Unreadable, Write};
 
-/// Where the notes of a slot lie: the first store key, and the first behind the last. A new leader looks here for what the
-/// one before it left.
+/// Returns the half-open store key range of a slot's drop markers. A new leader scans it for work
+/// that its predecessor left unfinished.
 pub fn notes(place: Place, slot: u16) -> (Bytes, Bytes) {
     let from = place.parts(slot, 0, Tag::Dropped).freeze();
     let to = place.parts(slot, 1, Tag::Dropped).freeze();
     (from, to)
 }
 
-/// Looks at some keys from a position on, 0 at first: which are to be deleted since their time has come?
+/// Scans a page of about `max_count` keys from `position` for expired ones. The first position is
+/// 0.
 pub fn ended(
     table: &dyn Table,
     now_ms: u64,
     position: u64,
-    most: usize,
+    max_count: usize,
 ) -> Result<Ended, Unreadable> {
     let context = Context {
         now_ms,
         ..Context::default()
     };
     let mut evaluation = Evaluation::new(table, context);
-    walk::ended(&mut evaluation, position, most).map_err(|stop| match stop {
+    walk::ended(&mut evaluation, position, max_count).map_err(|stop| match stop {
         Stop::Unreadable(error) => error,
-        Stop::Refused(text) => Unreadable(text.into_owned()),
+        Stop::Rejected(text) => Unreadable(text.into_owned()),
     })
 }
 
-/// The writes that delete the next `most` parts of the collection that `note` stands for, and at the end the note.
-/// None once it is done.
-pub fn sweep(table: &dyn Table, note: &Bytes, most: usize) -> Result<Vec<Write>, Unreadable> {
+/// Returns the writes that delete the next `max_count` elements of the collection with the drop
+/// marker `note`. They also update the marker, or delete it after the last page. Returns no writes
+/// if the marker no longer exists.
+pub fn sweep(table: &dyn Table, note: &Bytes, max_count: usize) -> Result<Vec<Write>, Unreadable> {
     let Some(reached) = table.get(note)? else {
         return Ok(Vec::new());
     };
@@ -50,9 +53,9 @@ pub fn sweep(table: &dyn Table, note: &Bytes, most: usize) -> Result<Vec<Write>,
     } else {
         reached
     };
-    let page = table.range(&from, &under(id + 1), most)?;
+    let page = table.range(&from, &under(id + 1), max_count)?;
     let progress = match page.last() {
-        Some((last, _)) if page.len() == most => Some(after(last)),
+        Some((last, _)) if page.len() == max_count => Some(after(last)),
         _ => None,
     };
     let deletes = page.into_iter().map(|(key, _)| (key, None));

@@ -1,4 +1,4 @@
-//! What commands read: entries in the order of their keys.
+//! The read interface to the store: an ordered key-value table.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -11,30 +11,40 @@ use crate::{Place, place};
 /// A store key and its value.
 pub type Entry = (Bytes, Bytes);
 
-/// The engine cannot read: nothing is known of what it holds, and the evaluation is over.
+/// A storage read failed or returned corrupt data. The evaluation must be aborted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the store cannot be read: {0}")]
 pub struct Unreadable(pub String);
 
-/// Entries in the order of their keys. It does not change while an evaluation reads it.
+/// An ordered key-value table. It must not change while an evaluation reads it.
 pub trait Table {
-    /// The value of `key`.
+    /// Returns the value of `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable>;
 
-    /// Shows the value of `key` where it lies, if the table can.
+    /// Calls `see` with the value of `key`, without copying it if the table allows.
     fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Unreadable> {
         see(self.get(key)?.as_deref());
         Ok(())
     }
 
-    /// The first `most` entries from `from` to before `to`, in order. Fewer mean that there are no more.
-    fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable>;
+    /// Returns the first `max_count` entries in `from..to`, in order. A shorter result means that
+    /// there are no more.
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable>;
 
-    /// The last `most` entries from `from` to before `to`, the last first. Fewer mean that there are no more. Only asked of
-    /// short ranges, of some hundred entries: an engine that reads forwards alone may read all of it.
-    fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable>;
+    /// Returns the last `max_count` entries in `from..to`, in reverse order. A shorter result means
+    /// that there are no more.
+    ///
+    /// It is only called for short ranges of a few hundred entries, so an engine that only iterates
+    /// forwards may read the whole range.
+    fn range_back(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        max_count: usize,
+    ) -> Result<Vec<Entry>, Unreadable>;
 
-    /// The first slot from `slot` on that may have keys: so whoever walks all keys steps over empty ones. None: there is none.
+    /// Returns the first slot at or after `slot` that may have keys, or `None` if there is none.
+    /// Key scans use it to skip empty slots.
     fn next_slot(&self, place: Place, slot: u16) -> Result<Option<u16>, Unreadable> {
         let mut slot = slot;
         while slot < SLOTS {
@@ -53,7 +63,7 @@ pub trait Table {
     }
 }
 
-/// A table without entries.
+/// An empty table.
 pub struct Nothing;
 
 impl Table for Nothing {
@@ -75,24 +85,29 @@ impl Table for BTreeMap<Bytes, Bytes> {
         Ok(BTreeMap::get(self, key).cloned())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable> {
         if from >= to {
             return Ok(Vec::new());
         }
         let entries = BTreeMap::range::<[u8], _>(self, between(from, to));
-        Ok(entries.take(most).map(owned).collect())
+        Ok(entries.take(max_count).map(owned).collect())
     }
 
-    fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range_back(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        max_count: usize,
+    ) -> Result<Vec<Entry>, Unreadable> {
         if from >= to {
             return Ok(Vec::new());
         }
         let entries = BTreeMap::range::<[u8], _>(self, between(from, to));
-        Ok(entries.rev().take(most).map(owned).collect())
+        Ok(entries.rev().take(max_count).map(owned).collect())
     }
 }
 
-/// The bounds of a range of keys.
+/// Returns the bounds of the half-open range `from..to`.
 pub(crate) fn between<'a>(from: &'a [u8], to: &'a [u8]) -> (Bound<&'a [u8]>, Bound<&'a [u8]>) {
     (Bound::Included(from), Bound::Excluded(to))
 }

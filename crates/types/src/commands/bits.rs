@@ -1,4 +1,5 @@
-//! GETBIT, BITCOUNT, BITFIELD and their like: strings as rows of bits, the highest of each byte first.
+//! Bitmap commands: GETBIT, BITCOUNT, BITFIELD and others. Bit 0 is the most significant bit of the
+//! first byte.
 
 use bytes::{Bytes, BytesMut};
 use rkv_resp::{CommandError, Reply, integer};
@@ -6,7 +7,7 @@ use rkv_resp::{CommandError, Reply, integer};
 use super::strings::check_length;
 use super::{count, number};
 use crate::command::Keys::{First, FromSecond};
-use crate::refusal::{Result, refuse};
+use crate::error::{Result, reject};
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -23,15 +24,15 @@ pub(super) const COMMANDS: &[Spec] = &[
     }),
 ];
 
-/// Redis's bound: strings of 512 MiB.
-const MOST_BITS: u64 = 512 << 23;
+/// Redis's limit: the number of bits in a 512 MiB string.
+const MAX_BITS: u64 = 512 << 23;
 const NO_OFFSET: &str = "ERR bit offset is not an integer or out of range";
 
 fn offset(argument: &[u8]) -> Result<usize> {
     let offset = integer::parse(argument).and_then(|offset| u64::try_from(offset).ok());
-    match offset.filter(|offset| *offset < MOST_BITS) {
+    match offset.filter(|offset| *offset < MAX_BITS) {
         Some(offset) => Ok(offset as usize),
-        None => refuse(NO_OFFSET),
+        None => reject(NO_OFFSET),
     }
 }
 
@@ -40,7 +41,7 @@ fn is_set(value: &[u8], at: usize) -> bool {
     byte >> (7 - at % 8) & 1 == 1
 }
 
-/// The string with room for so many bits.
+/// Returns a copy of `value`, zero-padded to hold at least `bits` bits.
 fn grown(on: &Evaluation<'_>, value: &Bytes, bits: usize) -> Result<BytesMut> {
     let bytes = bits.div_ceil(8).max(value.len());
     check_length(on, value.len(), bytes - value.len())?;
@@ -67,17 +68,17 @@ fn setbit(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let at = offset(&args[2])?;
     let bit = match integer::parse(&args[3]) {
         Some(bit @ 0..=1) => bit == 1,
-        _ => return refuse("ERR bit is not an integer or out of range"),
+        _ => return reject("ERR bit is not an integer or out of range"),
     };
-    let (value, deadline_ms) = on.string(&args[1])?.unwrap_or_default();
+    let (value, expires_at_ms) = on.string(&args[1])?.unwrap_or_default();
     let before = is_set(&value, at);
     let mut value = grown(on, &value, at + 1)?;
     set(&mut value, at, bit);
-    on.put_string(&args[1], value.freeze(), deadline_ms);
+    on.put_string(&args[1], value.freeze(), expires_at_ms);
     Ok(Reply::Integer(before.into()))
 }
 
-/// Whether BYTE or BIT is said.
+/// Parses the BYTE or BIT option. Returns `true` for BIT.
 fn counts_bits(unit: Option<&Bytes>) -> Result<bool> {
     match unit {
         None => Ok(false),
@@ -87,16 +88,17 @@ fn counts_bits(unit: Option<&Bytes>) -> Result<bool> {
     }
 }
 
-/// The bits from one place to before another, where negative places count from the end; empty where there are none.
+/// Converts an inclusive byte or bit range to a half-open bit range, which may be empty. Negative
+/// offsets count from the end.
 fn bits(value: &[u8], first: i64, last: Option<i64>, in_bits: bool) -> std::ops::Range<usize> {
     let each = if in_bits { 1 } else { 8 };
     let length = i64::try_from(value.len() * 8 / each).unwrap_or(i64::MAX);
-    let place = |at: i64| match at {
+    let position = |at: i64| match at {
         ..0 => at.saturating_add(length).max(0),
         at => at,
     };
-    let last = last.map_or(length - 1, place).min(length - 1);
-    let first = place(first);
+    let last = last.map_or(length - 1, position).min(length - 1);
+    let first = position(first);
     match first <= last {
         true => first as usize * each..(last as usize + 1) * each,
         false => 0..0,
@@ -118,7 +120,7 @@ fn bitcount(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         }
         _ => return Err(CommandError::Syntax.into()),
     };
-    // Whole bytes, and the bits before and behind them.
+    // Count whole bytes, then the partial bytes at both ends.
     let (begin, end) = (range.start.div_ceil(8), range.end / 8);
     if begin >= end {
         return Ok(count(range.filter(|at| is_set(&value, *at)).count()));
@@ -136,7 +138,7 @@ fn bitcount(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 fn bitpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let bit = match number(&args[2])? {
         bit @ 0..=1 => bit == 1,
-        _ => return refuse("ERR The bit argument must be 1 or 0."),
+        _ => return reject("ERR The bit argument must be 1 or 0."),
     };
     let Some((value, _)) = on.string(&args[1])? else {
         return Ok(Reply::Integer(if bit { -1 } else { 0 }));
@@ -154,7 +156,7 @@ fn bitpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     if range.is_empty() {
         return Ok(Reply::Integer(-1));
     }
-    // Bytes without such a bit are passed over whole.
+    // Skip whole bytes that cannot contain the bit.
     let passed = if bit { 0 } else { u8::MAX };
     let (mut at, end) = (range.start, range.end);
     while at < end {
@@ -166,7 +168,7 @@ fn bitpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             at += 1;
         }
     }
-    // Behind the string there are zeros, unless its end is named.
+    // Without an explicit end, the string is treated as padded with zeros.
     Ok(match !bit && is_open {
         true => count(end),
         false => Reply::Integer(-1),
@@ -179,7 +181,7 @@ fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         b"or" => |a, b| a | b,
         b"xor" => |a, b| a ^ b,
         b"not" if args.len() == 4 => |a, _| a,
-        b"not" => return refuse("ERR BITOP NOT must be called with a single source key."),
+        b"not" => return reject("ERR BITOP NOT must be called with a single source key."),
         _ => return Err(CommandError::Syntax.into()),
     };
     let mut sources = Vec::with_capacity(args.len() - 3);
@@ -188,8 +190,8 @@ fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     }
     let length = sources.iter().map(Bytes::len).max().unwrap_or(0);
     if length == 0 {
-        if let Some(held) = on.head(&args[2])? {
-            on.remove(&args[2], &held);
+        if let Some(current) = on.head(&args[2])? {
+            on.remove(&args[2], &current);
         }
         return Ok(Reply::Integer(0));
     }
@@ -210,14 +212,14 @@ fn bitop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(count(length))
 }
 
-/// A whole number of some bits.
+/// A BITFIELD integer type.
 #[derive(Clone, Copy)]
 struct Field {
     is_signed: bool,
     bits: usize,
 }
 
-/// What happens to a number that does not fit.
+/// The OVERFLOW option of BITFIELD.
 #[derive(Clone, Copy)]
 enum Overflow {
     Wrap,
@@ -241,14 +243,14 @@ impl Field {
                 _ => return None,
             };
             let bits = usize::try_from(integer::parse(bits)?).ok()?;
-            let most = if is_signed { 64 } else { 63 };
-            (1..=most)
+            let max_value = if is_signed { 64 } else { 63 };
+            (1..=max_value)
                 .contains(&bits)
                 .then_some(Field { is_signed, bits })
         });
         field.map_or_else(
             || {
-                refuse(
+                reject(
                     "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
                 )
             },
@@ -256,21 +258,21 @@ impl Field {
         )
     }
 
-    /// With `#` in front the place counts fields.
-    fn place(self, argument: &[u8]) -> Result<usize> {
+    /// Parses a bit offset. With a `#` prefix, the offset is in units of the field's width.
+    fn position(self, argument: &[u8]) -> Result<usize> {
         let (argument, each) = match argument.strip_prefix(b"#") {
-            Some(place) => (place, self.bits as i64),
+            Some(position) => (position, self.bits as i64),
             None => (argument, 1),
         };
-        let place = integer::parse(argument).and_then(|place| place.checked_mul(each));
-        match place.and_then(|place| u64::try_from(place).ok()) {
-            Some(place) if place < MOST_BITS => Ok(place as usize),
-            _ => refuse(NO_OFFSET),
+        let position = integer::parse(argument).and_then(|position| position.checked_mul(each));
+        match position.and_then(|position| u64::try_from(position).ok()) {
+            Some(position) if position < MAX_BITS => Ok(position as usize),
+            _ => reject(NO_OFFSET),
         }
     }
 
-    fn get(self, value: &[u8], place: usize) -> i64 {
-        let bits = (place..place + self.bits).map(|at| is_set(value, at));
+    fn get(self, value: &[u8], position: usize) -> i64 {
+        let bits = (position..position + self.bits).map(|at| is_set(value, at));
         let number = bits.fold(0_u64, |sum, bit| sum << 1 | u64::from(bit));
         match self.is_signed {
             true => (number << (64 - self.bits)) as i64 >> (64 - self.bits),
@@ -278,15 +280,19 @@ impl Field {
         }
     }
 
-    fn put(self, value: &mut [u8], place: usize, number: i64) {
+    fn put(self, value: &mut [u8], position: usize, number: i64) {
         for at in 0..self.bits {
-            set(value, place + at, number >> (self.bits - 1 - at) & 1 == 1);
+            set(
+                value,
+                position + at,
+                number >> (self.bits - 1 - at) & 1 == 1,
+            );
         }
     }
 
-    /// The number as it is kept; none: it is not.
+    /// Applies the overflow policy. Returns the value to store, or `None` if the operation fails.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i64> {
-        let (least, most) = match self.is_signed {
+        let (min_value, max_value) = match self.is_signed {
             true => (
                 -(1_i128 << (self.bits - 1)),
                 (1_i128 << (self.bits - 1)) - 1,
@@ -294,12 +300,12 @@ impl Field {
             false => (0, (1_i128 << self.bits) - 1),
         };
         let fitting = match overflow {
-            _ if (least..=most).contains(&number) => number,
+            _ if (min_value..=max_value).contains(&number) => number,
             Overflow::Fail => return None,
-            Overflow::Saturate => number.clamp(least, most),
+            Overflow::Saturate => number.clamp(min_value, max_value),
             Overflow::Wrap => {
                 let wrapped = number.rem_euclid(1 << self.bits);
-                match wrapped > most {
+                match wrapped > max_value {
                     true => wrapped - (1 << self.bits),
                     false => wrapped,
                 }
@@ -311,32 +317,32 @@ impl Field {
 
 fn bitfield(on: &mut Evaluation<'_>, args: &[Bytes], only_reads: bool) -> Result<Reply> {
     let (mut steps, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, &args[2..]);
-    while let [name, behind @ ..] = rest {
+    while let [name, tail @ ..] = rest {
         let is = |text: &str| name.eq_ignore_ascii_case(text.as_bytes());
-        rest = match behind {
-            [how, behind @ ..] if is("OVERFLOW") => {
+        rest = match tail {
+            [how, tail @ ..] if is("OVERFLOW") => {
                 overflow = match how.to_ascii_lowercase().as_slice() {
                     b"wrap" => Overflow::Wrap,
                     b"sat" => Overflow::Saturate,
                     b"fail" => Overflow::Fail,
-                    _ => return refuse("ERR Invalid OVERFLOW type specified"),
+                    _ => return reject("ERR Invalid OVERFLOW type specified"),
                 };
-                behind
+                tail
             }
-            [field, place, behind @ ..] if is("GET") => {
+            [field, position, tail @ ..] if is("GET") => {
                 let field = Field::parse(field)?;
-                steps.push((field, field.place(place)?, overflow, Change::Get));
-                behind
+                steps.push((field, field.position(position)?, overflow, Change::Get));
+                tail
             }
-            [field, place, value, behind @ ..] if is("SET") || is("INCRBY") => {
+            [field, position, value, tail @ ..] if is("SET") || is("INCRBY") => {
                 let field = Field::parse(field)?;
-                let place = field.place(place)?;
+                let position = field.position(position)?;
                 let change = match is("SET") {
                     true => Change::Set(number(value)?),
                     false => Change::Add(number(value)?),
                 };
-                steps.push((field, place, overflow, change));
-                behind
+                steps.push((field, position, overflow, change));
+                tail
             }
             _ => return Err(CommandError::Syntax.into()),
         };
@@ -344,17 +350,19 @@ fn bitfield(on: &mut Evaluation<'_>, args: &[Bytes], only_reads: bool) -> Result
     let writes = steps
         .iter()
         .filter(|(.., change)| !matches!(change, Change::Get));
-    let end = writes.map(|(field, place, ..)| place + field.bits).max();
+    let end = writes
+        .map(|(field, position, ..)| position + field.bits)
+        .max();
     if only_reads && end.is_some() {
-        return refuse("ERR BITFIELD_RO only supports the GET subcommand");
+        return reject("ERR BITFIELD_RO only supports the GET subcommand");
     }
-    let (before, deadline_ms) = on.string(&args[1])?.unwrap_or_default();
+    let (before, expires_at_ms) = on.string(&args[1])?.unwrap_or_default();
     let mut value = grown(on, &before, end.unwrap_or(0))?;
     let mut replies = Vec::with_capacity(steps.len());
-    for (field, place, overflow, change) in steps {
-        let held = field.get(&value, place);
+    for (field, position, overflow, change) in steps {
+        let current = field.get(&value, position);
         let (next, shows_next) = match change {
-            Change::Get => (Some(held), false),
+            Change::Get => (Some(current), false),
             Change::Set(number) => {
                 let number = match field.is_signed {
                     true => i128::from(number),
@@ -363,21 +371,21 @@ fn bitfield(on: &mut Evaluation<'_>, args: &[Bytes], only_reads: bool) -> Result
                 (field.fit(number, overflow), false)
             }
             Change::Add(number) => {
-                let sum = i128::from(held) + i128::from(number);
+                let sum = i128::from(current) + i128::from(number);
                 (field.fit(sum, overflow), true)
             }
         };
-        if let Some(next) = next.filter(|next| *next != held) {
-            field.put(&mut value, place, next);
+        if let Some(next) = next.filter(|next| *next != current) {
+            field.put(&mut value, position, next);
         }
         replies.push(match next {
             None => Reply::Null,
             Some(next) if shows_next => Reply::Integer(next),
-            Some(_) => Reply::Integer(held),
+            Some(_) => Reply::Integer(current),
         });
     }
     if value != before {
-        on.put_string(&args[1], value.freeze(), deadline_ms);
+        on.put_string(&args[1], value.freeze(), expires_at_ms);
     }
     Ok(Reply::Array(replies))
 }

@@ -1,5 +1,5 @@
-//! BLPOP and their like: as the commands that do not wait. Who leads a group keeps those that find nothing, until something is
-//! there.
+//! BLPOP and the other blocking commands. They are evaluated like their non-blocking forms. If one
+//! finds no data, the group's leader parks the client until data arrives.
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
@@ -8,8 +8,8 @@ use super::first_of;
 use super::lists::{end, lmpop, move_one};
 use super::sorted_sets::{pop, zmpop};
 use crate::command::Keys::{ButLast, Counted, First};
+use crate::error::{Result, reject};
 use crate::list::{End, List};
-use crate::refusal::{Result, refuse};
 use crate::sorted_set::SortedSet;
 use crate::{Evaluation, Spec, score};
 
@@ -47,15 +47,15 @@ pub(super) const COMMANDS: &[Spec] = &[
     }),
 ];
 
-/// Whether a command of this name may wait.
+/// Returns whether the named command can block.
 pub(crate) fn may_wait(name: &str) -> bool {
     matches!(name, "xread" | "xreadgroup") || COMMANDS.iter().any(|spec| spec.name == name)
 }
 
-/// How long the command waits; `u64::MAX`: for ever.
+/// Returns the command's timeout in milliseconds, where `u64::MAX` means no timeout.
 pub(crate) fn waits_ms(args: &[Bytes]) -> Option<u64> {
     let (name, last) = (args.first()?, args.last()?);
-    // Most commands are known not to wait by their first letter.
+    // The first letter rules out most commands.
     if !matches!(name.first()?, b'b' | b'B' | b'x' | b'X') {
         return None;
     }
@@ -70,14 +70,14 @@ pub(crate) fn waits_ms(args: &[Bytes]) -> Option<u64> {
 
 fn timeout_ms(argument: &[u8]) -> Result<u64> {
     let Some(seconds) = score::saturating(argument) else {
-        return refuse("ERR timeout is not a float or out of range");
+        return reject("ERR timeout is not a float or out of range");
     };
     match (seconds * 1_000.0).ceil() {
         // A timeout that is too short for an `f64` must not become infinite.
         0.0 if score::number(argument).is_none() => Ok(1),
         0.0 => Ok(u64::MAX),
-        ..0.0 => refuse("ERR timeout is negative"),
-        ms if ms >= i64::MAX as f64 => refuse("ERR timeout is out of range"),
+        ..0.0 => reject("ERR timeout is negative"),
+        ms if ms >= i64::MAX as f64 => reject("ERR timeout is out of range"),
         ms => Ok(ms as u64),
     }
 }

@@ -1,4 +1,4 @@
-//! INCR and its like: strings that are numbers.
+//! INCR and the other commands that treat strings as numbers.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
@@ -6,7 +6,7 @@ use rkv_resp::Reply;
 use super::number;
 use crate::command::Keys::First;
 use crate::decimal::Decimal;
-use crate::refusal::{OVERFLOW, Result, refuse};
+use crate::error::{OVERFLOW, Result, reject};
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -24,25 +24,25 @@ fn incrby(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 fn decrby(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     match number(&args[2])?.checked_neg() {
         Some(more) => add(on, &args[1], more),
-        None => refuse("ERR decrement would overflow"),
+        None => reject("ERR decrement would overflow"),
     }
 }
 
 fn add(on: &mut Evaluation<'_>, key: &Bytes, more: i64) -> Result<Reply> {
-    let (number, deadline_ms) = on.number(key)?.unwrap_or_default();
+    let (number, expires_at_ms) = on.number(key)?.unwrap_or_default();
     let Some(sum) = number.checked_add(more) else {
-        return refuse(OVERFLOW);
+        return reject(OVERFLOW);
     };
-    on.put_number(key, sum, deadline_ms);
+    on.put_number(key, sum, expires_at_ms);
     Ok(Reply::Integer(sum))
 }
 
 fn incrbyfloat(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let (before, deadline_ms) = match on.string(&args[1])? {
-        Some((value, deadline_ms)) => (value, deadline_ms),
+    let (before, expires_at_ms) = match on.string(&args[1])? {
+        Some((value, expires_at_ms)) => (value, expires_at_ms),
         None => (Bytes::from_static(b"0"), None),
     };
     let sum = Decimal::sum(Decimal::parse(&before)?, Decimal::parse(&args[2])?)?;
-    on.put_string(&args[1], sum.clone(), deadline_ms);
+    on.put_string(&args[1], sum.clone(), expires_at_ms);
     Ok(Reply::Bulk(sum))
 }

@@ -1,12 +1,12 @@
-//! EXPIRE, TTL and their like: when keys end.
+//! EXPIRE, TTL and the other key expiry commands.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
 use rkv_resp::expire::{ExpireIf, GetEx, Unit, condition};
 
 use crate::command::Keys::First;
+use crate::error::Result;
 use crate::head::Head;
-use crate::refusal::Result;
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -23,24 +23,24 @@ pub(super) const COMMANDS: &[Spec] = &[
         expire(on, args, "pexpireat", false, false)
     }),
     Spec::reads("ttl", 2, First(1), |on, args| {
-        time(on, args, |deadline, now| seconds(deadline - now))
+        time(on, args, |expires_at, now| seconds(expires_at - now))
     }),
     Spec::reads("pttl", 2, First(1), |on, args| {
-        time(on, args, |deadline, now| deadline - now)
+        time(on, args, |expires_at, now| expires_at - now)
     }),
     Spec::reads("expiretime", 2, First(1), |on, args| {
-        time(on, args, |deadline, _| seconds(deadline))
+        time(on, args, |expires_at, _| seconds(expires_at))
     }),
     Spec::reads("pexpiretime", 2, First(1), |on, args| {
-        time(on, args, |deadline, _| deadline)
+        time(on, args, |expires_at, _| expires_at)
     }),
     Spec::writes("persist", 2, First(1), persist),
     Spec::writes("getex", -2, First(1), getex),
 ];
 
-/// Whether a key with this deadline is gone.
-pub(super) fn is_past(on: &Evaluation<'_>, deadline_ms: Option<u64>) -> bool {
-    deadline_ms.is_some_and(|deadline| deadline <= on.context.now_ms)
+/// Returns whether this expiry time has passed.
+pub(super) fn is_past(on: &Evaluation<'_>, expires_at_ms: Option<u64>) -> bool {
+    expires_at_ms.is_some_and(|expires_at| expires_at <= on.context.now_ms)
 }
 
 fn expire(
@@ -56,34 +56,34 @@ fn expire(
         in_seconds,
         from_now,
     };
-    let deadline_ms = unit.at(&args[2])?.unix_ms(on.context.now_ms);
+    let expires_at_ms = unit.at(&args[2])?.unix_ms(on.context.now_ms);
     let Some(head) = on.head(&args[1])? else {
         return Ok(Reply::Integer(0));
     };
-    let held = head.deadline_ms;
+    let current = head.expires_at_ms;
     let is_met = match condition {
         ExpireIf::Always => true,
-        ExpireIf::Unset => held.is_none(),
-        ExpireIf::Set => held.is_some(),
-        ExpireIf::Later => held.is_some_and(|held| deadline_ms > held),
-        ExpireIf::Sooner => held.is_none_or(|held| deadline_ms < held),
-        ExpireIf::SetAndSooner => held.is_some_and(|held| deadline_ms < held),
+        ExpireIf::Unset => current.is_none(),
+        ExpireIf::Set => current.is_some(),
+        ExpireIf::Later => current.is_some_and(|current| expires_at_ms > current),
+        ExpireIf::Sooner => current.is_none_or(|current| expires_at_ms < current),
+        ExpireIf::SetAndSooner => current.is_some_and(|current| expires_at_ms < current),
     };
     if is_met {
-        end_at(on, &args[1], head, Some(deadline_ms));
+        set_expiry(on, &args[1], head, Some(expires_at_ms));
     }
     Ok(Reply::Integer(is_met.into()))
 }
 
-/// Sets or lifts a key's deadline; one that has passed takes the key away.
-fn end_at(on: &mut Evaluation<'_>, key: &Bytes, head: Head, deadline_ms: Option<u64>) {
-    if is_past(on, deadline_ms) {
+/// Sets or removes a key's expiry time. A time in the past deletes the key.
+fn set_expiry(on: &mut Evaluation<'_>, key: &Bytes, head: Head, expires_at_ms: Option<u64>) {
+    if is_past(on, expires_at_ms) {
         on.remove(key, &head);
     } else {
         on.put_head(
             key,
             Head {
-                deadline_ms,
+                expires_at_ms,
                 ..head
             },
         );
@@ -94,12 +94,13 @@ fn time(on: &mut Evaluation<'_>, args: &[Bytes], of: fn(u64, u64) -> u64) -> Res
     let time = match on.head(&args[1])? {
         None => -2,
         Some(Head {
-            deadline_ms: None, ..
+            expires_at_ms: None,
+            ..
         }) => -1,
         Some(Head {
-            deadline_ms: Some(deadline),
+            expires_at_ms: Some(expires_at),
             ..
-        }) => i64::try_from(of(deadline, on.context.now_ms)).unwrap_or(i64::MAX),
+        }) => i64::try_from(of(expires_at, on.context.now_ms)).unwrap_or(i64::MAX),
     };
     Ok(Reply::Integer(time))
 }
@@ -110,8 +111,8 @@ fn seconds(ms: u64) -> u64 {
 
 fn persist(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     match on.head(&args[1])? {
-        Some(head) if head.deadline_ms.is_some() => {
-            end_at(on, &args[1], head, None);
+        Some(head) if head.expires_at_ms.is_some() => {
+            set_expiry(on, &args[1], head, None);
             Ok(Reply::Integer(1))
         }
         _ => Ok(Reply::Integer(0)),
@@ -120,16 +121,16 @@ fn persist(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 fn getex(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let options = GetEx::parse(&args[2..])?;
-    let Some((value, held)) = on.string(&args[1])? else {
+    let Some((value, current)) = on.string(&args[1])? else {
         return Ok(Reply::Null);
     };
-    let deadline_ms = match options {
-        GetEx::Read => held,
+    let expires_at_ms = match options {
+        GetEx::Read => current,
         GetEx::Persist => None,
         GetEx::Expire(at) => Some(at?.unix_ms(on.context.now_ms)),
     };
-    if deadline_ms != held {
-        end_at(on, &args[1], Head::string(value.clone()), deadline_ms);
+    if expires_at_ms != current {
+        set_expiry(on, &args[1], Head::string(value.clone()), expires_at_ms);
     }
     Ok(Reply::Bulk(value))
 }

@@ -1,4 +1,4 @@
-//! GEOADD, GEOSEARCH and their like: places as members of a sorted set.
+//! Geospatial commands: GEOADD, GEOSEARCH and others. Locations are members of a sorted set.
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};
@@ -6,9 +6,9 @@ use rkv_resp::{CommandError, Reply, integer};
 use super::sorted_ranges::store;
 use super::sorted_sets::zadd;
 use crate::command::Keys::{AndStored, First};
+use crate::error::{Result, reject};
 use crate::geo::{Area, Point};
 use crate::ranking::Window;
-use crate::refusal::{Result, refuse};
 use crate::score::{self, encode};
 use crate::sorted_set::{Scored, SortedSet};
 use crate::{Evaluation, Spec};
@@ -16,13 +16,13 @@ use crate::{Evaluation, Spec};
 pub(super) const COMMANDS: &[Spec] = &[
     Spec::writes("geoadd", -5, First(1), geoadd),
     Spec::reads("geopos", -2, First(1), |on, args| {
-        each(on, args, |place| {
-            let place = [place.longitude, place.latitude].map(coordinate);
-            Reply::Array(place.into())
+        each(on, args, |location| {
+            let location = [location.longitude, location.latitude].map(coordinate);
+            Reply::Array(location.into())
         })
     }),
     Spec::reads("geohash", -2, First(1), |on, args| {
-        each(on, args, |place| Reply::bulk(place.geohash()))
+        each(on, args, |location| Reply::bulk(location.geohash()))
     }),
     Spec::reads("geodist", -4, First(1), geodist),
     Spec::reads("geosearch", -7, First(1), |on, args| {
@@ -48,7 +48,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     }),
 ];
 
-/// 17 digits behind the point, without zeros at the end.
+/// Formats a coordinate with 17 decimal places, without trailing zeros.
 fn coordinate(degrees: f64) -> Reply {
     let text = format!("{degrees:.17}");
     Reply::Decimal(text.trim_end_matches('0').trim_end_matches('.').to_owned())
@@ -60,7 +60,7 @@ fn metres(unit: &[u8]) -> Result<f64> {
         b"km" => Ok(1_000.0),
         b"ft" => Ok(0.3048),
         b"mi" => Ok(1_609.34),
-        _ => refuse("ERR unsupported unit provided. please use M, KM, FT, MI"),
+        _ => reject("ERR unsupported unit provided. please use M, KM, FT, MI"),
     }
 }
 
@@ -68,7 +68,7 @@ fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point> {
     let (longitude, latitude) = (score::parse(longitude)?, score::parse(latitude)?);
     Point::new(longitude, latitude).map_or_else(
         || {
-            refuse(format!(
+            reject(format!(
                 "ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}"
             ))
         },
@@ -90,19 +90,19 @@ fn geoadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
             .iter()
             .any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let (places, rest) = args[2 + options..].as_chunks::<3>();
-    if places.is_empty() || !rest.is_empty() || has("NX") && has("XX") {
+    let (locations, rest) = args[2 + options..].as_chunks::<3>();
+    if locations.is_empty() || !rest.is_empty() || has("NX") && has("XX") {
         return Err(CommandError::Syntax.into());
     }
     let mut all = args[..2 + options].to_vec();
-    for [longitude, latitude, member] in places {
+    for [longitude, latitude, member] in locations {
         let score = point(longitude, latitude)?.score();
         all.extend([score.to_string().into(), member.clone()]);
     }
     zadd(on, &all, false)
 }
 
-/// What `shown` makes of each member's place; null where there is none.
+/// Replies with each member's formatted location, or null for a missing member.
 fn each(on: &mut Evaluation<'_>, args: &[Bytes], shown: impl Fn(Point) -> Reply) -> Result<Reply> {
     let is_array = args[0].eq_ignore_ascii_case(b"geopos");
     let set = SortedSet::open(on, &args[1])?;
@@ -132,7 +132,7 @@ fn geodist(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(Reply::bulk(format!("{distance:.4}")))
 }
 
-/// Which options a command takes.
+/// The command variant, which determines the accepted options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     Search,
@@ -146,28 +146,28 @@ struct Search {
     key: Bytes,
     from: Option<Point>,
     area: Option<Area>,
-    /// Metres of one.
+    /// Metres per distance unit.
     unit: f64,
     with_distances: bool,
     with_scores: bool,
-    with_places: bool,
-    most: Option<usize>,
-    /// The first ones do.
+    with_coordinates: bool,
+    max_count: Option<usize>,
+    /// ANY: stop at the first matches instead of finding the nearest.
     is_any: bool,
-    /// The nearest first, or last.
-    is_rising: Option<bool>,
-    /// Where the result goes, and whether distances are its scores.
+    /// `Some(true)` for ASC, `Some(false)` for DESC.
+    is_ascending: Option<bool>,
+    /// The destination key, and whether to store distances as scores.
     target: Option<(Bytes, bool)>,
     stores_distances: bool,
 }
 
-/// GEORADIUS and its kin: the middle and the radius stand in front of the options.
+/// Executes the GEORADIUS family, in which the centre and radius precede the options.
 fn around(on: &mut Evaluation<'_>, args: &[Bytes], form: Form) -> Result<Reply> {
     let is_by_member = args[0]
         .to_ascii_lowercase()
         .starts_with(b"georadiusbymember");
     let options = if is_by_member { 5 } else { 6 };
-    // Errors come in the order of the arguments.
+    // Report errors in argument order.
     SortedSet::open(on, &args[1])?;
     let from = match is_by_member {
         true => member(on, &args[1], &args[2])?,
@@ -187,16 +187,16 @@ fn member(on: &mut Evaluation<'_>, key: &Bytes, member: &[u8]) -> Result<Option<
     match set.score(on, member)? {
         Some(score) => Ok(Some(Point::of(score))),
         None if set.len() == 0 => Ok(None),
-        None => refuse("ERR could not decode requested zset member"),
+        None => reject("ERR could not decode requested zset member"),
     }
 }
 
 fn circle(radius: &[u8], unit: &[u8]) -> Result<(Area, f64)> {
     let Some(radius) = score::number(radius) else {
-        return refuse("ERR need numeric radius");
+        return reject("ERR need numeric radius");
     };
     if radius < 0.0 {
-        return refuse("ERR radius cannot be negative");
+        return reject("ERR radius cannot be negative");
     }
     let unit = metres(unit)?;
     let radius = radius * unit;
@@ -205,13 +205,13 @@ fn circle(radius: &[u8], unit: &[u8]) -> Result<(Area, f64)> {
 
 fn rectangle(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Area, f64)> {
     let Some(width) = score::number(width) else {
-        return refuse("ERR need numeric width");
+        return reject("ERR need numeric width");
     };
     let Some(height) = score::number(height) else {
-        return refuse("ERR need numeric height");
+        return reject("ERR need numeric height");
     };
     if width < 0.0 || height < 0.0 {
-        return refuse("ERR height or width cannot be negative");
+        return reject("ERR height or width cannot be negative");
     }
     let unit = metres(unit)?;
     let (width, height) = (width * unit, height * unit);
@@ -234,84 +234,82 @@ impl Search {
         SortedSet::open(on, key)?;
         let (mut rest, mut from_member, mut from_point) = (&args[options..], false, false);
         let searches = matches!(form, Form::Search | Form::Store);
-        while let [option, behind @ ..] = rest {
+        while let [option, tail @ ..] = rest {
             let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
             // An option may be repeated, but not combined with its alternative.
             let by_box = matches!(search.area, Some(Area::Box { .. }));
             let by_radius = matches!(search.area, Some(Area::Circle { .. }));
-            rest = behind;
-            match behind {
+            rest = tail;
+            match tail {
                 _ if is("WITHDIST") => search.with_distances = true,
                 _ if is("WITHHASH") => search.with_scores = true,
-                _ if is("WITHCOORD") => search.with_places = true,
+                _ if is("WITHCOORD") => search.with_coordinates = true,
                 _ if is("ANY") => search.is_any = true,
-                _ if is("ASC") => search.is_rising = Some(true),
-                _ if is("DESC") => search.is_rising = Some(false),
+                _ if is("ASC") => search.is_ascending = Some(true),
+                _ if is("DESC") => search.is_ascending = Some(false),
                 _ if is("STOREDIST") && form == Form::Store => search.stores_distances = true,
-                [most, behind @ ..] if is("COUNT") => {
-                    let most = integer::parse(most).ok_or(CommandError::NotInteger)?;
-                    search.most = match usize::try_from(most) {
-                        Ok(most @ 1..) => Some(most),
-                        _ => return refuse("ERR COUNT must be > 0"),
+                [max_count, tail @ ..] if is("COUNT") => {
+                    let max_count = integer::parse(max_count).ok_or(CommandError::NotInteger)?;
+                    search.max_count = match usize::try_from(max_count) {
+                        Ok(max_count @ 1..) => Some(max_count),
+                        _ => return reject("ERR COUNT must be > 0"),
                     };
-                    rest = behind;
+                    rest = tail;
                 }
-                [target, behind @ ..]
-                    if form == Form::Radius && (is("STORE") || is("STOREDIST")) =>
-                {
+                [target, tail @ ..] if form == Form::Radius && (is("STORE") || is("STOREDIST")) => {
                     search.target = Some((target.clone(), is("STOREDIST")));
-                    rest = behind;
+                    rest = tail;
                 }
-                [name, behind @ ..] if searches && !from_point && is("FROMMEMBER") => {
+                [name, tail @ ..] if searches && !from_point && is("FROMMEMBER") => {
                     search.from = member(on, key, name)?;
                     from_member = true;
-                    rest = behind;
+                    rest = tail;
                 }
-                [longitude, latitude, behind @ ..]
+                [longitude, latitude, tail @ ..]
                     if searches && !from_member && is("FROMLONLAT") =>
                 {
                     search.from = Some(point(longitude, latitude)?);
                     from_point = true;
-                    rest = behind;
+                    rest = tail;
                 }
-                [radius, unit, behind @ ..] if searches && !by_box && is("BYRADIUS") => {
+                [radius, unit, tail @ ..] if searches && !by_box && is("BYRADIUS") => {
                     let (area, unit) = circle(radius, unit)?;
                     (search.area, search.unit) = (Some(area), unit);
-                    rest = behind;
+                    rest = tail;
                 }
-                [width, height, unit, behind @ ..] if searches && !by_radius && is("BYBOX") => {
+                [width, height, unit, tail @ ..] if searches && !by_radius && is("BYBOX") => {
                     let (area, unit) = rectangle(width, height, unit)?;
                     (search.area, search.unit) = (Some(area), unit);
-                    rest = behind;
+                    rest = tail;
                 }
                 _ => return Err(CommandError::Syntax.into()),
             }
         }
-        let shows_more = search.with_distances || search.with_scores || search.with_places;
+        let shows_more = search.with_distances || search.with_scores || search.with_coordinates;
         let name = String::from_utf8_lossy(&args[0]);
         if shows_more && (form == Form::Store || search.target.is_some()) {
             let what = match form {
                 Form::Store => "GEOSEARCHSTORE",
                 _ => "STORE option in GEORADIUS",
             };
-            return refuse(format!(
+            return reject(format!(
                 "ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             ));
         } else if searches && !from_member && !from_point {
-            return refuse(format!(
+            return reject(format!(
                 "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}"
             ));
         } else if searches && search.area.is_none() {
-            return refuse(format!(
+            return reject(format!(
                 "ERR exactly one of BYRADIUS and BYBOX can be specified for {name}"
             ));
-        } else if search.is_any && search.most.is_none() {
-            return refuse("ERR the ANY argument requires COUNT argument");
+        } else if search.is_any && search.max_count.is_none() {
+            return reject("ERR the ANY argument requires COUNT argument");
         }
         Ok(search)
     }
 
-    /// The places that were found, with their scores and their distances.
+    /// Returns the matching members with their scores and distances.
     fn find(&self, on: &mut Evaluation<'_>) -> Result<Vec<(Scored, f64)>> {
         let set = SortedSet::open(on, &self.key)?;
         let (Some(middle), Some(area)) = (self.from, self.area) else {
@@ -321,7 +319,7 @@ impl Search {
         if set.len() == 0 {
             return Ok(found);
         }
-        let enough = self.most.filter(|_| self.is_any).unwrap_or(usize::MAX);
+        let enough = self.max_count.filter(|_| self.is_any).unwrap_or(usize::MAX);
         for (from, to) in area.scores(middle) {
             let [from, to] = [from, to].map(|score| encode(score as f64).to_be_bytes());
             let members = set.read(on, (&from, &to), Window::ALL)?;
@@ -335,15 +333,15 @@ impl Search {
             }
         }
         let sorts = self
-            .is_rising
-            .or(self.most.filter(|_| !self.is_any).map(|_| true));
-        if let Some(is_rising) = sorts {
-            found.sort_by(|(_, one), (_, other)| match is_rising {
+            .is_ascending
+            .or(self.max_count.filter(|_| !self.is_any).map(|_| true));
+        if let Some(is_ascending) = sorts {
+            found.sort_by(|(_, one), (_, other)| match is_ascending {
                 true => one.total_cmp(other),
                 false => other.total_cmp(one),
             });
         }
-        found.truncate(self.most.unwrap_or(usize::MAX));
+        found.truncate(self.max_count.unwrap_or(usize::MAX));
         Ok(found)
     }
 
@@ -371,10 +369,10 @@ impl Search {
             if self.with_scores {
                 parts.push(Reply::Integer(score as i64));
             }
-            if self.with_places {
-                let place = Point::of(score);
-                let place = [place.longitude, place.latitude].map(coordinate);
-                parts.push(Reply::Array(place.into()));
+            if self.with_coordinates {
+                let location = Point::of(score);
+                let location = [location.longitude, location.latitude].map(coordinate);
+                parts.push(Reply::Array(location.into()));
             }
             match parts.is_empty() {
                 true => member,

@@ -1,4 +1,4 @@
-//! HSET, HGET and their like.
+//! Hash commands.
 
 use bytes::Bytes;
 use rkv_resp::{Reply, integer};
@@ -8,9 +8,9 @@ use super::scan::scan;
 use super::{count, number, pairs};
 use crate::command::Keys::First;
 use crate::decimal::Decimal;
+use crate::error::{OVERFLOW, Result, reject};
 use crate::head::Type;
 use crate::members::Members;
-use crate::refusal::{OVERFLOW, Result, refuse};
 use crate::{Entry, Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -57,7 +57,7 @@ fn open(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Members> {
     Members::open(on, &args[1], Type::Hash)
 }
 
-/// Returns how many fields are new.
+/// Sets the fields and returns how many were new.
 fn set(on: &mut Evaluation<'_>, args: &[Bytes], command: &'static str) -> Result<i64> {
     let pairs = pairs(&args[2..], command)?;
     let mut hash = open(on, args)?;
@@ -119,11 +119,11 @@ fn hincrby(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         None => 0,
         Some(value) => match integer::parse(&value) {
             Some(number) => number,
-            None => return refuse("ERR hash value is not an integer"),
+            None => return reject("ERR hash value is not an integer"),
         },
     };
     let Some(sum) = before.checked_add(more) else {
-        return refuse(OVERFLOW);
+        return reject(OVERFLOW);
     };
     hash.put(on, &args[2], sum.to_string().into())?;
     hash.save(on);
@@ -132,13 +132,13 @@ fn hincrby(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 fn hincrbyfloat(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Some(more) = Decimal::parse(&args[3])? else {
-        return refuse("ERR value is NaN or Infinity");
+        return reject("ERR value is NaN or Infinity");
     };
     let mut hash = open(on, args)?;
     let before = hash.get(on, &args[2])?;
     let before = before.as_deref().unwrap_or(b"0");
     let Ok(before) = Decimal::parse(before) else {
-        return refuse("ERR hash value is not a float");
+        return reject("ERR hash value is not a float");
     };
     let sum = Decimal::sum(before, Some(more))?;
     hash.put(on, &args[2], sum.clone())?;

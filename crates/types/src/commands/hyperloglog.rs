@@ -1,12 +1,12 @@
-//! PFADD, PFCOUNT and PFMERGE: about how many different elements there are.
+//! HyperLogLog commands: PFADD, PFCOUNT and PFMERGE.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
 
 use super::count;
 use crate::command::Keys::{All, First};
+use crate::error::Result;
 use crate::hyperloglog::Registers;
-use crate::refusal::Result;
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -16,23 +16,23 @@ pub(super) const COMMANDS: &[Spec] = &[
     }),
     Spec::writes("pfmerge", -2, All, |on, args| {
         let all = joined(on, &args[1..])?;
-        let deadline_ms = on.string(&args[1])?.and_then(|(_, deadline)| deadline);
-        on.put_string(&args[1], all.encode(), deadline_ms);
+        let expires_at_ms = on.string(&args[1])?.and_then(|(_, expires_at)| expires_at);
+        on.put_string(&args[1], all.encode(), expires_at_ms);
         Ok(Reply::OK)
     }),
 ];
 
 fn pfadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let held = on.string(&args[1])?;
-    let (mut registers, deadline_ms, mut is_changed) = match held {
-        Some((value, deadline_ms)) => (Registers::decode(&value)?, deadline_ms, false),
+    let current = on.string(&args[1])?;
+    let (mut registers, expires_at_ms, mut is_changed) = match current {
+        Some((value, expires_at_ms)) => (Registers::decode(&value)?, expires_at_ms, false),
         None => (Registers::default(), None, true),
     };
     for element in &args[2..] {
         is_changed |= registers.add(element);
     }
     if is_changed {
-        on.put_string(&args[1], registers.encode(), deadline_ms);
+        on.put_string(&args[1], registers.encode(), expires_at_ms);
     }
     Ok(Reply::Integer(is_changed.into()))
 }

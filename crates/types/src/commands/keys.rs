@@ -1,4 +1,4 @@
-//! DEL, RENAME and their like: keys of any type.
+//! DEL, RENAME and the other commands for keys of any type.
 
 use bytes::{BufMut, Bytes};
 use rkv_resp::{CommandError, Reply};
@@ -6,8 +6,8 @@ use rkv_ring::Slot;
 
 use crate::changes::after;
 use crate::command::Keys::{All, First};
+use crate::error::{NO_SUCH_KEY, Result, reject};
 use crate::head::{Body, Head, Split};
-use crate::refusal::{NO_SUCH_KEY, Result, refuse};
 use crate::{Evaluation, Spec, Table};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -47,7 +47,7 @@ fn kind(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 fn rename(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Some(head) = on.head(&args[1])? else {
-        return refuse(NO_SUCH_KEY);
+        return reject(NO_SUCH_KEY);
     };
     if args[1] != args[2] {
         move_to(on, &args[1], head, &args[2])?;
@@ -57,7 +57,7 @@ fn rename(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 fn renamenx(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Some(head) = on.head(&args[1])? else {
-        return refuse(NO_SUCH_KEY);
+        return reject(NO_SUCH_KEY);
     };
     if on.head(&args[2])?.is_some() {
         return Ok(Reply::Integer(0));
@@ -66,7 +66,8 @@ fn renamenx(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(Reply::Integer(1))
 }
 
-/// Within a slot the parts stay where they are, since they lie under the collection's id.
+/// Renames a key. Within a slot the elements need not move, because they are keyed by collection
+/// ID.
 fn move_to(on: &mut Evaluation<'_>, from: &Bytes, head: Head, to: &Bytes) -> Result<()> {
     if Slot::of(from) == Slot::of(to) {
         on.delete_head(from);
@@ -84,13 +85,15 @@ fn copy(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         match option.eq_ignore_ascii_case(b"REPLACE") {
             true => is_replacing = true,
             false if option.eq_ignore_ascii_case(b"DB") => {
-                return refuse("ERR COPY takes no DB here: a key is copied within its keyspace");
+                return reject(
+                    "ERR COPY does not support DB: a key can only be copied within its keyspace",
+                );
             }
             false => return Err(CommandError::Syntax.into()),
         }
     }
     if args[1] == args[2] {
-        return refuse("ERR source and destination objects are the same");
+        return reject("ERR source and destination objects are the same");
     }
     let Some(head) = on.head(&args[1])? else {
         return Ok(Reply::Integer(0));
@@ -119,7 +122,7 @@ fn copy_to(on: &mut Evaluation<'_>, from: &Bytes, head: &Head, to: &Bytes) -> Re
     on.replace(to, head)
 }
 
-/// Copies all entries of a collection to another slot and id.
+/// Copies all entries of a collection to another slot and ID.
 fn copy_parts(on: &mut Evaluation<'_>, from: (u16, u64), to: (u16, u64)) -> Result<()> {
     const PAGE: usize = 1000;
     let place = on.context.place;

@@ -1,18 +1,18 @@
-//! LPUSH, LPOP and their like. Nothing here waits: who leads a group keeps those that do.
+//! List commands. The blocking forms are in `blocking`.
 
 use bytes::{Bytes, BytesMut};
 use rkv_resp::reply::{write_bulk, write_length};
 use rkv_resp::{CommandError, Reply, integer};
 
-use super::{count, first_of, number, places, positive};
+use super::{count, first_of, index_range, number, positive};
 use crate::command::Keys::{Counted, First};
+use crate::error::{NO_SUCH_KEY, Result, reject};
 use crate::head::{Body, Type};
 use crate::list::{End, List};
 use crate::pack::values;
-use crate::refusal::{NO_SUCH_KEY, Result, refuse};
 use crate::{Evaluation, Spec};
 
-/// What a text takes in a reply beside its bytes, if it is not very long.
+/// The RESP overhead of a bulk string of moderate length, in bytes.
 const LENGTH_BYTES: usize = 10;
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -62,9 +62,9 @@ pub(super) fn end(argument: &[u8]) -> Result<End> {
     }
 }
 
-fn push(on: &mut Evaluation<'_>, args: &[Bytes], end: End, only_if_there: bool) -> Result<Reply> {
+fn push(on: &mut Evaluation<'_>, args: &[Bytes], end: End, only_if_exists: bool) -> Result<Reply> {
     let mut list = List::open(on, &args[1])?;
-    if only_if_there && list.len() == 0 {
+    if only_if_exists && list.len() == 0 {
         return Ok(Reply::Integer(0));
     }
     for element in &args[2..] {
@@ -76,32 +76,33 @@ fn push(on: &mut Evaluation<'_>, args: &[Bytes], end: End, only_if_there: bool) 
 }
 
 fn pop(on: &mut Evaluation<'_>, args: &[Bytes], end: End, command: &'static str) -> Result<Reply> {
-    let most = match &args[2..] {
+    let max_count = match &args[2..] {
         [] => None,
-        [most] => Some(positive(most)?),
+        [max_count] => Some(positive(max_count)?),
         _ => return Err(CommandError::WrongArity(command).into()),
     };
     let mut list = List::open(on, &args[1])?;
-    let is_there = list.len() > 0;
-    let popped = list.pop(on, end, most.unwrap_or(1))?;
+    let exists = list.len() > 0;
+    let popped = list.pop(on, end, max_count.unwrap_or(1))?;
     if !popped.is_empty() {
         list.save(on);
     }
-    Ok(match most {
-        Some(_) if is_there => Reply::bulks(popped),
+    Ok(match max_count {
+        Some(_) if exists => Reply::bulks(popped),
         Some(_) => Reply::NullArray,
         None => popped.into_iter().next().map_or(Reply::Null, Reply::Bulk),
     })
 }
 
-/// The place that an index means; negative ones count from the end.
-fn place(list: &List, index: &[u8]) -> Result<Option<u64>> {
-    let index = number(index)?;
-    let place = match index {
-        0.. => Some(index.unsigned_abs()),
-        _ => list.len().checked_sub(index.unsigned_abs()),
+/// Resolves an index argument, where negative values count from the end. `None` if it is out of
+/// range.
+fn resolve_index(list: &List, argument: &[u8]) -> Result<Option<u64>> {
+    let signed = number(argument)?;
+    let index = match signed {
+        0.. => Some(signed.unsigned_abs()),
+        _ => list.len().checked_sub(signed.unsigned_abs()),
     };
-    Ok(place.filter(|place| *place < list.len()))
+    Ok(index.filter(|index| *index < list.len()))
 }
 
 fn lindex(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -109,8 +110,8 @@ fn lindex(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     if list.len() == 0 {
         return Ok(Reply::Null);
     }
-    let element = match place(&list, &args[2])? {
-        Some(place) => list.read(on, place, 1)?.pop(),
+    let element = match resolve_index(&list, &args[2])? {
+        Some(index) => list.read(on, index, 1)?.pop(),
         None => None,
     };
     Ok(element.map_or(Reply::Null, Reply::Bulk))
@@ -119,12 +120,12 @@ fn lindex(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 fn lset(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let mut list = List::open(on, &args[1])?;
     if list.len() == 0 {
-        return refuse(NO_SUCH_KEY);
+        return reject(NO_SUCH_KEY);
     }
-    let Some(place) = place(&list, &args[2])? else {
-        return refuse("ERR index out of range");
+    let Some(index) = resolve_index(&list, &args[2])? else {
+        return reject("ERR index out of range");
     };
-    list.set(on, place, &args[3])?;
+    list.set(on, index, &args[3])?;
     list.save(on);
     Ok(Reply::OK)
 }
@@ -133,21 +134,21 @@ fn lrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let ends = (number(&args[2])?, number(&args[3])?);
     if on.may_write_replies
         && let Some(head) = on.head(&args[1])?
-        && let (Type::List, Body::Whole(packed)) = (head.kind, head.body)
+        && let (Type::List, Body::Inline(packed)) = (head.kind, head.body)
     {
         return written(&packed, ends);
     }
     let list = List::open(on, &args[1])?;
-    Ok(match places(ends, list.len()) {
+    Ok(match index_range(ends, list.len()) {
         Some((first, last)) => Reply::bulks(list.read(on, first, last - first + 1)?),
         None => Reply::EMPTY,
     })
 }
 
-/// What [`Reply::write`] makes of elements of a small list, without a reply for each.
+/// Encodes a range of a packed list directly, without building a [`Reply`] per element.
 fn written(packed: &[u8], ends: (i64, i64)) -> Result<Reply> {
     let elements = values(packed)?;
-    let Some((first, last)) = places(ends, elements.len() as u64) else {
+    let Some((first, last)) = index_range(ends, elements.len() as u64) else {
         return Ok(Reply::EMPTY);
     };
     let elements = &elements[first as usize..=last as usize];
@@ -163,11 +164,11 @@ fn written(packed: &[u8], ends: (i64, i64)) -> Result<Reply> {
 fn ltrim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let ends = (number(&args[2])?, number(&args[3])?);
     let mut list = List::open(on, &args[1])?;
-    match places(ends, list.len()) {
+    match index_range(ends, list.len()) {
         Some((first, last)) => {
-            let behind = list.len() - 1 - last;
+            let trailing = list.len() - 1 - last;
             list.cut(on, End::Left, first)?;
-            list.cut(on, End::Right, behind)?;
+            list.cut(on, End::Right, trailing)?;
             list.save(on);
         }
         None if list.len() > 0 => list.clear(on),
@@ -180,7 +181,7 @@ fn lrem(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let wanted = number(&args[2])?;
     let mut list = List::open(on, &args[1])?;
     let from = if wanted < 0 { End::Right } else { End::Left };
-    let most = match wanted {
+    let max_count = match wanted {
         0 => u64::MAX,
         _ => wanted.unsigned_abs(),
     };
@@ -189,9 +190,9 @@ fn lrem(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         if *element == args[3] {
             found.push(position);
         }
-        (found.len() as u64) < most
+        (found.len() as u64) < max_count
     })?;
-    // the last first: in a small list those behind it move up
+    // Delete from the back, because a deletion shifts the later elements of a packed list.
     found.sort();
     for position in found.iter().rev() {
         list.delete(on, *position)?;
@@ -210,12 +211,12 @@ fn linsert(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     if list.len() == 0 {
         return Ok(Reply::Integer(0));
     }
-    let (mut place, mut pivot) = (0, None);
+    let (mut index, mut pivot) = (0, None);
     list.walk(on, End::Left, &mut |position, element| {
         if *element == args[3] {
-            pivot = Some((place, position));
+            pivot = Some((index, position));
         }
-        place += 1;
+        index += 1;
         pivot.is_none()
     })?;
     let Some(pivot) = pivot else {
@@ -238,7 +239,7 @@ pub(super) fn move_one(
     }
     List::open(on, to.0)?;
     let popped = source.pop(on, from.1, 1)?;
-    let element = popped.into_iter().next().expect("the list has an element");
+    let element = popped.into_iter().next().expect("the list is not empty");
     if from.0 == to.0 {
         source.push(on, to.1, &element);
         source.save(on);
@@ -252,12 +253,12 @@ pub(super) fn move_one(
 }
 
 pub(super) fn lmpop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let (keys, is_right, most) = first_of(&args[1..], ["LEFT", "RIGHT"])?;
+    let (keys, is_right, max_count) = first_of(&args[1..], ["LEFT", "RIGHT"])?;
     let end = if is_right { End::Right } else { End::Left };
     for key in keys {
         let mut list = List::open(on, key)?;
         if list.len() > 0 {
-            let popped = list.pop(on, end, most)?;
+            let popped = list.pop(on, end, max_count)?;
             list.save(on);
             let popped = Reply::bulks(popped);
             return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), popped]));
@@ -268,11 +269,11 @@ pub(super) fn lmpop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 /// The options of LPOS.
 struct Search {
-    /// From which match on; negative: from the end.
+    /// RANK: the first match to return. Negative values search from the end.
     rank: i64,
-    /// How many matches; none: one, alone.
+    /// COUNT: the number of matches. `None` returns a single match instead of an array.
     count: Option<u64>,
-    /// How many elements are looked at.
+    /// MAXLEN: the maximum number of elements to compare.
     length: u64,
 }
 
@@ -288,7 +289,7 @@ impl Search {
         {
             Some(Ok(0)) => Ok(u64::MAX),
             Some(Ok(number)) => Ok(number),
-            _ => refuse(error),
+            _ => reject(error),
         };
         let (pairs, rest) = args.as_chunks();
         for [option, value] in pairs {
@@ -308,7 +309,7 @@ impl Search {
 
 fn rank(argument: &[u8]) -> Result<i64> {
     match number(argument)? {
-        0 => refuse(
+        0 => reject(
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... \
              or use negative to start from the end of the list",
         ),
@@ -324,21 +325,21 @@ fn lpos(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     } else {
         End::Left
     };
-    let (mut place, mut matches, mut found) = (0, 0, Vec::new());
-    let most = search.count.unwrap_or(1);
+    let (mut index, mut matches, mut found) = (0, 0, Vec::new());
+    let max_count = search.count.unwrap_or(1);
     list.walk(on, from, &mut |_, element| {
         if *element == args[2] {
             matches += 1;
             if matches >= search.rank.unsigned_abs() {
-                found.push(place);
+                found.push(index);
             }
         }
-        place += 1;
-        place < search.length && (found.len() as u64) < most
+        index += 1;
+        index < search.length && (found.len() as u64) < max_count
     })?;
-    let from_left = |place: u64| match from {
-        End::Left => count(place),
-        End::Right => count(list.len() - 1 - place),
+    let from_left = |index: u64| match from {
+        End::Left => count(index),
+        End::Right => count(list.len() - 1 - index),
     };
     let mut found = found.into_iter().map(from_left);
     Ok(match search.count {

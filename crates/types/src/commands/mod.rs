@@ -1,4 +1,4 @@
-//! The commands, a row and a function each.
+//! The command table and handlers, with one file per command family.
 
 mod bits;
 pub(crate) mod blocking;
@@ -30,10 +30,10 @@ use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};
 
 use crate::command::Run;
-use crate::refusal::{Result, refuse};
+use crate::error::{Result, reject};
 use crate::{Evaluation, Spec};
 
-/// All rows, a family each.
+/// All commands, grouped by family.
 pub(crate) const TABLE: &[&[Spec]] = &[
     strings::COMMANDS,
     counters::COMMANDS,
@@ -82,8 +82,8 @@ pub(crate) fn find_subcommand(spec: &Spec, args: &[Bytes]) -> Result<Option<Run>
             container: spec.name.to_ascii_uppercase(),
         });
     };
-    let least = arity.unsigned_abs() as usize;
-    match args.len() == least || *arity < 0 && args.len() > least {
+    let min_count = arity.unsigned_abs() as usize;
+    match args.len() == min_count || *arity < 0 && args.len() > min_count {
         true => Ok(Some(*run)),
         false => Err(CommandError::WrongArity(name)),
     }
@@ -107,22 +107,22 @@ fn help(container: &str, lines: &[&str]) -> Result<Reply> {
 fn subcommand_syntax_error<T>(args: &[Bytes]) -> Result<T> {
     let container = String::from_utf8_lossy(&args[0]).to_ascii_uppercase();
     let name = String::from_utf8_lossy(&args[1]);
-    refuse(format!(
+    reject(format!(
         "ERR unknown subcommand or wrong number of arguments for '{name}'. Try {container} HELP."
     ))
 }
 
-/// The whole number that an argument is.
+/// Parses an integer argument.
 fn number(argument: &[u8]) -> Result<i64> {
     Ok(integer::parse(argument).ok_or(CommandError::NotInteger)?)
 }
 
-/// How many there are, as a reply.
+/// Returns an integer reply, saturating at `i64::MAX`.
 fn count(count: impl TryInto<i64>) -> Reply {
     Reply::Integer(count.try_into().unwrap_or(i64::MAX))
 }
 
-/// The arguments two by two.
+/// Groups the arguments into pairs. Fails with an arity error if their number is odd.
 fn pairs<'a>(
     args: &'a [Bytes],
     command: &'static str,
@@ -134,31 +134,32 @@ fn pairs<'a>(
     }
 }
 
-/// The keys that the first argument counts, and what follows them.
+/// Parses `numkeys key...`. Returns the keys and the remaining arguments.
 fn counted_keys(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes])> {
     let count = integer::parse(&args[0]).and_then(|count| usize::try_from(count).ok());
     match count {
-        None | Some(0) => refuse("ERR numkeys should be greater than 0"),
+        None | Some(0) => reject("ERR numkeys should be greater than 0"),
         Some(count) => match args[1..].split_at_checked(count) {
             Some(keys) => Ok(keys),
-            None => refuse("ERR Number of keys can't be greater than number of args"),
+            None => reject("ERR Number of keys can't be greater than number of args"),
         },
     }
 }
 
-/// How many, where none is as good as some.
+/// Parses a non-negative count.
 fn positive(argument: &[u8]) -> Result<u64> {
     match integer::parse(argument).map(u64::try_from) {
         Some(Ok(count)) => Ok(count),
-        _ => refuse("ERR value is out of range, must be positive"),
+        _ => reject("ERR value is out of range, must be positive"),
     }
 }
 
-/// The arguments of ZMPOP and LMPOP: keys, whether the second of the two ends is named, and how many to take.
+/// Parses the arguments of ZMPOP and LMPOP. Returns the keys, whether the second of `ends` was
+/// chosen, and the number of elements to pop.
 fn first_of<'a>(args: &'a [Bytes], ends: [&str; 2]) -> Result<(&'a [Bytes], bool, u64)> {
     let at_least_one = |argument: &[u8], error: &'static str| match integer::parse(argument) {
         Some(count @ 1..) => Ok(count.unsigned_abs()),
-        _ => refuse(error),
+        _ => reject(error),
     };
     let syntax = || CommandError::Syntax;
     let count = at_least_one(&args[0], "ERR numkeys should be greater than 0")?;
@@ -170,20 +171,20 @@ fn first_of<'a>(args: &'a [Bytes], ends: [&str; 2]) -> Result<(&'a [Bytes], bool
     if !is_second && !is(ends[0]) {
         return Err(syntax().into());
     }
-    let most = match options {
+    let max_count = match options {
         [] => 1,
-        [name, most, rest @ ..] if name.eq_ignore_ascii_case(b"COUNT") => {
-            let most = at_least_one(most, "ERR count should be greater than 0")?;
-            rest.is_empty().then_some(most).ok_or_else(syntax)?
+        [name, max_count, rest @ ..] if name.eq_ignore_ascii_case(b"COUNT") => {
+            let max_count = at_least_one(max_count, "ERR count should be greater than 0")?;
+            rest.is_empty().then_some(max_count).ok_or_else(syntax)?
         }
         _ => return Err(syntax().into()),
     };
-    Ok((keys, is_second, most))
+    Ok((keys, is_second, max_count))
 }
 
-/// The first and the last place of a range among so many, both within; negative ones count from the end. None where the
-/// range is empty.
-fn places((first, last): (i64, i64), length: u64) -> Option<(u64, u64)> {
+/// Clamps an inclusive index range to a collection of `length` elements. Negative indexes count
+/// from the end. Returns `None` if the range is empty.
+fn index_range((first, last): (i64, i64), length: u64) -> Option<(u64, u64)> {
     let length = i64::try_from(length).unwrap_or(i64::MAX);
     let place = |at: i64| {
         if at < 0 {

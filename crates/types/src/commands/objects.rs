@@ -1,4 +1,4 @@
-//! OBJECT and MEMORY USAGE: what there is to know of a key beside its value.
+//! Key introspection: OBJECT and MEMORY USAGE.
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, node};
@@ -7,9 +7,9 @@ use rkv_ring::Slot;
 use super::{count, help, subcommand};
 use crate::changes::after;
 use crate::command::Keys::Second;
+use crate::error::Result;
 use crate::head::{Body, Head, Split, Type};
 use crate::members::Members;
-use crate::refusal::Result;
 use crate::{Entry, Evaluation, Spec, Table};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -27,7 +27,7 @@ pub(super) const OBJECT: super::Subcommands = &[
     ("object|refcount", 3, |on, args| {
         about(on, args, |_, _| Ok(Reply::Integer(1)))
     }),
-    // Keys have no access time: none was left alone for long.
+    // Access times are not tracked, so the idle time is always 0.
     ("object|idletime", 3, |on, args| {
         about(on, args, |_, _| Ok(Reply::Integer(0)))
     }),
@@ -62,10 +62,10 @@ const MEMORY_HELP: &[&str] = &[
     "    sampled up to <count> times (default: 5, 0 means sample all).",
 ];
 
-/// A few members, each of at most so many bytes, Redis keeps in a row.
-const ROW_BYTES: usize = 64;
+/// The maximum element size for Redis's `listpack` encoding.
+const MAX_LISTPACK_BYTES: usize = 64;
 
-/// What `answer` says of a key; null where there is none.
+/// Replies with the result of `answer` for the key, or null if the key does not exist.
 fn about(
     on: &mut Evaluation<'_>,
     args: &[Bytes],
@@ -77,10 +77,10 @@ fn about(
     }
 }
 
-/// How Redis would hold the value.
+/// Returns the encoding that Redis would use for the value.
 fn encoding(on: &mut Evaluation<'_>, key: &Bytes, head: &Head) -> Result<&'static str> {
-    let most = match (head.kind, &head.body) {
-        (Type::String, Body::Whole(value)) => return Ok(node::encoding(value)),
+    let max_count = match (head.kind, &head.body) {
+        (Type::String, Body::Inline(value)) => return Ok(node::encoding(value)),
         (Type::String, Body::Split(_)) => return Ok("raw"),
         (Type::List, _) => return Ok("quicklist"),
         (Type::Stream, _) => return Ok("stream"),
@@ -89,28 +89,29 @@ fn encoding(on: &mut Evaluation<'_>, key: &Bytes, head: &Head) -> Result<&'stati
     };
     let members = Members::open(on, key, head.kind)?;
     let all = match members.len() {
-        count if count <= most => members.all(on)?,
+        count if count <= max_count => members.all(on)?,
         _ => Vec::new(),
     };
-    let is_short = |part: &Entry| part.0.len() <= ROW_BYTES && part.1.len() <= ROW_BYTES;
+    let is_short =
+        |part: &Entry| part.0.len() <= MAX_LISTPACK_BYTES && part.1.len() <= MAX_LISTPACK_BYTES;
     let is_number = |part: &Entry| rkv_resp::integer::parse(&part.0).is_some();
-    let is_row = !all.is_empty() && all.iter().all(is_short);
+    let is_listpack = !all.is_empty() && all.iter().all(is_short);
     Ok(match head.kind {
         Type::Set if !all.is_empty() && all.iter().all(is_number) => "intset",
-        Type::Hash | Type::SortedSet if is_row => "listpack",
+        Type::Hash | Type::SortedSet if is_listpack => "listpack",
         Type::SortedSet => "skiplist",
         _ => "hashtable",
     })
 }
 
-/// Some entries of a collection whose parts are entries; their keys are those of the store.
-fn parts(on: &Evaluation<'_>, key: &[u8], split: &Split, most: usize) -> Result<Vec<Entry>> {
+/// Returns the first entries of a split collection, with their full store keys.
+fn parts(on: &Evaluation<'_>, key: &[u8], split: &Split, max_count: usize) -> Result<Vec<Entry>> {
     let (slot, place) = (Slot::of(key).0, on.context.place);
     let (from, end) = (
         place.collection(slot, split.id),
         place.collection(slot, split.id + 1),
     );
-    Ok(on.changes.range(&from, &end, most)?)
+    Ok(on.changes.range(&from, &end, max_count)?)
 }
 
 fn usage(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -128,7 +129,7 @@ fn usage(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     };
     if samples > 0 {
         let some = parts(on, &args[2], split, samples)?;
-        // A member of a sorted set stands there twice.
+        // Each sorted set member has two entries.
         let entries = split.count * (1 + u64::from(head.kind == Type::SortedSet));
         let all = bytes(&some) * entries.max(some.len() as u64) / some.len().max(1) as u64;
         return Ok(count(own as u64 + all));

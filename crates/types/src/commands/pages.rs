@@ -1,14 +1,14 @@
-//! RKV.ID and RKV.LIST: a collection in pages while others write to it. Export and backup are made of them; Redis clients cannot
-//! call them.
+//! RKV.ID and RKV.LIST, which page through a collection during concurrent writes. Export and backup
+//! use them; Redis clients cannot call them.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
 
 use super::{number, positive};
 use crate::command::Keys::First;
+use crate::error::Result;
 use crate::head::Body;
 use crate::list::List;
-use crate::refusal::Result;
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -16,7 +16,8 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec::reads("rkv.list", 4, First(1), list),
 ];
 
-/// `RKV.ID key`: a number that another collection under the same key does not have; 0 of what comes in one page.
+/// `RKV.ID key`: returns the collection's ID, which changes if the key is recreated. Returns 0 for
+/// a value that is read in a single page.
 fn id(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let id = match on.head(&args[1])?.map(|head| head.body) {
         Some(Body::Split(split)) => split.id,
@@ -25,15 +26,18 @@ fn id(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(Reply::bulk(id.to_string()))
 }
 
-/// `RKV.LIST key position count`: the position of the last element returned, and the elements behind the one given. Places shift when
-/// others push and pop, positions do not. An empty position begins; a small list is returned whole.
+/// `RKV.LIST key position count`: returns the position of the last element in the page, and the
+/// elements after `position`.
+///
+/// Unlike indexes, positions are stable under concurrent pushes and pops. An empty position starts
+/// at the head. A packed list is returned whole.
 fn list(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let behind = match args[2].is_empty() {
+    let after_position = match args[2].is_empty() {
         true => None,
         false => Some(number(&args[2])?),
     };
-    let most = usize::try_from(positive(&args[3])?).unwrap_or(usize::MAX);
-    let found = List::open(on, &args[1])?.read_behind(on, behind, most)?;
+    let max_count = usize::try_from(positive(&args[3])?).unwrap_or(usize::MAX);
+    let found = List::open(on, &args[1])?.read_after(on, after_position, max_count)?;
     let last = found.last().map(|(position, _)| position.to_string());
     let elements = found.into_iter().map(|(_, element)| element);
     Ok(Reply::Array(vec![
@@ -49,9 +53,8 @@ mod tests {
     use super::*;
     use crate::{Context, apply};
 
-    /// Lost without it: a backup of a queue lacks jobs that were there all the time, since others were taken meanwhile.
     #[test]
-    fn a_list_is_read_whole_while_it_moves() {
+    fn paging_misses_no_element_during_pushes_and_pops() {
         let mut table = BTreeMap::<Bytes, Bytes>::new();
         let mut context = Context::default();
         let mut run = |line: &str| {
@@ -82,7 +85,7 @@ mod tests {
             }
             position = String::from_utf8(next.to_vec()).unwrap();
             read.extend(elements.iter().cloned());
-            // Both ends move on.
+            // Move both ends of the list.
             for line in ["lpop q", "lpop q", "rpush q new", "lpop q"] {
                 run(line);
             }

@@ -1,16 +1,16 @@
-//! How many members HRANDFIELD, SRANDMEMBER and ZRANDMEMBER return, and which.
+//! The count argument and random selection of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER.
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, integer};
 
+use crate::error::{Result, reject};
 use crate::members::Members;
-use crate::refusal::{Result, refuse};
 use crate::{Entry, Evaluation};
 
-/// More with repetitions are refused: Redis would make them until its memory ends.
-const MOST_REPEATED: u64 = 1 << 20;
+/// The maximum count when repeats are allowed. Redis has no limit and can run out of memory.
+const MAX_REPEATED: u64 = 1 << 20;
 
-/// How many are wanted.
+/// The number of members requested, either distinct or with repeats.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Count {
     Different(u64),
@@ -22,7 +22,7 @@ impl Count {
         let count = integer::parse(argument).ok_or(CommandError::NotInteger)?;
         match count {
             0.. => Ok(Count::Different(count.unsigned_abs())),
-            i64::MIN => refuse(
+            i64::MIN => reject(
                 "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
             ),
             _ => Ok(Count::Repeated(count.unsigned_abs())),
@@ -33,7 +33,7 @@ impl Count {
         match self {
             Count::Different(count) => members.pick_different(on, count),
             Count::Repeated(_) if members.len() == 0 => Ok(Vec::new()),
-            Count::Repeated(count) if count > MOST_REPEATED => refuse("ERR value is out of range"),
+            Count::Repeated(count) if count > MAX_REPEATED => reject("ERR value is out of range"),
             Count::Repeated(count) => {
                 let picks = (0..count).map(|_| members.pick(on));
                 picks.filter_map(Result::transpose).collect()
@@ -42,14 +42,14 @@ impl Count {
     }
 }
 
-/// Whether the option behind the count is there, which is the only one.
+/// Returns whether `option` follows the count. Fails for any other option.
 pub(super) fn with(options: &[Bytes], option: &str, count: Count) -> Result<bool> {
-    const MOST: u64 = i64::MAX as u64 / 2;
+    const MAX_COUNT: u64 = i64::MAX as u64 / 2;
     match options {
         [] => Ok(false),
         [only] if only.eq_ignore_ascii_case(option.as_bytes()) => match count {
-            Count::Different(count) | Count::Repeated(count) if count > MOST => {
-                refuse("ERR value is out of range")
+            Count::Different(count) | Count::Repeated(count) if count > MAX_COUNT => {
+                reject("ERR value is out of range")
             }
             _ => Ok(true),
         },

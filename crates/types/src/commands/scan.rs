@@ -1,18 +1,19 @@
-//! HSCAN, SSCAN and ZSCAN: a collection in pages.
+//! HSCAN, SSCAN and ZSCAN.
 //!
-//! The cursor is the hash of the next part, below 2^48. Nothing is remembered between the calls: what is there from the
-//! first to the last comes once, what comes or goes meanwhile may or may not.
+//! The cursor is the 48-bit hash of the next element, so no state is kept between calls. An element
+//! that exists throughout the scan is returned exactly once. One that is added or removed during
+//! the scan may or may not be returned.
 
 use bytes::Bytes;
 use rkv_resp::scan::{Options, cursor};
 use rkv_resp::{Reply, glob};
 
+use crate::error::{Result, reject};
 use crate::head::Type;
 use crate::members::Members;
-use crate::refusal::{Result, refuse};
 use crate::{Entry, Evaluation};
 
-/// Returns the next cursor and a page, where `shown` gives what is told of each part.
+/// Replies with the next cursor and a page. The callback converts each element to its reply values.
 pub(super) fn scan<const N: usize>(
     on: &mut Evaluation<'_>,
     args: &[Bytes],
@@ -20,7 +21,7 @@ pub(super) fn scan<const N: usize>(
     shown: fn(Entry) -> [Bytes; N],
 ) -> Result<Reply> {
     let Some(cursor) = cursor(&args[2]) else {
-        return refuse("ERR invalid cursor");
+        return reject("ERR invalid cursor");
     };
     let members = Members::open(on, &args[1], kind)?;
     if members.len() == 0 {

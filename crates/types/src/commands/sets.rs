@@ -1,4 +1,4 @@
-//! SADD, SINTER and their like.
+//! Set commands.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,9 @@ use super::random::Count;
 use super::scan::scan;
 use super::{count, counted_keys, positive};
 use crate::command::Keys::{All, Counted, First};
+use crate::error::{Result, reject};
 use crate::head::Type;
 use crate::members::Members;
-use crate::refusal::{Result, refuse};
 use crate::{Entry, Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -158,18 +158,18 @@ fn smove(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(Reply::Integer(1))
 }
 
-/// All of them are looked at, so that a wrong type is told whatever the others hold.
+/// Opens every set, so that a wrong type is reported regardless of the other keys' contents.
 fn open_all(on: &mut Evaluation<'_>, keys: &[Bytes]) -> Result<Vec<Members>> {
     keys.iter().map(|key| open(on, key)).collect()
 }
 
-fn intersection(on: &mut Evaluation<'_>, keys: &[Bytes], most: u64) -> Result<Vec<Entry>> {
+fn intersection(on: &mut Evaluation<'_>, keys: &[Bytes], max_count: u64) -> Result<Vec<Entry>> {
     let mut sets = open_all(on, keys)?;
     sets.sort_by_key(Members::len);
     let mut common = Vec::new();
     let (smallest, others) = sets.split_first().expect("there is a key");
     for (member, value) in smallest.all(on)? {
-        if common.len() as u64 == most {
+        if common.len() as u64 == max_count {
             break;
         }
         if is_in_all(on, others, &member)? {
@@ -224,18 +224,18 @@ fn store(on: &mut Evaluation<'_>, key: &Bytes, members: Vec<Entry>) -> Result<Re
 
 fn sintercard(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (keys, options) = counted_keys(&args[1..])?;
-    let mut most = 0;
+    let mut max_count = 0;
     for option in options.chunks(2) {
-        most = match option {
-            [name, most] if name.eq_ignore_ascii_case(b"LIMIT") => {
-                match integer::parse(most).map(u64::try_from) {
-                    Some(Ok(most)) => most,
-                    _ => return refuse("ERR LIMIT can't be negative"),
+        max_count = match option {
+            [name, max_count] if name.eq_ignore_ascii_case(b"LIMIT") => {
+                match integer::parse(max_count).map(u64::try_from) {
+                    Some(Ok(max_count)) => max_count,
+                    _ => return reject("ERR LIMIT can't be negative"),
                 }
             }
             _ => return Err(CommandError::Syntax.into()),
         };
     }
-    let most = if most == 0 { u64::MAX } else { most };
-    Ok(count(intersection(on, keys, most)?.len() as u64))
+    let max_count = if max_count == 0 { u64::MAX } else { max_count };
+    Ok(count(intersection(on, keys, max_count)?.len() as u64))
 }

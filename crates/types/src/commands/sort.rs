@@ -1,4 +1,4 @@
-//! SORT and SORT_RO: the elements of a list, set or sorted set in an order that other keys may decide.
+//! SORT and SORT_RO: sort a list, set or sorted set, optionally by the values of other keys.
 
 use std::cmp::Ordering;
 
@@ -7,10 +7,10 @@ use rkv_resp::{CommandError, Reply};
 
 use super::{count, number};
 use crate::command::Keys::Sorted;
+use crate::error::{Result, WRONG_TYPE, reject};
 use crate::head::Type;
 use crate::list::{End, List};
 use crate::members::Members;
-use crate::refusal::{Result, WRONG_TYPE, refuse};
 use crate::sorted_set::SortedSet;
 use crate::{Evaluation, Spec, score};
 
@@ -29,11 +29,11 @@ pub(super) const COMMANDS: &[Spec] = &[
     }),
 ];
 
-/// What stands behind the key.
+/// The options of SORT.
 #[derive(Default)]
 struct Query {
     by: Option<Pattern>,
-    /// BY names no key, so the elements stay as they are.
+    /// BY has no `*`, so the elements keep their order.
     is_unsorted: bool,
     get: Vec<Pattern>,
     limit: Option<(i64, i64)>,
@@ -42,20 +42,20 @@ struct Query {
     store: Option<Bytes>,
 }
 
-/// A key that an element names, as `weight_*` or `user_*->age`.
+/// A BY or GET pattern, such as `weight_*` or `user_*->age`.
 enum Pattern {
     /// `#`: the element itself.
     Element,
-    /// Without a `*` it is no key.
+    /// A pattern without `*`, which refers to no key.
     Nothing,
     Key {
         before: Bytes,
-        behind: Bytes,
+        suffix: Bytes,
         field: Option<Bytes>,
     },
 }
 
-/// What an element is sorted by.
+/// The sort key of an element.
 enum Weight {
     Number(f64),
     Text(Option<Bytes>),
@@ -70,8 +70,8 @@ impl Query {
                 (b"ASC", _) => query.is_reverse = false,
                 (b"DESC", _) => query.is_reverse = true,
                 (b"ALPHA", _) => query.is_alpha = true,
-                (b"LIMIT", [skip, most, rest @ ..]) => {
-                    query.limit = Some((number(skip)?, number(most)?));
+                (b"LIMIT", [skip, max_count, rest @ ..]) => {
+                    query.limit = Some((number(skip)?, number(max_count)?));
                     args = rest;
                 }
                 (b"STORE", [key, rest @ ..]) if may_store => {
@@ -93,20 +93,20 @@ impl Query {
         Ok(query)
     }
 
-    /// The elements in their order, or what GET asks for of each.
+    /// Returns the sorted elements, or the values of their GET patterns.
     fn run(&self, on: &mut Evaluation<'_>, key: &Bytes) -> Result<Vec<Option<Bytes>>> {
         let (kind, mut elements) = elements(on, key)?;
-        // A set has no order of its own, but STORE and scripts need a repeatable one.
+        // A set is unordered, but STORE and scripts need a deterministic order.
         let is_named = self.is_unsorted && kind == Type::Set;
         if !self.is_unsorted || is_named {
             elements = self.sorted(on, elements, self.is_alpha || is_named)?;
         } else if self.is_reverse {
             elements.reverse();
         }
-        let (skip, most) = self.limit.unwrap_or((0, -1));
+        let (skip, max_count) = self.limit.unwrap_or((0, -1));
         let size = |number: i64| usize::try_from(number).ok();
         let elements = elements.into_iter().skip(size(skip).unwrap_or(0));
-        let elements = elements.take(size(most).unwrap_or(usize::MAX));
+        let elements = elements.take(size(max_count).unwrap_or(usize::MAX));
         if self.get.is_empty() {
             return Ok(elements.map(Some).collect());
         }
@@ -125,7 +125,7 @@ impl Query {
         elements: Vec<Bytes>,
         is_alpha: bool,
     ) -> Result<Vec<Bytes>> {
-        let mut weighed = Vec::with_capacity(elements.len());
+        let mut weighted = Vec::with_capacity(elements.len());
         for element in elements {
             let text = match &self.by {
                 Some(by) => by.read(on, &element)?,
@@ -135,13 +135,13 @@ impl Query {
                 true => Weight::Text(text),
                 false => Weight::Number(weight(text.as_deref())?),
             };
-            weighed.push((weight, element));
+            weighted.push((weight, element));
         }
-        weighed.sort_by(|a, b| match self.is_reverse {
+        weighted.sort_by(|a, b| match self.is_reverse {
             true => order(b, a),
             false => order(a, b),
         });
-        Ok(weighed.into_iter().map(|(_, element)| element).collect())
+        Ok(weighted.into_iter().map(|(_, element)| element).collect())
     }
 }
 
@@ -153,30 +153,31 @@ impl Pattern {
         let Some(star) = text.iter().position(|byte| *byte == b'*') else {
             return Pattern::Nothing;
         };
-        let behind = text.slice(star + 1..);
-        let arrow = behind.windows(2).position(|two| two == b"->");
-        // An arrow that names no field is part of the key.
-        let arrow = arrow.filter(|arrow| behind.len() > arrow + 2);
+        let suffix = text.slice(star + 1..);
+        let arrow = suffix.windows(2).position(|two| two == b"->");
+        // A `->` without a field name is part of the key.
+        let arrow = arrow.filter(|arrow| suffix.len() > arrow + 2);
         Pattern::Key {
             before: text.slice(..star),
-            field: arrow.map(|arrow| behind.slice(arrow + 2..)),
-            behind: behind.slice(..arrow.unwrap_or(behind.len())),
+            field: arrow.map(|arrow| suffix.slice(arrow + 2..)),
+            suffix: suffix.slice(..arrow.unwrap_or(suffix.len())),
         }
     }
 
-    /// The value that the element leads to; none: the key or field is not there, or of another type.
+    /// Looks up the pattern for `element`. Returns `None` if the key or field is missing or the key
+    /// has another type.
     fn read(&self, on: &mut Evaluation<'_>, element: &Bytes) -> Result<Option<Bytes>> {
-        let (before, behind, field) = match self {
+        let (before, suffix, field) = match self {
             Pattern::Element => return Ok(Some(element.clone())),
             Pattern::Nothing => return Ok(None),
             Pattern::Key {
                 before,
-                behind,
+                suffix,
                 field,
-            } => (before, behind, field),
+            } => (before, suffix, field),
         };
-        let mut key = BytesMut::with_capacity(before.len() + element.len() + behind.len());
-        for part in [before, element, behind] {
+        let mut key = BytesMut::with_capacity(before.len() + element.len() + suffix.len());
+        for part in [before, element, suffix] {
             key.put_slice(part);
         }
         let key = key.freeze();
@@ -205,25 +206,25 @@ fn elements(on: &mut Evaluation<'_>, key: &Bytes) -> Result<(Type, Vec<Bytes>)> 
             let members = set.at(on, 0, set.len())?;
             members.into_iter().map(|(member, _)| member).collect()
         }
-        _ => return refuse(WRONG_TYPE),
+        _ => return reject(WRONG_TYPE),
     };
     Ok((kind, elements))
 }
 
-/// What is not there weighs nothing, and an empty text too, as C's `strtod` has it.
+/// Parses a numeric weight. A missing or empty value is 0, as with C's `strtod`.
 fn weight(text: Option<&[u8]>) -> Result<f64> {
     match text {
         None | Some(b"") => Ok(0.0),
         Some(text) => {
             match score::number(text.trim_ascii_start()).filter(|it| !it.is_subnormal()) {
                 Some(weight) => Ok(weight),
-                None => refuse("ERR One or more scores can't be converted into double"),
+                None => reject("ERR One or more scores can't be converted into double"),
             }
         }
     }
 }
 
-/// Of equal numbers the elements decide, so that the order is always the same.
+/// Compares by weight. Equal numeric weights are ordered by element, for a deterministic result.
 fn order(a: &(Weight, Bytes), b: &(Weight, Bytes)) -> Ordering {
     match (&a.0, &b.0) {
         (Weight::Number(x), Weight::Number(y)) => {
@@ -231,7 +232,7 @@ fn order(a: &(Weight, Bytes), b: &(Weight, Bytes)) -> Ordering {
             by_number.then_with(|| a.1.cmp(&b.1))
         }
         (Weight::Text(x), Weight::Text(y)) => x.cmp(y),
-        _ => unreachable!("all elements are weighed alike"),
+        _ => unreachable!("all weights have the same kind"),
     }
 }
 
@@ -239,7 +240,8 @@ fn shown(found: Option<Bytes>) -> Reply {
     found.map_or(Reply::Null, Reply::Bulk)
 }
 
-/// Replaces what the key holds by a list, and returns its length. What was not found is an empty element.
+/// Replaces `key` with a list of the results and replies with its length. Missing values become
+/// empty strings.
 fn store(on: &mut Evaluation<'_>, key: &Bytes, found: Vec<Option<Bytes>>) -> Result<Reply> {
     if let Some(head) = on.head(key)? {
         on.remove(key, &head);

@@ -1,4 +1,4 @@
-//! ZUNION, ZINTER, ZDIFF and their like: several sorted sets, or sets, as one.
+//! ZUNION, ZINTER, ZDIFF and their variants, which combine sorted sets and sets.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use super::count;
 use super::sorted_ranges::store;
 use super::sorted_sets::scored;
 use crate::command::Keys::{Counted, FirstAndCounted};
+use crate::error::{Result, WRONG_TYPE, reject};
 use crate::head::Type;
 use crate::members::Members;
-use crate::refusal::{Result, WRONG_TYPE, refuse};
 use crate::score::{self, encode};
 use crate::sorted_set::{Scored, score_of};
 use crate::{Evaluation, Spec};
@@ -37,7 +37,7 @@ pub(super) const COMMANDS: &[Spec] = &[
     }),
     Spec::reads("zintercard", -3, Counted(1), |on, args| {
         let query = Query::parse(on, &args[1..], "zintercard", How::Intersection, Form::Count)?;
-        Ok(count(query.members()?.len().min(query.most)))
+        Ok(count(query.members()?.len().min(query.max_count)))
     }),
 ];
 
@@ -48,7 +48,7 @@ enum How {
     Difference,
 }
 
-/// What becomes of the result, which decides on the options.
+/// How the result is used, which determines the accepted options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Form {
     Shown,
@@ -56,7 +56,7 @@ enum Form {
     Count,
 }
 
-/// One of the sets, and what its scores are multiplied with.
+/// An input set and its weight.
 struct Source {
     members: Vec<Scored>,
     weight: f64,
@@ -67,7 +67,7 @@ struct Query {
     sources: Vec<Source>,
     aggregate: fn(f64, f64) -> f64,
     with_scores: bool,
-    most: usize,
+    max_count: usize,
 }
 
 fn shown(on: &mut Evaluation<'_>, args: &[Bytes], command: &str, how: How) -> Result<Reply> {
@@ -87,7 +87,7 @@ fn stored(on: &mut Evaluation<'_>, args: &[Bytes], command: &str, how: How) -> R
 }
 
 impl Query {
-    /// Reads the number of keys, the keys, and the options.
+    /// Parses the key count, the keys and the options.
     fn parse(
         on: &mut Evaluation<'_>,
         args: &[Bytes],
@@ -97,7 +97,7 @@ impl Query {
     ) -> Result<Query> {
         let keys = super::number(&args[0])?;
         if keys < 1 {
-            return refuse(format!(
+            return reject(format!(
                 "ERR at least 1 input key is needed for '{command}' command"
             ));
         }
@@ -110,7 +110,7 @@ impl Query {
             sources: sources.collect::<Result<_>>()?,
             aggregate: |a, b| a + b,
             with_scores: false,
-            most: usize::MAX,
+            max_count: usize::MAX,
         };
         query.read_options(options, form)?;
         Ok(query)
@@ -126,7 +126,7 @@ impl Query {
                     for (source, weight) in self.sources.iter_mut().zip(weights) {
                         source.weight = match score::number(weight) {
                             Some(weight) => weight,
-                            None => return refuse("ERR weight value is not a float"),
+                            None => return reject("ERR weight value is not a float"),
                         };
                     }
                     options = rest;
@@ -136,11 +136,11 @@ impl Query {
                     options = rest;
                 }
                 (b"WITHSCORES", _) if form == Form::Shown => self.with_scores = true,
-                (b"LIMIT", [most, rest @ ..]) if form == Form::Count => {
-                    self.most = match integer::parse(most).map(usize::try_from) {
+                (b"LIMIT", [max_count, rest @ ..]) if form == Form::Count => {
+                    self.max_count = match integer::parse(max_count).map(usize::try_from) {
                         Some(Ok(0)) => usize::MAX,
-                        Some(Ok(most)) => most,
-                        _ => return refuse("ERR LIMIT can't be negative"),
+                        Some(Ok(max_count)) => max_count,
+                        _ => return reject("ERR LIMIT can't be negative"),
                     };
                     options = rest;
                 }
@@ -150,7 +150,7 @@ impl Query {
         Ok(())
     }
 
-    /// The members of the result in no order.
+    /// Returns the members of the result, not ordered by score.
     fn members(&self) -> Result<Vec<Scored>> {
         if self.how == How::Difference {
             let (first, others) = self.sources.split_first().expect("there is a key");
@@ -171,8 +171,8 @@ impl Query {
                     How::Intersection => weighted,
                     _ => a_number(weighted),
                 };
-                let merge = |held: &mut (f64, usize)| {
-                    *held = (a_number((self.aggregate)(held.0, score)), held.1 + 1);
+                let merge = |current: &mut (f64, usize)| {
+                    *current = (a_number((self.aggregate)(current.0, score)), current.1 + 1);
                 };
                 combined
                     .entry(member)
@@ -180,14 +180,14 @@ impl Query {
                     .or_insert((a_number(score), 1));
             }
         }
-        let least = if self.how == How::Union {
+        let min_count = if self.how == How::Union {
             1
         } else {
             sources.len()
         };
         let wanted = combined
             .into_iter()
-            .filter(|(_, (_, times))| *times >= least);
+            .filter(|(_, (_, times))| *times >= min_count);
         Ok(wanted
             .map(|(member, (score, _))| (member.clone(), score))
             .collect())
@@ -203,17 +203,17 @@ fn aggregate(name: &[u8]) -> Result<fn(f64, f64) -> f64> {
     }
 }
 
-/// As Redis, infinities that cancel each other out are 0.
+/// Maps NaN to 0, as Redis does when infinities cancel out.
 fn a_number(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// The members of a sorted set, or those of a set, each with the score 1.
+/// Reads an input sorted set, or a set whose members all get the score 1.
 fn source(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Source> {
     let kind = on.head(key)?.map_or(Type::SortedSet, |head| head.kind);
     let members = match kind {
         Type::SortedSet | Type::Set => Members::open(on, key, kind)?.all(on)?,
-        _ => return refuse(WRONG_TYPE),
+        _ => return reject(WRONG_TYPE),
     };
     let score = |value: Bytes| {
         if kind == Type::Set {

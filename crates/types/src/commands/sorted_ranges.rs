@@ -1,4 +1,4 @@
-//! ZRANGE, ZRANK and their like: sorted sets by place, score and name.
+//! Sorted set commands that work on rank, score or lexicographic ranges, such as ZRANGE and ZRANK.
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
@@ -7,8 +7,8 @@ use super::sorted_sets::scored;
 use super::{count, number};
 use crate::changes::after;
 use crate::command::Keys::First;
+use crate::error::{Result, reject};
 use crate::ranking::{END, Window};
-use crate::refusal::{Result, refuse};
 use crate::score::{self, encode};
 use crate::sorted_set::{Scored, SortedSet, rank_key};
 use crate::{Evaluation, Spec};
@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         zrange(on, args, None, None)
     }),
     Spec::reads("zrevrange", -4, First(1), |on, args| {
-        zrange(on, args, Some(By::Place), Some(true))
+        zrange(on, args, Some(By::Rank), Some(true))
     }),
     Spec::reads("zrangebyscore", -4, First(1), |on, args| {
         zrange(on, args, Some(By::Score), Some(false))
@@ -40,7 +40,7 @@ pub(super) const COMMANDS: &[Spec] = &[
         zcount(on, args, By::Name)
     }),
     Spec::writes("zremrangebyrank", 4, First(1), |on, args| {
-        zremrange(on, args, By::Place)
+        zremrange(on, args, By::Rank)
     }),
     Spec::writes("zremrangebyscore", 4, First(1), |on, args| {
         zremrange(on, args, By::Score)
@@ -52,27 +52,27 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec::reads("zrevrank", 3, First(1), |on, args| zrank(on, args, true)),
 ];
 
-/// What the ends of a range are.
+/// The kind of a range's bounds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
-    Place,
+    Rank,
     Score,
     Name,
 }
 
 /// A range of a sorted set.
 enum Range {
-    /// From the first to the last place, both within; negative ones count from the end.
-    Places(i64, i64),
-    /// Scores as their bytes, the second without.
+    /// An inclusive rank range. Negative ranks count from the end.
+    Ranks(i64, i64),
+    /// A half-open range of encoded scores.
     Scores(u64, u64),
     Names(Name, Name),
 }
 
-/// An end of a range of names, which all have the same score.
+/// A bound of a lexicographic range. All members are assumed to have the same score.
 enum Name {
     Lowest,
-    /// The first name that is at or above the end.
+    /// The boundary just before this name.
     From(Bytes),
     Highest,
 }
@@ -80,22 +80,22 @@ enum Name {
 impl Range {
     fn parse(by: By, min: &[u8], max: &[u8]) -> Result<Range> {
         match by {
-            By::Place => Ok(Range::Places(number(min)?, number(max)?)),
+            By::Rank => Ok(Range::Ranks(number(min)?, number(max)?)),
             By::Score => match (score_end(min, false), score_end(max, true)) {
                 (Some(min), Some(max)) => Ok(Range::Scores(min, max)),
-                _ => refuse("ERR min or max is not a float"),
+                _ => reject("ERR min or max is not a float"),
             },
             By::Name => match (Name::parse(min, false), Name::parse(max, true)) {
                 (Some(min), Some(max)) => Ok(Range::Names(min, max)),
-                _ => refuse("ERR min or max not valid string range item"),
+                _ => reject("ERR min or max not valid string range item"),
             },
         }
     }
 
-    /// The rank keys between which the range lies. Places have none.
+    /// Returns the half-open range of rank keys. A rank range returns the whole key range.
     fn rank_keys(&self, on: &Evaluation<'_>, set: &SortedSet) -> Result<(Bytes, Bytes)> {
         match self {
-            Range::Places(..) => Ok((Bytes::new(), Bytes::from_static(END))),
+            Range::Ranks(..) => Ok((Bytes::new(), Bytes::from_static(END))),
             Range::Scores(min, max) => {
                 let bytes = |score: &u64| Bytes::copy_from_slice(&score.to_be_bytes());
                 Ok((bytes(min), bytes(max)))
@@ -109,21 +109,21 @@ impl Range {
     }
 
     fn read(&self, on: &Evaluation<'_>, set: &SortedSet, window: Window) -> Result<Vec<Scored>> {
-        if let Range::Places(first, last) = *self {
-            return places(on, set, (first, last), window.is_reverse);
+        if let Range::Ranks(first, last) = *self {
+            return index_range(on, set, (first, last), window.is_reverse);
         }
         let (from, to) = self.rank_keys(on, set)?;
         set.read(on, (&from, &to), window)
     }
 }
 
-/// The score from which on a range begins, or before which it ends, as its bytes.
+/// Parses a score bound into the encoded inclusive start or exclusive end of a range.
 fn score_end(text: &[u8], is_max: bool) -> Option<u64> {
     let (text, is_outside) = match text {
         [b'(', text @ ..] => (text, true),
         text => (text, false),
     };
-    // as C's strtod: nothing is 0
+    // As with C's `strtod`, an empty string is 0.
     let score = if text.is_empty() {
         0.0
     } else {
@@ -156,33 +156,33 @@ impl Name {
     }
 }
 
-fn places(
+fn index_range(
     on: &Evaluation<'_>,
     set: &SortedSet,
     ends: (i64, i64),
     is_reverse: bool,
 ) -> Result<Vec<Scored>> {
-    let Some((first, last)) = super::places(ends, set.len()) else {
+    let Some((first, last)) = super::index_range(ends, set.len()) else {
         return Ok(Vec::new());
     };
-    let most = last - first + 1;
+    let max_count = last - first + 1;
     if !is_reverse {
-        return set.at(on, first, most);
+        return set.at(on, first, max_count);
     } else if last < on.context.limits.block_members {
-        // the top of a leaderboard
+        // Fast path for the highest scores, such as the top of a leaderboard.
         let window = Window {
             skip: first,
-            most,
+            max_count,
             is_reverse,
         };
         return set.read(on, (&[], END), window);
     }
-    let mut members = set.at(on, set.len() - 1 - last, most)?;
+    let mut members = set.at(on, set.len() - 1 - last, max_count)?;
     members.reverse();
     Ok(members)
 }
 
-/// What ZRANGE and its like ask for, read from what stands behind the key.
+/// The parsed arguments of the ZRANGE family, after the key.
 struct Query {
     range: Range,
     window: Window,
@@ -199,13 +199,13 @@ impl Query {
         let (mut by, mut is_reverse, mut with_scores) = (by, is_reverse, false);
         let (mut offset, mut limit) = (0, -1);
         let mut rest = &args[2..];
-        while let [option, behind @ ..] = rest {
-            rest = behind;
-            match (option.to_ascii_uppercase().as_slice(), behind) {
+        while let [option, tail @ ..] = rest {
+            rest = tail;
+            match (option.to_ascii_uppercase().as_slice(), tail) {
                 (b"WITHSCORES", _) if !is_stored => with_scores = true,
-                (b"LIMIT", [skip, most, behind @ ..]) => {
-                    (offset, limit) = (number(skip)?, number(most)?);
-                    rest = behind;
+                (b"LIMIT", [skip, max_count, tail @ ..]) => {
+                    (offset, limit) = (number(skip)?, number(max_count)?);
+                    rest = tail;
                 }
                 (b"REV", _) if is_reverse.is_none() => is_reverse = Some(true),
                 (b"BYSCORE", _) if by.is_none() => by = Some(By::Score),
@@ -213,15 +213,15 @@ impl Query {
                 _ => return Err(CommandError::Syntax.into()),
             }
         }
-        let (by, is_reverse) = (by.unwrap_or(By::Place), is_reverse.unwrap_or(false));
-        if limit != -1 && by == By::Place {
-            return refuse(
+        let (by, is_reverse) = (by.unwrap_or(By::Rank), is_reverse.unwrap_or(false));
+        if limit != -1 && by == By::Rank {
+            return reject(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
             );
         } else if with_scores && by == By::Name {
-            return refuse("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
+            return reject("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
         }
-        let (min, max) = match is_reverse && by != By::Place {
+        let (min, max) = match is_reverse && by != By::Rank {
             true => (&args[1], &args[0]),
             false => (&args[0], &args[1]),
         };
@@ -229,7 +229,7 @@ impl Query {
             range: Range::parse(by, min, max)?,
             window: Window {
                 skip: u64::try_from(offset).unwrap_or(u64::MAX),
-                most: u64::try_from(limit).unwrap_or(u64::MAX),
+                max_count: u64::try_from(limit).unwrap_or(u64::MAX),
                 is_reverse,
             },
             with_scores,
@@ -259,7 +259,7 @@ fn zrangestore(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     store(on, &args[1], members)
 }
 
-/// Replaces what the key holds, and returns how many members that are.
+/// Replaces `key` with a sorted set of `members` and replies with its size.
 pub(super) fn store(on: &mut Evaluation<'_>, key: &Bytes, members: Vec<Scored>) -> Result<Reply> {
     let mut set = SortedSet::replacing(on, key)?;
     for (member, score) in members {

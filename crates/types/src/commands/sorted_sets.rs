@@ -1,4 +1,4 @@
-//! ZADD, ZSCORE, ZPOPMIN and their like: members and their scores.
+//! Sorted set commands that work on individual members, such as ZADD, ZSCORE and ZPOPMIN.
 
 use bytes::Bytes;
 use rkv_resp::reply::double;
@@ -9,9 +9,9 @@ use super::random::{self, Count};
 use super::scan::scan;
 use super::{count, first_of, positive};
 use crate::command::Keys::{Counted, First};
+use crate::error::{Result, reject};
 use crate::head::Type;
 use crate::ranking::{END, Window};
-use crate::refusal::{Result, refuse};
 use crate::score;
 use crate::sorted_set::{Scored, SortedSet, score_of};
 use crate::{Evaluation, Spec};
@@ -39,13 +39,13 @@ pub(super) const COMMANDS: &[Spec] = &[
     }),
 ];
 
-/// Members with their scores.
+/// Returns a reply of member-score pairs.
 pub(super) fn scored(members: Vec<Scored>) -> Reply {
     let pair = |(member, score)| (Reply::Bulk(member), Reply::Double(score));
     Reply::Pairs(members.into_iter().map(pair).collect())
 }
 
-/// On which condition ZADD sets a score, and what it returns.
+/// The options of ZADD.
 #[derive(Default)]
 struct Options {
     nx: bool,
@@ -57,14 +57,14 @@ struct Options {
 }
 
 impl Options {
-    /// Reads the options that stand first; the rest are scores and members.
+    /// Parses the leading options, and returns them with the score-member pairs.
     fn parse(args: &[Bytes], incr: bool) -> Result<(Options, &[[Bytes; 2]])> {
         let mut options = Options {
             incr,
             ..Options::default()
         };
         let mut rest = args;
-        while let [option, behind @ ..] = rest
+        while let [option, tail @ ..] = rest
             && option.first().is_some_and(u8::is_ascii_alphabetic)
         {
             let flag = match option.to_ascii_uppercase().as_slice() {
@@ -77,23 +77,23 @@ impl Options {
                 _ => break,
             };
             *flag = true;
-            rest = behind;
+            rest = tail;
         }
         let Options { nx, xx, gt, lt, .. } = options;
         match rest.as_chunks() {
             ([], _) | (_, [_, ..]) => Err(CommandError::Syntax.into()),
-            _ if nx && xx => refuse("ERR XX and NX options at the same time are not compatible"),
+            _ if nx && xx => reject("ERR XX and NX options at the same time are not compatible"),
             _ if (nx && (gt || lt)) || (gt && lt) => {
-                refuse("ERR GT, LT, and/or NX options at the same time are not compatible")
+                reject("ERR GT, LT, and/or NX options at the same time are not compatible")
             }
             ([_, _, ..], _) if options.incr => {
-                refuse("ERR INCR option supports a single increment-element pair")
+                reject("ERR INCR option supports a single increment-element pair")
             }
             (pairs, _) => Ok((options, pairs)),
         }
     }
 
-    /// The score that a member gets, if another than before.
+    /// Returns the score to store for a member, or `None` if the options prevent the update.
     fn next(&self, before: Option<f64>, score: f64) -> Result<Option<f64>> {
         let Some(before) = before else {
             return Ok((!self.xx).then_some(score));
@@ -103,10 +103,10 @@ impl Options {
         }
         let score = if self.incr { before + score } else { score };
         if score.is_nan() {
-            return refuse("ERR resulting score is not a number (NaN)");
+            return reject("ERR resulting score is not a number (NaN)");
         }
-        let is_refused = (self.gt && score <= before) || (self.lt && score >= before);
-        Ok((!is_refused).then_some(score))
+        let is_rejected = (self.gt && score <= before) || (self.lt && score >= before);
+        Ok((!is_rejected).then_some(score))
     }
 }
 
@@ -157,16 +157,16 @@ fn zrem(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(Reply::Integer(removed))
 }
 
-/// Takes members from an end.
+/// Pops the members with the lowest or highest scores, and saves the set.
 pub(super) fn pop(
     on: &mut Evaluation<'_>,
     mut set: SortedSet,
-    most: u64,
+    max_count: u64,
     is_max: bool,
 ) -> Result<Vec<Scored>> {
     let window = Window {
         skip: 0,
-        most: most.min(set.len()),
+        max_count: max_count.min(set.len()),
         is_reverse: is_max,
     };
     let popped = set.read(on, (&[], END), window)?;
@@ -178,14 +178,14 @@ pub(super) fn pop(
 }
 
 fn zpop(on: &mut Evaluation<'_>, args: &[Bytes], is_max: bool) -> Result<Reply> {
-    let most = match &args[2..] {
+    let max_count = match &args[2..] {
         [] => None,
-        [most] => Some(positive(most)?),
+        [max_count] => Some(positive(max_count)?),
         _ => return Err(CommandError::Syntax.into()),
     };
     let set = SortedSet::open(on, &args[1])?;
-    let mut popped = pop(on, set, most.unwrap_or(1), is_max)?;
-    Ok(match (most, popped.pop()) {
+    let mut popped = pop(on, set, max_count.unwrap_or(1), is_max)?;
+    Ok(match (max_count, popped.pop()) {
         (_, None) => Reply::EMPTY,
         (None, Some((member, score))) => {
             Reply::Array(vec![Reply::Bulk(member), Reply::Double(score)])
@@ -198,13 +198,13 @@ fn zpop(on: &mut Evaluation<'_>, args: &[Bytes], is_max: bool) -> Result<Reply> 
 }
 
 pub(super) fn zmpop(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let (keys, is_max, most) = first_of(&args[1..], ["MIN", "MAX"])?;
+    let (keys, is_max, max_count) = first_of(&args[1..], ["MIN", "MAX"])?;
     for key in keys {
         let set = SortedSet::open(on, key)?;
         if set.len() > 0 {
             let pair =
                 |(member, score)| Reply::Array(vec![Reply::Bulk(member), Reply::Double(score)]);
-            let popped = pop(on, set, most, is_max)?;
+            let popped = pop(on, set, max_count, is_max)?;
             let popped = Reply::Array(popped.into_iter().map(pair).collect());
             return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), popped]));
         }

@@ -1,5 +1,4 @@
-//! XGROUP, XACK, XPENDING, XCLAIM and XAUTOCLAIM: groups of a stream's consumers, and the entries that these have not
-//! acknowledged.
+//! Consumer group commands: XGROUP, XACK, XPENDING, XCLAIM and XAUTOCLAIM.
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};
@@ -9,7 +8,7 @@ use super::streams::{bound, entry, id_of, shown};
 use super::{count, help, number, subcommand, subcommand_syntax_error};
 use crate::command::Keys::{First, Second};
 use crate::consumers::{Group, Pending};
-use crate::refusal::{Result, refuse};
+use crate::error::{Result, reject};
 use crate::stream::{Id, Stream};
 use crate::{Evaluation, Spec};
 
@@ -47,22 +46,23 @@ const HELP: &[&str] = &[
     "    Set the current group ID and entries_read counter.",
 ];
 
-/// Where a group begins: its id, how many entries were read before, and whether the stream is made.
+/// Parses XGROUP CREATE or SETID. Returns the start ID, ENTRIESREAD, and whether MKSTREAM was
+/// given.
 fn beginning(args: &[Bytes], may_make: bool) -> Result<(&Bytes, Option<u64>, bool)> {
     let (mut read, mut makes, mut rest) = (None, false, &args[5..]);
-    while let [option, behind @ ..] = rest {
-        rest = match behind {
-            behind if may_make && option.eq_ignore_ascii_case(b"MKSTREAM") => {
+    while let [option, tail @ ..] = rest {
+        rest = match tail {
+            tail if may_make && option.eq_ignore_ascii_case(b"MKSTREAM") => {
                 makes = true;
-                behind
+                tail
             }
-            [value, behind @ ..] if option.eq_ignore_ascii_case(b"ENTRIESREAD") => {
+            [value, tail @ ..] if option.eq_ignore_ascii_case(b"ENTRIESREAD") => {
                 read = match number(value)? {
                     -1 => None,
-                    ..-1 => return refuse("ERR value for ENTRIESREAD must be positive or -1"),
+                    ..-1 => return reject("ERR value for ENTRIESREAD must be positive or -1"),
                     read => Some(read.unsigned_abs()),
                 };
-                behind
+                tail
             }
             _ => return subcommand_syntax_error(args),
         };
@@ -73,7 +73,7 @@ fn beginning(args: &[Bytes], may_make: bool) -> Result<(&Bytes, Option<u64>, boo
 fn stream_of_group(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Stream> {
     match Stream::open(on, key)? {
         Some(stream) => Ok(stream),
-        None => refuse(
+        None => reject(
             "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an empty stream automatically.",
         ),
     }
@@ -89,7 +89,7 @@ fn group_of(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<(Stream, Group)> 
 
 pub(super) fn no_such_group<T>(key: &[u8], group: &[u8]) -> Result<T> {
     let [key, group] = [key, group].map(String::from_utf8_lossy);
-    refuse(format!(
+    reject(format!(
         "NOGROUP No such consumer group '{group}' for key name '{key}'"
     ))
 }
@@ -114,7 +114,7 @@ fn create(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         stream
     });
     if Group::open(on, &stream, &args[3])?.is_some() {
-        return refuse("BUSYGROUP Consumer Group name already exists");
+        return reject("BUSYGROUP Consumer Group name already exists");
     }
     Group::new(&args[3], last, read).save(on, &stream);
     Ok(Reply::OK)
@@ -158,7 +158,7 @@ fn create_consumer(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 fn delete_consumer(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (stream, mut group) = group_of(on, args)?;
-    let pending = group.dismiss(on, &stream, &args[4])?;
+    let pending = group.remove_consumer(on, &stream, &args[4])?;
     if pending.is_some() {
         group.save(on, &stream);
     }
@@ -170,14 +170,14 @@ fn xack(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         return Ok(Reply::Integer(0));
     };
     let ids = args[3..].iter().map(|id| id_of(id, 0));
-    let mut settled = 0;
+    let mut acknowledged = 0;
     for id in ids.collect::<Result<Vec<Id>>>()? {
-        settled += i64::from(group.settle(on, &stream, id)?);
+        acknowledged += i64::from(group.acknowledge(on, &stream, id)?);
     }
-    if settled > 0 {
+    if acknowledged > 0 {
         group.save(on, &stream);
     }
-    Ok(Reply::Integer(settled))
+    Ok(Reply::Integer(acknowledged))
 }
 
 fn xpending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -187,13 +187,13 @@ fn xpending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         [option, idle, rest @ ..] if option.eq_ignore_ascii_case(b"IDLE") => (rest, number(idle)?),
         rest => (rest, 0),
     };
-    let (from, to, most, consumer) = match rest {
-        [from, to, most] => (from, to, most, None),
+    let (from, to, max_count, consumer) = match rest {
+        [from, to, max_count] => (from, to, max_count, None),
         // Redis ignores further arguments.
-        [from, to, most, consumer, ..] => (from, to, most, Some(consumer)),
+        [from, to, max_count, consumer, ..] => (from, to, max_count, Some(consumer)),
         _ => return Err(CommandError::Syntax.into()),
     };
-    let most = usize::try_from(number(most)?).unwrap_or(0);
+    let max_count = usize::try_from(number(max_count)?).unwrap_or(0);
     let (from, to) = (bound(from, false)?, bound(to, true)?);
     let Some((stream, mut group)) = open(on, &args[1], &args[2])? else {
         return no_group(&args[1], &args[2], "");
@@ -208,7 +208,7 @@ fn xpending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (idle_ms, now_ms) = (u64::try_from(idle_ms).unwrap_or(0), on.context.now_ms);
     let mut all = Vec::new();
     group.each_pending(on, &stream, (from, to), |id, pending| {
-        if all.len() == most {
+        if all.len() == max_count {
             return false;
         }
         let is_wanted = consumer.is_none_or(|name| *name == pending.consumer);
@@ -225,7 +225,7 @@ fn xpending(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(Reply::Array(all))
 }
 
-/// XPENDING without a range: how many there are, the first and the last, and how many each consumer has.
+/// The summary form of XPENDING: the total, the first and last IDs, and the count per consumer.
 fn summary(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Some((stream, group)) = open(on, &args[1], &args[2])? else {
         return no_group(&args[1], &args[2], "");
@@ -267,11 +267,11 @@ struct Claim {
 }
 
 impl Claim {
-    /// Returns the ids too.
+    /// Parses the IDs to claim and the options.
     fn parse(args: &[Bytes], now_ms: u64) -> Result<(Vec<Id>, Claim)> {
         let value = |argument: &[u8], option: &str| match integer::parse(argument) {
             Some(value) => Ok(value),
-            None => refuse(format!("ERR Invalid {option} argument for XCLAIM")),
+            None => reject(format!("ERR Invalid {option} argument for XCLAIM")),
         };
         let mut claim = Claim {
             idle_ms: value(&args[4], "min-idle-time")?.try_into().unwrap_or(0),
@@ -284,18 +284,18 @@ impl Claim {
         let ids = args[5..].iter().map_while(|id| id_of(id, 0).ok());
         let ids: Vec<Id> = ids.collect();
         let mut rest = &args[5 + ids.len()..];
-        while let [option, behind @ ..] = rest {
+        while let [option, tail @ ..] = rest {
             let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
-            rest = match behind {
-                behind if is("FORCE") => {
+            rest = match tail {
+                tail if is("FORCE") => {
                     claim.is_forced = true;
-                    behind
+                    tail
                 }
-                behind if is("JUSTID") => {
+                tail if is("JUSTID") => {
                     claim.only_ids = true;
-                    behind
+                    tail
                 }
-                [ms, behind @ ..] if is("IDLE") || is("TIME") => {
+                [ms, tail @ ..] if is("IDLE") || is("TIME") => {
                     let at = match is("IDLE") {
                         true => {
                             i64::try_from(now_ms).unwrap_or(i64::MAX)
@@ -305,19 +305,19 @@ impl Claim {
                     };
                     let at = u64::try_from(at).ok().filter(|at| *at <= now_ms);
                     claim.delivered_ms = at.unwrap_or(now_ms);
-                    behind
+                    tail
                 }
-                [count, behind @ ..] if is("RETRYCOUNT") => {
+                [count, tail @ ..] if is("RETRYCOUNT") => {
                     claim.count = u64::try_from(value(count, "RETRYCOUNT option")?).ok();
-                    behind
+                    tail
                 }
-                [id, behind @ ..] if is("LASTID") => {
+                [id, tail @ ..] if is("LASTID") => {
                     claim.last = id_of(id, 0)?;
-                    behind
+                    tail
                 }
                 _ => {
                     let option = String::from_utf8_lossy(option);
-                    return refuse(format!("ERR Unrecognized XCLAIM option '{option}'"));
+                    return reject(format!("ERR Unrecognized XCLAIM option '{option}'"));
                 }
             };
         }
@@ -336,7 +336,7 @@ fn xclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     for id in ids {
         let before = group.get(on, &stream, id)?;
         let Some(fields) = stream.get(on, id)? else {
-            group.settle(on, &stream, id)?;
+            group.acknowledge(on, &stream, id)?;
             continue;
         };
         let delivered = match &before {
@@ -363,28 +363,28 @@ fn xclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(Reply::Array(claimed))
 }
 
-/// Redis looks at so many pending entries for each that it may claim.
-const LOOKS_AT: usize = 10;
+/// The number of pending entries that XAUTOCLAIM examines per unit of COUNT, as in Redis.
+const ATTEMPTS_FACTOR: usize = 10;
 
 fn xautoclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Some(idle_ms) = integer::parse(&args[4]) else {
-        return refuse("ERR Invalid min-idle-time argument for XAUTOCLAIM");
+        return reject("ERR Invalid min-idle-time argument for XAUTOCLAIM");
     };
     let (from, idle_ms) = (bound(&args[5], false)?, u64::try_from(idle_ms).unwrap_or(0));
-    let (mut most, mut only_ids, mut rest) = (100, false, &args[6..]);
-    while let [option, behind @ ..] = rest {
-        rest = match behind {
-            [count, behind @ ..] if option.eq_ignore_ascii_case(b"COUNT") => {
+    let (mut max_count, mut only_ids, mut rest) = (100, false, &args[6..]);
+    while let [option, tail @ ..] = rest {
+        rest = match tail {
+            [count, tail @ ..] if option.eq_ignore_ascii_case(b"COUNT") => {
                 let count = integer::parse(count).and_then(|count| usize::try_from(count).ok());
-                most = match count {
+                max_count = match count {
                     Some(count @ 1..) if count <= usize::MAX / 32 => count,
-                    _ => return refuse("ERR COUNT must be > 0"),
+                    _ => return reject("ERR COUNT must be > 0"),
                 };
-                behind
+                tail
             }
-            behind if option.eq_ignore_ascii_case(b"JUSTID") => {
+            tail if option.eq_ignore_ascii_case(b"JUSTID") => {
                 only_ids = true;
-                behind
+                tail
             }
             _ => return Err(CommandError::Syntax.into()),
         };
@@ -393,16 +393,16 @@ fn xautoclaim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         return no_group(&args[1], &args[2], "");
     };
     let now_ms = on.context.now_ms;
-    let looks_at = most.saturating_mul(LOOKS_AT);
-    let pending = group.pending_of(on, &stream, (from, Id::MAX), looks_at + 1, None)?;
+    let attempts = max_count.saturating_mul(ATTEMPTS_FACTOR);
+    let pending = group.pending_of(on, &stream, (from, Id::MAX), attempts + 1, None)?;
     let (mut claimed, mut deleted, mut next) = (Vec::new(), Vec::new(), 0);
     for (at, (id, before)) in pending.into_iter().enumerate() {
-        if at == looks_at || claimed.len() + deleted.len() == most {
+        if at == attempts || claimed.len() + deleted.len() == max_count {
             next = id;
             break;
         }
         let Some(fields) = stream.get(on, id)? else {
-            group.settle(on, &stream, id)?;
+            group.acknowledge(on, &stream, id)?;
             deleted.push(shown(id));
             continue;
         };

@@ -1,4 +1,4 @@
-//! XINFO: what there is to know of a stream, its groups and their consumers.
+//! XINFO: introspection of streams, consumer groups and consumers.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
@@ -9,7 +9,7 @@ use super::streams::{entries, entry, shown};
 use super::{count, help, number, subcommand, subcommand_syntax_error};
 use crate::command::Keys::Second;
 use crate::consumers::{Consumer, Group, Pending};
-use crate::refusal::{NO_SUCH_KEY, Result, refuse};
+use crate::error::{NO_SUCH_KEY, Result, reject};
 use crate::stream::{Id, Stream};
 use crate::{Evaluation, Spec};
 
@@ -31,13 +31,13 @@ const HELP: &[&str] = &[
     "    Show information about the stream.",
 ];
 
-/// Redis keeps so many entries together in a node of its tree.
+/// The number of entries per radix tree node in Redis.
 const NODE: u64 = 100;
 
 fn open(on: &mut Evaluation<'_>, key: &Bytes) -> Result<Stream> {
     match Stream::open(on, key)? {
         Some(stream) => Ok(stream),
-        None => refuse(NO_SUCH_KEY),
+        None => reject(NO_SUCH_KEY),
     }
 }
 
@@ -54,7 +54,7 @@ fn known(number: Option<u64>) -> Reply {
     number.map_or(Reply::Null, count)
 }
 
-/// How many entries the group has still to read, as far as that is known.
+/// Returns the number of entries that the group has yet to read, or null if that is unknown.
 fn lag(stream: &Stream, group: &Group) -> Reply {
     let read = match group.read {
         _ if stream.added == 0 => Some(0),
@@ -68,15 +68,19 @@ fn lag(stream: &Stream, group: &Group) -> Reply {
 
 fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let stream = open(on, &args[2])?;
-    let most = match &args[3..] {
+    let max_count = match &args[3..] {
         [] => None,
         [full] if full.eq_ignore_ascii_case(b"FULL") => Some(10),
-        [full, name, most]
+        [full, name, max_count]
             if full.eq_ignore_ascii_case(b"FULL") && name.eq_ignore_ascii_case(b"COUNT") =>
         {
-            // 0: all.
-            let most = usize::try_from(number(most)?).unwrap_or(10);
-            Some(if most == 0 { usize::MAX } else { most })
+            // 0 means no limit.
+            let max_count = usize::try_from(number(max_count)?).unwrap_or(10);
+            Some(if max_count == 0 {
+                usize::MAX
+            } else {
+                max_count
+            })
         }
         _ => return subcommand_syntax_error(args),
     };
@@ -91,7 +95,7 @@ fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         ("recorded-first-entry-id", shown(stream.first())),
     ];
     let groups = Group::all(on, &stream)?;
-    let more = match most {
+    let more = match max_count {
         None => {
             let first = stream.read(on, 0, Id::MAX, 1)?.pop();
             let last = stream.read_back(on, 0, Id::MAX, 1)?.pop();
@@ -102,9 +106,11 @@ fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
                 ("last-entry", shown(last)?),
             ]
         }
-        Some(most) => {
-            let found = stream.read(on, 0, Id::MAX, most)?;
-            let groups = groups.iter().map(|group| full(on, &stream, group, most));
+        Some(max_count) => {
+            let found = stream.read(on, 0, Id::MAX, max_count)?;
+            let groups = groups
+                .iter()
+                .map(|group| full(on, &stream, group, max_count));
             vec![
                 ("entries", entries(found)?),
                 ("groups", Reply::Array(groups.collect::<Result<_>>()?)),
@@ -114,20 +120,22 @@ fn stream(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(map(common.into_iter().chain(more)))
 }
 
-/// A group with what is pending, the first so many.
-fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, most: usize) -> Result<Reply> {
+/// Describes a group for XINFO STREAM FULL, with a limited number of pending entries.
+fn full(on: &Evaluation<'_>, stream: &Stream, group: &Group, max_count: usize) -> Result<Reply> {
     let all = (0, Id::MAX);
-    let pending = group.pending_of(on, stream, all, most, None)?.into_iter();
+    let pending = group
+        .pending_of(on, stream, all, max_count, None)?
+        .into_iter();
     let shown_pending = |(id, pending): (Id, Pending)| {
         let times = [count(pending.delivered_ms), count(pending.count)];
         let parts = [shown(id), Reply::Bulk(pending.consumer)].into_iter();
         Reply::Array(parts.chain(times).collect())
     };
     let own = |(name, consumer): (Bytes, Consumer)| {
-        let most = most.min(consumer.pending.try_into().unwrap_or(usize::MAX));
-        let own = match most {
+        let max_count = max_count.min(consumer.pending.try_into().unwrap_or(usize::MAX));
+        let own = match max_count {
             0 => Vec::new(),
-            most => group.pending_of(on, stream, all, most, Some(&name))?,
+            max_count => group.pending_of(on, stream, all, max_count, Some(&name))?,
         };
         let own = own.into_iter().map(|(id, pending)| {
             let times = [count(pending.delivered_ms), count(pending.count)];

@@ -1,4 +1,4 @@
-//! XREAD and XREADGROUP: what has come to several streams.
+//! XREAD and XREADGROUP.
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply, integer};
@@ -7,7 +7,7 @@ use super::number;
 use super::streams::{entries, entry, id_of, shown};
 use crate::command::Keys::Streams;
 use crate::consumers::{Group, Pending};
-use crate::refusal::{Result, refuse};
+use crate::error::{Result, reject};
 use crate::stream::{Id, Stream};
 use crate::{Evaluation, Spec};
 
@@ -16,13 +16,13 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec::writes("xreadgroup", -7, Streams, xreadgroup),
 ];
 
-/// The options, the keys and their ids.
+/// The parsed options, keys and IDs.
 struct Read<'a> {
-    most: usize,
+    max_count: usize,
     waits_ms: Option<u64>,
-    /// A group and a consumer of it.
+    /// The group and consumer names.
     group: Option<(&'a Bytes, &'a Bytes)>,
-    /// What is delivered counts as acknowledged.
+    /// NOACK: delivered entries are not added to the pending list.
     needs_no_ack: bool,
     keys: &'a [Bytes],
     ids: &'a [Bytes],
@@ -32,7 +32,7 @@ impl Read<'_> {
     fn parse(args: &[Bytes]) -> Result<Read<'_>> {
         let is_for_group = args[0].eq_ignore_ascii_case(b"xreadgroup");
         let mut read = Read {
-            most: usize::MAX,
+            max_count: usize::MAX,
             waits_ms: None,
             group: None,
             needs_no_ack: false,
@@ -41,52 +41,52 @@ impl Read<'_> {
         };
         let mut rest = &args[1..];
         loop {
-            let [name, behind @ ..] = rest else {
+            let [name, tail @ ..] = rest else {
                 return Err(CommandError::Syntax.into());
             };
             let is = |option: &str| name.eq_ignore_ascii_case(option.as_bytes());
-            rest = match behind {
-                [value, behind @ ..] if is("COUNT") => {
+            rest = match tail {
+                [value, tail @ ..] if is("COUNT") => {
                     let count = usize::try_from(number(value)?).unwrap_or(0);
-                    read.most = if count == 0 { usize::MAX } else { count };
-                    behind
+                    read.max_count = if count == 0 { usize::MAX } else { count };
+                    tail
                 }
-                [value, behind @ ..] if is("BLOCK") => {
+                [value, tail @ ..] if is("BLOCK") => {
                     read.waits_ms = match integer::parse(value) {
-                        None => return refuse("ERR timeout is not an integer or out of range"),
-                        Some(..0) => return refuse("ERR timeout is negative"),
+                        None => return reject("ERR timeout is not an integer or out of range"),
+                        Some(..0) => return reject("ERR timeout is negative"),
                         Some(0) => Some(u64::MAX),
                         Some(ms) => Some(ms.unsigned_abs()),
                     };
-                    behind
+                    tail
                 }
                 [_, _, ..] if is("GROUP") && !is_for_group => {
-                    return refuse(
+                    return reject(
                         "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
                     );
                 }
-                [group, consumer, behind @ ..] if is("GROUP") => {
+                [group, consumer, tail @ ..] if is("GROUP") => {
                     read.group = Some((group, consumer));
-                    behind
+                    tail
                 }
                 _ if is("NOACK") && !is_for_group => {
-                    return refuse(
+                    return reject(
                         "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
                     );
                 }
-                behind if is("NOACK") => {
+                tail if is("NOACK") => {
                     read.needs_no_ack = true;
-                    behind
+                    tail
                 }
                 [_, ..] if is("STREAMS") => {
-                    if behind.len() % 2 != 0 {
-                        return refuse(
+                    if tail.len() % 2 != 0 {
+                        return reject(
                             "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
                         );
                     }
-                    (read.keys, read.ids) = behind.split_at(behind.len() / 2);
+                    (read.keys, read.ids) = tail.split_at(tail.len() / 2);
                     if is_for_group && read.group.is_none() {
-                        return refuse("ERR Missing GROUP option for XREADGROUP");
+                        return reject("ERR Missing GROUP option for XREADGROUP");
                     }
                     return Ok(read);
                 }
@@ -107,25 +107,25 @@ fn xread(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     for (at, (key, id)) in read.keys.iter().zip(read.ids).enumerate() {
         let stream = Stream::open(on, key)?;
         let is_new = id == "$";
-        let behind = match is_new {
+        let tail = match is_new {
             true => 0,
             false if id == ">" => {
-                return refuse(
+                return reject(
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
                 );
             }
             false => id_of(id, 0)?,
         };
         if is_new {
-            // From here on, also when it is asked again later.
+            // Pin `$` to the current last ID, so that a blocked read retries from here.
             let last = stream.as_ref().map_or(0, |stream| stream.last);
             next[first_id + at] = format!("{}-{}", last >> 64, last as u64).into();
             continue;
         }
-        let (Some(stream), Some(from)) = (stream, behind.checked_add(1)) else {
+        let (Some(stream), Some(from)) = (stream, tail.checked_add(1)) else {
             continue;
         };
-        let new = stream.read(on, from, Id::MAX, read.most)?;
+        let new = stream.read(on, from, Id::MAX, read.max_count)?;
         if !new.is_empty() {
             found.push((Reply::Bulk(key.clone()), entries(new)?));
         }
@@ -142,7 +142,7 @@ fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Some((group, consumer)) = read.group else {
         return Err(CommandError::Syntax.into());
     };
-    // Nothing is delivered before all keys and ids are known to be good.
+    // Validate all keys and IDs before delivering anything.
     let mut from = Vec::with_capacity(read.ids.len());
     for (key, id) in read.keys.iter().zip(read.ids) {
         if open(on, key, group)?.is_none() {
@@ -150,7 +150,7 @@ fn xreadgroup(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         }
         from.push(match &id[..] {
             b"$" => {
-                return refuse(
+                return reject(
                     "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
                 );
             }
@@ -165,7 +165,7 @@ id => Some(id_of(id, 0)?).filter(|id| *id < Id::MAX),
             continue;
         };
         let all = match from {
-            Some(behind) => history(on, (&stream, &mut group), consumer, behind, read.most)?,
+            Some(tail) => history(on, (&stream, &mut group), consumer, tail, read.max_count)?,
             None => {
                 let new = deliver(on, (&stream, &mut group), consumer, &read)?;
                 if new.is_empty() {
@@ -183,7 +183,7 @@ id => Some(id_of(id, 0)?).filter(|id| *id < Id::MAX),
     })
 }
 
-/// A stream and a group of it; none: one of them is missing.
+/// Opens a stream and one of its groups. Returns `None` if either is missing.
 pub(super) fn open(
     on: &mut Evaluation<'_>,
     key: &Bytes,
@@ -196,14 +196,14 @@ pub(super) fn open(
     Ok(group.map(|group| (stream, group)))
 }
 
-pub(super) fn no_group<T>(key: &[u8], group: &[u8], behind: &str) -> Result<T> {
+pub(super) fn no_group<T>(key: &[u8], group: &[u8], tail: &str) -> Result<T> {
     let [key, group] = [key, group].map(String::from_utf8_lossy);
-    refuse(format!(
-        "NOGROUP No such key '{key}' or consumer group '{group}'{behind}"
+    reject(format!(
+        "NOGROUP No such key '{key}' or consumer group '{group}'{tail}"
     ))
 }
 
-/// What nobody of the group has had yet.
+/// Delivers entries that the group has not yet delivered to any consumer.
 fn deliver(
     on: &mut Evaluation<'_>,
     (stream, group): (&Stream, &mut Group),
@@ -213,7 +213,7 @@ fn deliver(
     let Some(from) = group.last.checked_add(1) else {
         return Ok(Vec::new());
     };
-    let new = stream.read(on, from, Id::MAX, read.most)?;
+    let new = stream.read(on, from, Id::MAX, read.max_count)?;
     if new.is_empty() {
         return Ok(new);
     }
@@ -227,7 +227,7 @@ fn deliver(
         if read.needs_no_ack {
             continue;
         }
-        // It may be pending: XGROUP SETID goes back.
+        // The entry may already be pending, because XGROUP SETID can rewind the group.
         let before = group.get(on, stream, *id)?;
         let now = Pending {
             consumer: consumer.clone(),
@@ -239,25 +239,25 @@ fn deliver(
     Ok(new)
 }
 
-/// What the consumer has had and not acknowledged.
+/// Redelivers the consumer's pending entries after the given ID.
 fn history(
     on: &mut Evaluation<'_>,
     (stream, group): (&Stream, &mut Group),
     consumer: &Bytes,
-    behind: Id,
-    most: usize,
+    tail: Id,
+    max_count: usize,
 ) -> Result<Reply> {
     group.seen(on, stream, consumer)?;
     let own = group.consumer(on, stream, consumer)?;
-    let most = most.min(own.map_or(0, |it| it.pending.try_into().unwrap_or(usize::MAX)));
-    let Some(from) = behind.checked_add(1).filter(|_| most > 0) else {
+    let max_count = max_count.min(own.map_or(0, |it| it.pending.try_into().unwrap_or(usize::MAX)));
+    let Some(from) = tail.checked_add(1).filter(|_| max_count > 0) else {
         return Ok(Reply::EMPTY);
     };
-    let pending = group.pending_of(on, stream, (from, Id::MAX), most, Some(consumer))?;
+    let pending = group.pending_of(on, stream, (from, Id::MAX), max_count, Some(consumer))?;
     let mut all = Vec::with_capacity(pending.len());
     for (id, before) in pending {
         let Some(fields) = stream.get(on, id)? else {
-            // It was deleted since.
+            // The entry was deleted after its delivery.
             all.push(Reply::Array(vec![shown(id), Reply::NullArray]));
             continue;
         };
@@ -272,12 +272,13 @@ fn history(
     Ok(Reply::Array(all))
 }
 
-/// Whether an entry at this id or behind it was deleted by its id: then it is not known how many follow.
+/// Returns whether XDEL removed an entry at or after `from`, which makes the number of later
+/// entries unknown.
 pub(super) fn has_gaps(stream: &Stream, from: Id) -> bool {
     stream.count > 0 && stream.deleted > 0 && from.max(stream.first()) <= stream.deleted
 }
 
-/// How many entries the stream ever had up to this one, which counts; none: that is not known.
+/// Returns the number of entries ever added up to and including `id`, or `None` if that is unknown.
 pub(super) fn entries_before(stream: &Stream, id: Id) -> Option<u64> {
     if stream.added == 0 {
         return Some(0);

@@ -1,11 +1,11 @@
-//! XADD, XRANGE and their like: the entries of a stream.
+//! Stream commands that add, read and delete entries, such as XADD and XRANGE.
 
 use bytes::Bytes;
 use rkv_resp::{CommandError, Reply};
 
 use super::{count, number};
 use crate::command::Keys::First;
-use crate::refusal::{NO_SUCH_KEY, Result, refuse};
+use crate::error::{NO_SUCH_KEY, Result, reject};
 use crate::stream::{Id, Stream, fields};
 use crate::{Evaluation, Spec};
 
@@ -31,7 +31,7 @@ const DEFAULT_TRIM_LIMIT: u64 = 100 * TRIM_BATCH;
 pub(super) fn id_of(text: &[u8], counter: u64) -> Result<Id> {
     let parse = |part: &[u8]| match str::from_utf8(part.trim_ascii_start()).map(str::parse::<u64>) {
         Ok(Ok(number)) => Ok(number),
-        _ => refuse(INVALID_ID),
+        _ => reject(INVALID_ID),
     };
     let (ms, counter) = match text.iter().position(|byte| *byte == b'-') {
         Some(dash) => (parse(&text[..dash])?, parse(&text[dash + 1..])?),
@@ -75,7 +75,7 @@ impl Options {
     fn parse(mut args: &[Bytes], is_add: bool) -> Result<(Options, &[Bytes])> {
         let unsigned = |text: &[u8], name: &str| match u64::try_from(number(text)?) {
             Ok(value) => Ok(value),
-            Err(_) => refuse(format!("ERR The {name} argument must be >= 0.")),
+            Err(_) => reject(format!("ERR The {name} argument must be >= 0.")),
         };
         let mut options = Options::default();
         while let [option, rest @ ..] = args {
@@ -83,7 +83,7 @@ impl Options {
             args = match rest {
                 [first, rest @ ..] if is("MAXLEN") || is("MINID") => {
                     if options.threshold.is_some() {
-                        return refuse(
+                        return reject(
                             "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
                         );
                     }
@@ -113,9 +113,9 @@ impl Options {
         Ok((options, args))
     }
 
-    /// Fails if the options do not fit together.
+    /// Fails if the options are incompatible.
     fn check(&self, is_add: bool) -> Result<()> {
-        refuse(match (self.threshold, self.limit) {
+        reject(match (self.threshold, self.limit) {
             (None, Some(1..)) => {
                 "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"
             }
@@ -178,7 +178,7 @@ fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         return Err(CommandError::WrongArity("xadd").into());
     }
     if matches!(wanted, Wanted::This(0)) {
-        return refuse("ERR The ID specified in XADD must be greater than 0-0");
+        return reject("ERR The ID specified in XADD must be greater than 0-0");
     }
     let mut stream = match Stream::open(on, &args[1])? {
         Some(stream) => stream,
@@ -187,7 +187,7 @@ fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     };
     let last = stream.last;
     if last == Id::MAX {
-        return refuse(
+        return reject(
             "ERR The stream has exhausted the last possible ID, unable to add more items",
         );
     }
@@ -201,7 +201,7 @@ fn xadd(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         Wanted::This(id) => Some(id),
     };
     let Some(id) = id.filter(|id| *id > last) else {
-        return refuse(
+        return reject(
             "ERR The ID specified in XADD is equal or smaller than the target stream top item",
         );
     };
@@ -246,7 +246,7 @@ fn xtrim(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     Ok(count(trimmed))
 }
 
-/// One end of a range; `(` in front leaves it out.
+/// Parses a range bound into an inclusive ID. A `(` prefix makes the bound exclusive.
 pub(super) fn bound(text: &[u8], is_end: bool) -> Result<Id> {
     let counter = if is_end { u64::MAX } else { 0 };
     match text {
@@ -260,7 +260,7 @@ pub(super) fn bound(text: &[u8], is_end: bool) -> Result<Id> {
             };
             next.map_or_else(
                 || {
-                    refuse(match is_end {
+                    reject(match is_end {
                         true => "ERR invalid end ID for the interval",
                         false => "ERR invalid start ID for the interval",
                     })
@@ -277,11 +277,11 @@ fn range(on: &mut Evaluation<'_>, args: &[Bytes], is_reverse: bool) -> Result<Re
         false => (bound(&args[2], false)?, bound(&args[3], true)?),
         true => (bound(&args[3], false)?, bound(&args[2], true)?),
     };
-    let mut most = usize::MAX;
+    let mut max_count = usize::MAX;
     for option in args[4..].chunks(2) {
-        most = match option {
-            [name, most] if name.eq_ignore_ascii_case(b"COUNT") => {
-                usize::try_from(number(most)?).unwrap_or(0)
+        max_count = match option {
+            [name, max_count] if name.eq_ignore_ascii_case(b"COUNT") => {
+                usize::try_from(number(max_count)?).unwrap_or(0)
             }
             _ => return Err(CommandError::Syntax.into()),
         };
@@ -289,48 +289,48 @@ fn range(on: &mut Evaluation<'_>, args: &[Bytes], is_reverse: bool) -> Result<Re
     let Some(stream) = Stream::open(on, &args[1])? else {
         return Ok(Reply::EMPTY);
     };
-    if most == 0 {
+    if max_count == 0 {
         return Ok(Reply::NullArray);
     }
     entries(match is_reverse {
-        false => stream.read(on, from, to, most)?,
-        true => stream.read_back(on, from, to, most)?,
+        false => stream.read(on, from, to, max_count)?,
+        true => stream.read_back(on, from, to, max_count)?,
     })
 }
 
 fn xsetid(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let id = id_of(&args[2], 0)?;
     let (mut added, mut deleted, mut rest) = (None, 0, &args[3..]);
-    while let [name, value, behind @ ..] = rest {
+    while let [name, value, tail @ ..] = rest {
         if name.eq_ignore_ascii_case(b"ENTRIESADDED") {
             let count = u64::try_from(number(value)?);
             added = match count {
                 Ok(count) => Some(count),
-                Err(_) => return refuse("ERR entries_added must be positive"),
+                Err(_) => return reject("ERR entries_added must be positive"),
             };
         } else if name.eq_ignore_ascii_case(b"MAXDELETEDID") {
             deleted = id_of(value, 0)?;
             if id < deleted {
-                return refuse(
+                return reject(
                     "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
                 );
             }
         } else {
             break;
         }
-        rest = behind;
+        rest = tail;
     }
     if !rest.is_empty() {
         return Err(CommandError::Syntax.into());
     }
     let Some(mut stream) = Stream::open(on, &args[1])? else {
-        return refuse(NO_SUCH_KEY);
+        return reject(NO_SUCH_KEY);
     };
     let top = stream.read_back(on, 0, Id::MAX, 1)?;
     if top.first().is_some_and(|(top, _)| id < *top) {
-        return refuse("ERR The ID specified in XSETID is smaller than the target stream top item");
+        return reject("ERR The ID specified in XSETID is smaller than the target stream top item");
     } else if added.is_some_and(|added| added < stream.count) {
-        return refuse(
+        return reject(
             "ERR The entries_added specified in XSETID is smaller than the target stream length",
         );
     }

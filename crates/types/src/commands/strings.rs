@@ -1,4 +1,4 @@
-//! GET, SET and their like.
+//! String commands.
 
 use bytes::{Bytes, BytesMut};
 use rkv_resp::Reply;
@@ -9,8 +9,8 @@ use rkv_resp::set::{Condition, Expire, SetOptions};
 use super::expiry::is_past;
 use super::{count, number, pairs};
 use crate::command::Keys::{All, First, Pairs};
+use crate::error::{Result, TOO_LONG, reject};
 use crate::head::Head;
-use crate::refusal::{Result, TOO_LONG, refuse};
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -32,8 +32,8 @@ pub(super) const COMMANDS: &[Spec] = &[
 ];
 
 fn get(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let held = on.string(&args[1])?;
-    Ok(held.map_or(Reply::Null, |(value, _)| Reply::Bulk(value)))
+    let current = on.string(&args[1])?;
+    Ok(current.map_or(Reply::Null, |(value, _)| Reply::Bulk(value)))
 }
 
 fn set(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -42,24 +42,24 @@ fn set(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
         true => Some(get(on, args)?),
         false => None,
     };
-    let needs_held = options.condition.is_some() || matches!(options.expire, Expire::Keep);
-    let held = match needs_held {
+    let needs_current = options.condition.is_some() || matches!(options.expire, Expire::Keep);
+    let current = match needs_current {
         true => on.head(&args[1])?,
         false => None,
     };
     let is_met = match options.condition {
         None => true,
-        Some(Condition::IfAbsent) => held.is_none(),
-        Some(Condition::IfPresent) => held.is_some(),
+        Some(Condition::IfAbsent) => current.is_none(),
+        Some(Condition::IfPresent) => current.is_some(),
     };
     if is_met {
-        let deadline_ms = match options.expire {
+        let expires_at_ms = match options.expire {
             Expire::Never => None,
-            Expire::Keep => held.and_then(|held| held.deadline_ms),
+            Expire::Keep => current.and_then(|current| current.expires_at_ms),
             Expire::At(ms) => Some(ms),
             Expire::In(ms) => Some(on.context.now_ms.saturating_add(ms)),
         };
-        put(on, &args[1], &args[2], deadline_ms)?;
+        put(on, &args[1], &args[2], expires_at_ms)?;
     }
     Ok(match before {
         Some(before) => before,
@@ -68,21 +68,21 @@ fn set(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     })
 }
 
-/// Replaces whatever the key holds; with a deadline that has passed, by nothing.
+/// Replaces the key, whatever its type. If the expiry time has passed, deletes it instead.
 fn put(
     on: &mut Evaluation<'_>,
     key: &Bytes,
     value: &Bytes,
-    deadline_ms: Option<u64>,
+    expires_at_ms: Option<u64>,
 ) -> Result<()> {
-    if is_past(on, deadline_ms) {
-        if let Some(held) = on.head(key)? {
-            on.remove(key, &held);
+    if is_past(on, expires_at_ms) {
+        if let Some(current) = on.head(key)? {
+            on.remove(key, &current);
         }
         return Ok(());
     }
     let head = Head {
-        deadline_ms,
+        expires_at_ms,
         ..Head::string(value.clone())
     };
     on.replace(key, head)
@@ -115,8 +115,8 @@ fn set_for(
         in_seconds,
         from_now: true,
     };
-    let deadline_ms = unit.positive(&args[2])?.unix_ms(on.context.now_ms);
-    put(on, &args[1], &args[3], Some(deadline_ms))?;
+    let expires_at_ms = unit.positive(&args[2])?.unix_ms(on.context.now_ms);
+    put(on, &args[1], &args[3], Some(expires_at_ms))?;
     Ok(Reply::OK)
 }
 
@@ -128,8 +128,8 @@ fn getset(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 fn getdel(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let before = get(on, args)?;
-    if let Some(held) = on.head(&args[1])? {
-        on.remove(&args[1], &held);
+    if let Some(current) = on.head(&args[1])? {
+        on.remove(&args[1], &current);
     }
     Ok(before)
 }
@@ -167,29 +167,29 @@ fn msetnx(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 }
 
 fn append(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let (before, deadline_ms) = on.string(&args[1])?.unwrap_or_default();
+    let (before, expires_at_ms) = on.string(&args[1])?.unwrap_or_default();
     check_length(on, before.len(), args[2].len())?;
     let value = Bytes::from([&before[..], &args[2]].concat());
     let length = value.len();
-    on.put_string(&args[1], value, deadline_ms);
+    on.put_string(&args[1], value, expires_at_ms);
     Ok(count(length))
 }
 
 pub(super) fn check_length(on: &Evaluation<'_>, before: usize, more: usize) -> Result<()> {
-    let most = on.context.limits.value_bytes;
+    let max_bytes = on.context.limits.value_bytes;
     match before.checked_add(more) {
-        Some(length) if length <= most => Ok(()),
-        // Redis's own bound, and its text.
-        _ if most == 512 << 20 => refuse(TOO_LONG),
-        _ => refuse(format!(
-            "ERR a value has at most {most} bytes (limits.value_bytes)"
+        Some(length) if length <= max_bytes => Ok(()),
+        // At Redis's own limit, use Redis's error text.
+        _ if max_bytes == 512 << 20 => reject(TOO_LONG),
+        _ => reject(format!(
+            "ERR a value has at most {max_bytes} bytes (limits.value_bytes)"
         )),
     }
 }
 
 fn strlen(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let held = on.string(&args[1])?;
-    Ok(count(held.map_or(0, |(value, _)| value.len())))
+    let current = on.string(&args[1])?;
+    Ok(count(current.map_or(0, |(value, _)| value.len())))
 }
 
 fn getrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
@@ -200,9 +200,9 @@ fn getrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 fn setrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Ok(offset) = usize::try_from(number(&args[2])?) else {
-        return refuse("ERR offset is out of range");
+        return reject("ERR offset is out of range");
     };
-    let (before, deadline_ms) = on.string(&args[1])?.unwrap_or_default();
+    let (before, expires_at_ms) = on.string(&args[1])?.unwrap_or_default();
     let part = &args[3];
     if part.is_empty() {
         return Ok(count(before.len()));
@@ -213,6 +213,6 @@ fn setrange(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     value.resize(before.len().max(end), 0);
     value[offset..end].copy_from_slice(part);
     let length = value.len();
-    on.put_string(&args[1], value.freeze(), deadline_ms);
+    on.put_string(&args[1], value.freeze(), expires_at_ms);
     Ok(count(length))
 }

@@ -1,22 +1,23 @@
-//! RKV.SWAP: replaces a value that nobody has changed meanwhile. The Rust client's `update` is made of it; Redis clients have
-//! WATCH for that, and cannot call it.
+//! RKV.SWAP: compare-and-swap on a string. The Rust client's `update` uses it. Redis clients cannot
+//! call it and use WATCH instead.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
 
 use crate::command::Keys::First;
-use crate::refusal::Result;
+use crate::error::Result;
 use crate::{Evaluation, Spec};
 
 pub(super) const COMMANDS: &[Spec] = &[Spec::writes("rkv.swap", 4, First(1), swap)];
 
-/// `RKV.SWAP key before after`: 1, and the deadline stays; or 0 if the key holds anything but the string `before`.
+/// `RKV.SWAP key before after`: if the key holds the string `before`, sets it to `after`, keeps its
+/// TTL and returns 1. Otherwise returns 0, or an error if the key is not a string.
 fn swap(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
-    let held = on.string(&args[1])?;
-    let Some((_, deadline_ms)) = held.filter(|(value, _)| *value == args[2]) else {
+    let current = on.string(&args[1])?;
+    let Some((_, expires_at_ms)) = current.filter(|(value, _)| *value == args[2]) else {
         return Ok(Reply::Integer(0));
     };
-    on.put_string(&args[1], args[3].clone(), deadline_ms);
+    on.put_string(&args[1], args[3].clone(), expires_at_ms);
     Ok(Reply::Integer(1))
 }
 
@@ -27,9 +28,8 @@ mod tests {
     use super::*;
     use crate::{Context, apply};
 
-    /// Lost without it: a change of somebody else is overwritten, or a value lives longer for being changed.
     #[test]
-    fn only_what_was_read_is_replaced() {
+    fn swap_requires_the_expected_value_and_keeps_the_ttl() {
         let mut table = BTreeMap::<Bytes, Bytes>::new();
         let mut run = |line: &str| {
             let args: Vec<Bytes> = line.split(' ').map(|it| it.to_owned().into()).collect();

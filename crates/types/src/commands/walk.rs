@@ -1,7 +1,9 @@
-//! SCAN, KEYS and RANDOMKEY: all keys in the order of their slots and hashes.
+//! SCAN, KEYS and RANDOMKEY, which iterate over keys in slot and hash order.
 //!
-//! A position is a slot, 14 bits, and the upper 38 bits of a key's hash: below 2^53, which every client counts exactly. Keys of
-//! one position come together. Nothing is remembered between the calls: what is there from the first to the last comes once.
+//! A *position* (the cursor) is the 14-bit slot followed by the upper 38 bits of a key's hash. It
+//! is below 2^53, so every client can represent it exactly. Keys at the same position are returned
+//! together. No state is kept between calls, and a key that exists throughout a scan is returned
+//! exactly once.
 
 use bytes::Bytes;
 use rkv_resp::scan::{Options, cursor};
@@ -10,9 +12,9 @@ use rkv_ring::slot::SLOTS;
 
 use super::scan::page;
 use crate::command::Keys::First;
+use crate::error::{Result, reject};
 use crate::head::Head;
 use crate::place::key_of;
-use crate::refusal::{Result, refuse};
 use crate::{Evaluation, Spec, Table};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -21,48 +23,49 @@ pub(super) const COMMANDS: &[Spec] = &[
     Spec::reads("randomkey", 1, First(0), random),
 ];
 
-/// Bits of a key's hash in a position.
+/// The number of key hash bits in a position.
 const HASH_BITS: u32 = 38;
-/// The others of its 48.
+/// The remaining bits of the 48-bit hash.
 const REST_BITS: u32 = 48 - HASH_BITS;
-/// So many keys are looked at by one SCAN at most, however many are wanted.
-const MOST: usize = 5_000;
-/// Of so many neighbours RANDOMKEY chooses one.
+/// The cap on SCAN's COUNT: the number of keys that one call examines.
+const MAX_SCAN_KEYS: usize = 5_000;
+/// The number of adjacent keys from which RANDOMKEY picks one.
 const NEIGHBOURS: usize = 64;
 
-/// The slot that a SCAN goes on from, by its cursor.
+/// Returns the slot at which a SCAN with this cursor resumes.
 pub fn scan_slot(text: &[u8]) -> u16 {
     let slot = cursor(text).unwrap_or(0) >> HASH_BITS;
     u16::try_from(slot).unwrap_or(SLOTS).min(SLOTS - 1)
 }
 
-/// The cursor of a SCAN that goes on from this slot.
+/// Returns the SCAN cursor for the start of `slot`.
 pub fn scan_from(slot: u16) -> u64 {
     u64::from(slot) << HASH_BITS
 }
 
-/// Those among some keys whose time has come.
+/// The result of scanning one page of keys for expired ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ended {
-    /// Any command that may write takes them away: DEL, say.
+    /// The expired keys. Any write command that accesses them, such as DEL, removes them.
     pub keys: Vec<Bytes>,
-    /// The position behind all that were looked at; 0: there are no more.
+    /// The position at which to resume, or 0 if the scan is complete.
     pub next: u64,
-    /// When the first of the others ends, in unix milliseconds; `u64::MAX`: none does.
+    /// The earliest expiry time among the page's unexpired keys, in Unix milliseconds. `u64::MAX`
+    /// if none has a TTL.
     pub then_ms: u64,
-    /// How many of the others end at some time.
+    /// The number of unexpired keys in the page that have a TTL.
     pub ending: u64,
 }
 
-pub(crate) fn ended(on: &mut Evaluation<'_>, position: u64, most: usize) -> Result<Ended> {
-    let (found, next) = read_all(on, position, most)?;
+pub(crate) fn ended(on: &mut Evaluation<'_>, position: u64, limit: usize) -> Result<Ended> {
+    let (found, next) = read_all(on, position, limit)?;
     let (mut keys, mut then_ms, mut ending) = (Vec::new(), u64::MAX, 0);
     for (key, head) in found {
-        match on.has_ended(&head) {
+        match on.has_expired(&head) {
             true => keys.push(key),
             false => {
-                then_ms = then_ms.min(head.deadline_ms.unwrap_or(u64::MAX));
-                ending += u64::from(head.deadline_ms.is_some());
+                then_ms = then_ms.min(head.expires_at_ms.unwrap_or(u64::MAX));
+                ending += u64::from(head.expires_at_ms.is_some());
             }
         }
     }
@@ -74,16 +77,16 @@ pub(crate) fn ended(on: &mut Evaluation<'_>, position: u64, most: usize) -> Resu
     })
 }
 
-/// The keys among some from a position on, and the position behind those.
-fn read(on: &mut Evaluation<'_>, position: u64, most: usize) -> Result<(Vec<(Bytes, Head)>, u64)> {
-    let (mut found, next) = read_all(on, position, most)?;
-    found.retain(|(_, head)| !on.has_ended(head));
+/// Like [`read_all`], but omits expired keys.
+fn read(on: &mut Evaluation<'_>, position: u64, limit: usize) -> Result<(Vec<(Bytes, Head)>, u64)> {
+    let (mut found, next) = read_all(on, position, limit)?;
+    found.retain(|(_, head)| !on.has_expired(head));
     Ok((found, next))
 }
 
-/// At least so many keys from a position on, unless there are no more, and the position behind them; 0: that was the end. Those
-/// whose time has come are among them.
-fn read_all(on: &Evaluation<'_>, position: u64, most: usize) -> Result<(Vec<(Bytes, Head)>, u64)> {
+/// Reads at least the requested number of keys from `position`, unless fewer remain. Includes
+/// expired keys. Also returns the next position, which is 0 at the end.
+fn read_all(on: &Evaluation<'_>, position: u64, limit: usize) -> Result<(Vec<(Bytes, Head)>, u64)> {
     let place = on.context.place;
     let (mut found, mut position) = (Vec::new(), position);
     loop {
@@ -101,20 +104,20 @@ fn read_all(on: &Evaluation<'_>, position: u64, most: usize) -> Result<(Vec<(Byt
         let of = |hash: u64| u64::from(next) << HASH_BITS | hash >> REST_BITS;
         let hash = (position & ((1 << HASH_BITS) - 1)) << REST_BITS;
         let (from, end) = place.heads(next, hash);
-        let room = most.saturating_sub(found.len()).max(1);
-        let mut heads = on.changes.range(&from, &end, room + 1)?;
-        position = match heads.get(room) {
+        let remaining = limit.saturating_sub(found.len()).max(1);
+        let mut heads = on.changes.range(&from, &end, remaining + 1)?;
+        position = match heads.get(remaining) {
             None => u64::from(next + 1) << HASH_BITS,
             Some((last, _)) => {
                 let last = of(key_of(last).1);
                 heads.retain(|(head, _)| of(key_of(head).1) < last);
                 match heads.is_empty() {
                     false => last,
-                    // More keys of one position than were asked for.
+                    // One position has more keys than requested, so read all of them.
                     true => {
-                        let behind = (last & ((1 << HASH_BITS) - 1)) + 1;
-                        let to = match behind >> HASH_BITS {
-                            0 => place.heads(next, behind << REST_BITS).0,
+                        let following = (last & ((1 << HASH_BITS) - 1)) + 1;
+                        let to = match following >> HASH_BITS {
+                            0 => place.heads(next, following << REST_BITS).0,
                             _ => end,
                         };
                         heads = on.changes.range(&from, &to, usize::MAX)?;
@@ -126,7 +129,7 @@ fn read_all(on: &Evaluation<'_>, position: u64, most: usize) -> Result<(Vec<(Byt
         for (head, value) in heads {
             found.push((key_of(&head).0, Head::decode(value)?));
         }
-        if found.len() >= most {
+        if found.len() >= limit {
             let is_over = position >> HASH_BITS >= u64::from(SLOTS);
             return Ok((found, if is_over { 0 } else { position }));
         }
@@ -135,10 +138,10 @@ fn read_all(on: &Evaluation<'_>, position: u64, most: usize) -> Result<(Vec<(Byt
 
 fn scan(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let Some(position) = cursor(&args[1]) else {
-        return refuse("ERR invalid cursor");
+        return reject("ERR invalid cursor");
     };
     let options = Options::parse(&args[2..], true)?;
-    let (found, next) = read(on, position, options.count.min(MOST))?;
+    let (found, next) = read(on, position, options.count.min(MAX_SCAN_KEYS))?;
     let is_wanted = |(key, head): &(Bytes, Head)| {
         let is_of_kind = |kind: &Bytes| kind.eq_ignore_ascii_case(head.kind.name().as_bytes());
         options.kind.is_none_or(is_of_kind) && options.pattern.is_none_or(|p| glob::matches(p, key))
@@ -149,17 +152,17 @@ fn scan(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
 
 fn keys(on: &mut Evaluation<'_>, args: &[Bytes]) -> Result<Reply> {
     let (mut all, mut bytes, mut position) = (Vec::new(), 0, 0);
-    let most = on.context.limits.value_bytes;
+    let limit = on.context.limits.value_bytes;
     loop {
-        let (found, next) = read(on, position, MOST)?;
+        let (found, next) = read(on, position, MAX_SCAN_KEYS)?;
         let wanted = found.into_iter().map(|(key, _)| key);
         for key in wanted.filter(|key| glob::matches(&args[1], key)) {
             bytes += key.len() + 16;
             all.push(key);
         }
-        if bytes > most {
-            return refuse(format!(
-                "ERR these keys take more than {most} bytes: SCAN returns them in pages"
+        if bytes > limit {
+            return reject(format!(
+                "ERR these keys take more than {limit} bytes: SCAN returns them in pages"
             ));
         } else if next == 0 {
             return Ok(Reply::bulks(all));
@@ -172,12 +175,12 @@ fn random(on: &mut Evaluation<'_>, _: &[Bytes]) -> Result<Reply> {
     let begin = on.random() >> (64 - 14 - HASH_BITS);
     let (mut found, mut next) = read(on, begin, NEIGHBOURS)?;
     if next == 0 {
-        // Behind the last come the first.
-        let (first, behind) = read(on, 0, NEIGHBOURS)?;
+        // Wrap around to the first keys.
+        let (first, following) = read(on, 0, NEIGHBOURS)?;
         let is_new = |(key, _): &(Bytes, Head)| !found.iter().any(|(other, _)| key == other);
         let first: Vec<_> = first.into_iter().filter(is_new).collect();
         found.extend(first);
-        next = behind;
+        next = following;
     }
     while found.is_empty() && next != 0 {
         (found, next) = read(on, next, NEIGHBOURS)?;

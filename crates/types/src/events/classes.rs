@@ -1,10 +1,10 @@
-//! The letters of Redis's `notify-keyspace-events`.
+//! The flags of Redis's `notify-keyspace-events` setting.
 
 use std::fmt;
 
-/// A bit each, in the order in which Redis shows them.
+/// The flag of each bit, in the order in which Redis prints them.
 const LETTERS: &[u8] = b"g$lshzxetdnKEm";
-/// What `A` stands for: the first ten.
+/// The classes that `A` stands for: the first ten flags.
 const ALL: u16 = (1 << 10) - 1;
 
 /// Which keyspace events are published, and on which channels.
@@ -12,7 +12,7 @@ const ALL: u16 = (1 << 10) - 1;
 pub struct EventClasses(u16);
 
 impl EventClasses {
-    /// None: a letter is not known.
+    /// Parses a flag string. Returns `None` if it has an unknown flag.
     pub fn parse(letters: &[u8]) -> Option<EventClasses> {
         let all = letters
             .iter()
@@ -20,12 +20,12 @@ impl EventClasses {
         all.map(EventClasses)
     }
 
-    /// Whether this letter is among them.
+    /// Returns whether the flag `letter` is set.
     pub fn has(self, letter: u8) -> bool {
         bits(letter).is_some_and(|bits| self.0 & bits == bits)
     }
 
-    /// Whether there is a channel to publish on.
+    /// Returns whether a channel type (`K` or `E`) is enabled.
     pub fn is_on(self) -> bool {
         self.0 != 0 && (self.has(b'K') || self.has(b'E'))
     }
@@ -54,9 +54,8 @@ impl fmt::Display for EventClasses {
 mod tests {
     use super::*;
 
-    /// Lost without it: nodes tell each other the letters, and publish other events than were asked for.
     #[test]
-    fn all_classes_are_read_as_they_are_shown() {
+    fn flags_round_trip_through_text() {
         for classes in (0..1 << LETTERS.len()).map(EventClasses) {
             assert_eq!(
                 EventClasses::parse(classes.to_string().as_bytes()),

@@ -1,4 +1,4 @@
-//! Collections whose parts are entries: what they cost, and that they hold what a plain one holds.
+//! Tests the cost and correctness of collections whose elements are separate entries.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,10 +23,10 @@ fn texts(reply: Reply) -> Vec<String> {
     items.into_iter().map(text).collect()
 }
 
-/// Fills a hash, a set, a sorted set and a list with so many parts.
+/// Fills a hash, a set, a sorted set and a list with `count` elements each.
 fn filled(count: usize) -> Keyspace {
     let mut keyspace = Keyspace::new(Limits::default());
-    // in an order that is none
+    // Insert in a scrambled order.
     for at in (0..count).map(|at| at * 7919 % count) {
         keyspace.run(&[
             words(&format!("HSET h f{at} {at}")),
@@ -38,7 +38,7 @@ fn filled(count: usize) -> Keyspace {
     keyspace
 }
 
-/// Counts what is read.
+/// A table that counts the entries read.
 struct Counting<'t> {
     table: &'t BTreeMap<Bytes, Bytes>,
     entries: Cell<usize>,
@@ -50,24 +50,28 @@ impl Table for Counting<'_> {
         Table::get(self.table, key)
     }
 
-    fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
-        let found = Table::range(self.table, from, to, most)?;
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable> {
+        let found = Table::range(self.table, from, to, max_count)?;
         self.entries.set(self.entries.get() + found.len());
         Ok(found)
     }
 
-    fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
-        let found = self.table.range_back(from, to, most)?;
+    fn range_back(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        max_count: usize,
+    ) -> Result<Vec<Entry>, Unreadable> {
+        let found = self.table.range_back(from, to, max_count)?;
         self.entries.set(self.entries.get() + found.len());
         Ok(found)
     }
 }
 
-/// Lost without it: a command on a large collection that reads or writes all of it.
 #[test]
-fn a_command_touches_few_entries() {
+fn commands_on_large_collections_touch_few_entries() {
     let keyspace = filled(3000);
-    for (line, most_read, most_written) in [
+    for (line, max_read, max_written) in [
         ("HGET h f7", 2, 0),
         ("HSET h f7 new", 2, 1),
         ("HSET h new 1", 2, 2),
@@ -100,29 +104,30 @@ fn a_command_touches_few_entries() {
             entries: Cell::new(0),
         };
         let mut evaluation = Evaluation::new(&table, keyspace.context);
-        let reply = evaluation.run(&words(line)).expect("memory can be read");
+        let reply = evaluation
+            .run(&words(line))
+            .expect("in-memory reads cannot fail");
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
         let written = evaluation.finish().writes.len();
         let read = table.entries.get();
         assert!(
-            read <= most_read && written <= most_written,
+            read <= max_read && written <= max_written,
             "{line}: {read} read, {written} written"
         );
     }
 }
 
-/// Lost without it: a leaderboard whose ranks are wrong as soon as it is large.
 #[test]
-fn a_large_sorted_set_knows_its_ranks() {
+fn large_sorted_set_ranks_stay_correct_after_removals() {
     let mut keyspace = filled(3000);
     let member = |at: usize| format!("m{at:05}");
     let mut left: Vec<usize> = (0..3000).collect();
     for round in 0..12 {
-        for place in [0, 1, left.len() / 3, left.len() / 2, left.len() - 1] {
-            let rank = run(&mut keyspace, &format!("ZRANK z {}", member(left[place])));
-            assert_eq!(rank, Reply::Integer(place as i64), "round {round}");
-            let here = run(&mut keyspace, &format!("ZRANGE z {place} {}", place + 3));
-            let expected = left.iter().skip(place).take(4).map(|at| member(*at));
+        for index in [0, 1, left.len() / 3, left.len() / 2, left.len() - 1] {
+            let rank = run(&mut keyspace, &format!("ZRANK z {}", member(left[index])));
+            assert_eq!(rank, Reply::Integer(index as i64), "round {round}");
+            let here = run(&mut keyspace, &format!("ZRANGE z {index} {}", index + 3));
+            let expected = left.iter().skip(index).take(4).map(|at| member(*at));
             assert_eq!(texts(here), expected.collect::<Vec<_>>(), "round {round}");
         }
         let (low, high) = (left[20] / 3, left[left.len() - 20] / 3);
@@ -132,7 +137,7 @@ fn a_large_sorted_set_knows_its_ranks() {
             .count();
         let counted = run(&mut keyspace, &format!("ZCOUNT z {low} {high}"));
         assert_eq!(counted, Reply::Integer(within as i64), "round {round}");
-        // from both ends, and in the middle
+        // Remove from both ends and from the middle.
         run(&mut keyspace, "ZPOPMIN z 90");
         run(&mut keyspace, "ZPOPMAX z 40");
         run(&mut keyspace, "ZREMRANGEBYRANK z 1000 1099");
@@ -142,9 +147,8 @@ fn a_large_sorted_set_knows_its_ranks() {
     }
 }
 
-/// Lost without it: an element that is lost or doubled where there is no room left between two others.
 #[test]
-fn many_elements_fit_between_two() {
+fn linsert_preserves_order_when_gaps_run_out() {
     for (pivot, side) in [
         ("1", "AFTER"),
         ("2998", "BEFORE"),
@@ -175,9 +179,8 @@ fn many_elements_fit_between_two() {
     }
 }
 
-/// Lost without it: a scan that misses a member, or never ends.
 #[test]
-fn scans_return_each_part_once() {
+fn scans_return_each_element_once() {
     let mut keyspace = filled(1000);
     for (command, each) in [("HSCAN h", 2), ("SSCAN s", 1), ("ZSCAN z", 2)] {
         let (mut cursor, mut seen) = ("0".to_owned(), Vec::new());
@@ -202,9 +205,8 @@ fn scans_return_each_part_once() {
     }
 }
 
-/// Lost without it: a raffle that draws one member twice, or always the same.
 #[test]
-fn random_members_are_different_and_all_come() {
+fn random_picks_vary_and_are_distinct() {
     let mut keyspace = filled(2000);
     let one = |keyspace: &mut Keyspace| run(keyspace, "SRANDMEMBER s");
     let picks: Vec<_> = (0..20).map(|_| one(&mut keyspace)).collect();
@@ -223,15 +225,15 @@ fn random_members_are_different_and_all_come() {
     assert_eq!(run(&mut keyspace, "EXISTS s"), Reply::Integer(0));
 }
 
-/// A table in which deleted entries stay, as in the files of an engine on disk, and are stepped over.
+/// A table that keeps tombstones, like an on-disk engine, and counts how many reads skip.
 #[derive(Default)]
-struct Littered {
+struct TombstoneTable {
     entries: BTreeMap<Bytes, Option<Bytes>>,
     stepped_over: Cell<usize>,
 }
 
-impl Littered {
-    fn living(&self, from: &[u8], to: &[u8], most: usize, is_reverse: bool) -> Vec<Entry> {
+impl TombstoneTable {
+    fn living(&self, from: &[u8], to: &[u8], max_count: usize, is_reverse: bool) -> Vec<Entry> {
         let range = self
             .entries
             .range(Bytes::copy_from_slice(from)..Bytes::copy_from_slice(to));
@@ -245,7 +247,7 @@ impl Littered {
                 Some(value) => found.push((key.clone(), value.clone())),
                 None => self.stepped_over.set(self.stepped_over.get() + 1),
             }
-            if found.len() == most {
+            if found.len() == max_count {
                 break;
             }
         }
@@ -253,23 +255,28 @@ impl Littered {
     }
 }
 
-impl Table for Littered {
+impl Table for TombstoneTable {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
         Ok(self.entries.get(key).cloned().flatten())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
-        Ok(self.living(from, to, most, false))
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable> {
+        Ok(self.living(from, to, max_count, false))
     }
 
-    fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
-        Ok(self.living(from, to, most, true))
+    fn range_back(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        max_count: usize,
+    ) -> Result<Vec<Entry>, Unreadable> {
+        Ok(self.living(from, to, max_count, true))
     }
 }
 
-/// Lost without it: queues that get slower with each job that they have had.
+/// Otherwise a queue would get slower with every job that it has processed.
 #[test]
-fn queues_do_not_begin_among_deleted_entries() {
+fn queue_operations_skip_few_tombstones() {
     let small_blocks = Limits {
         block_members: 32,
         ..Limits::default()
@@ -284,8 +291,8 @@ fn queues_do_not_begin_among_deleted_entries() {
         ("ZADD q # job#", "ZREMRANGEBYRANK q 0 0"),
         ("ZADD q # job#", "ZRANGE q -inf +inf BYSCORE LIMIT 0 1"),
     ] {
-        let mut table = Littered::default();
-        let mut most = 0;
+        let mut table = TombstoneTable::default();
+        let mut max_count = 0;
         for number in 0..3000 {
             let mut lines = vec![push.replace('#', &(10_000 + number).to_string())];
             if number >= 200 {
@@ -294,14 +301,19 @@ fn queues_do_not_begin_among_deleted_entries() {
             table.stepped_over.set(0);
             let mut evaluation = Evaluation::new(&table, context);
             for line in &lines {
-                let reply = evaluation.run(&words(line)).expect("memory can be read");
+                let reply = evaluation
+                    .run(&words(line))
+                    .expect("in-memory reads cannot fail");
                 assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
             }
             let outcome = evaluation.finish();
             context.last_id = outcome.last_id;
-            most = most.max(table.stepped_over.get());
+            max_count = max_count.max(table.stepped_over.get());
             table.entries.extend(outcome.writes);
         }
-        assert!(most < 20, "{pop} steps over {most} deleted entries");
+        assert!(
+            max_count < 20,
+            "{pop} steps over {max_count} deleted entries"
+        );
     }
 }

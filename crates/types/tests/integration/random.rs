@@ -1,4 +1,4 @@
-//! Random commands, several to an entry of the log, against a plain model and against a redis-server.
+//! Compares random commands, several per log entry, with a model and with a redis-server.
 
 use crate::common::model::Model;
 use crate::common::random::command;
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use rkv_resp::Protocol;
 use rkv_types::{Limits, apply, sweep};
 
-/// Sizes at which small collections become large ones in the middle of a run.
+/// Returns limits under which packed collections are split during a run.
 fn limits(number: u64) -> Limits {
     Limits {
         packed_parts: [0, 3, 128][number as usize % 3],
@@ -17,7 +17,8 @@ fn limits(number: u64) -> Limits {
     }
 }
 
-/// Most runs have commands of one type and those of all, so that they seldom meet another.
+/// Selects the commands of a run. Most runs use one type plus the generic commands, so that
+/// WRONGTYPE errors are rare.
 fn is_of(number: u64, name: &str) -> bool {
     const OF_ALL: [&str; 11] = [
         "DEL",
@@ -42,22 +43,25 @@ fn is_of(number: u64, name: &str) -> bool {
     }
 }
 
-/// Whether the reply is in the order of hashes.
+/// Returns whether the reply may be in hash order.
 fn is_unordered(command: &[Bytes]) -> bool {
     command[0].starts_with(b"H") || command[0].starts_with(b"S")
 }
 
 /// `REDIS=127.0.0.1:PORT cargo test -p rkv-types --test integration random:: -- --ignored`
 #[test]
-#[ignore = "asks a redis-server, and empties it"]
-#[allow(clippy::disallowed_methods, reason = "the reference is a process")]
-fn commands_do_what_redis_does() {
+#[ignore = "needs a redis-server, and flushes it"]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the reference server is external"
+)]
+fn random_commands_match_redis() {
     let address = std::env::var("REDIS").expect("REDIS names a server's address");
     let rounds = std::env::var("ROUNDS").map_or(300, |rounds| rounds.parse().expect("a number"));
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut redis = Redis::connect(&address, protocol);
         for round in 0..rounds {
-            redis.ask(&words("FLUSHALL"), false);
+            redis.query(&words("FLUSHALL"), false);
             let mut keyspace = Keyspace::new(limits(round));
             let mut history = String::new();
             for number in 0..100 {
@@ -68,7 +72,7 @@ fn commands_do_what_redis_does() {
                 let replies = keyspace.run(&commands);
                 for (command, reply) in commands.iter().zip(replies) {
                     let is_unordered = is_unordered(command);
-                    let expected = redis.ask(command, is_unordered);
+                    let expected = redis.query(command, is_unordered);
                     let reply = shown(&reply, protocol, is_unordered);
                     let line = command.join(&b' ').escape_ascii().to_string();
                     history += &format!("{line}\n  {reply}\n");
@@ -86,9 +90,8 @@ proptest! {
         ..ProptestConfig::default()
     })]
 
-    /// Lost without it: a collection that forgets something where it becomes a large one, or in a MULTI.
     #[test]
-    fn commands_do_what_a_plain_model_does(
+    fn random_commands_match_the_model(
         numbers in prop::collection::vec(any::<u64>(), 1..120),
         round in 0u64..54, size in 1usize..5,
     ) {
@@ -104,9 +107,8 @@ proptest! {
         }
     }
 
-    /// Lost without it: parts of collections that are gone take their space for ever.
     #[test]
-    fn what_is_deleted_and_swept_leaves_nothing(
+    fn delete_and_sweep_leave_no_entries(
         numbers in prop::collection::vec(any::<u64>(), 1..120), round in 0u64..54,
     ) {
         let mut keyspace = Keyspace::new(limits(round));
@@ -116,7 +118,7 @@ proptest! {
         }
         for note in std::mem::take(&mut keyspace.dropped) {
             while keyspace.table.contains_key(&note) {
-                let writes = sweep(&keyspace.table, &note, 2).expect("memory can be read");
+                let writes = sweep(&keyspace.table, &note, 2).expect("in-memory reads cannot fail");
                 apply(&mut keyspace.table, writes);
             }
         }

@@ -1,9 +1,14 @@
-//! Holds the replies of commands against those that redis-server 7.0.15 gave, which stand in `tests/replies/`.
+//! Compares replies with those recorded from redis-server 7.0.15 in `tests/replies/`.
 //!
-//! A line is a command; below it, indented, stands its reply, and one of RESP3 where it differs. In front of a command may
-//! stand `[unordered]`: whatever the order in the reply, or `[differs]`: the reply is ours, for the reason given above it.
-//! `@wait 5` lets 5 ms pass. To write the replies anew, start a redis-server on a free port, which is emptied, and run
-//! `REDIS=127.0.0.1:PORT cargo test -p rkv-types --test integration replies:: -- --ignored`.
+//! Each command is on its own line. Its reply is indented below it, followed by the RESP3 reply if
+//! that differs. A command may have a prefix:
+//!
+//! - `[unordered]`: the order within the reply is ignored.
+//! - `[differs]`: the reply is rkv's own, for the reason in the comment above it.
+//!
+//! `@wait 5` advances the clock by 5 ms. To record the replies again, start a disposable
+//! redis-server (it will be flushed) and run `REDIS=127.0.0.1:PORT cargo test -p rkv-types --test
+//! integration replies:: -- --ignored`.
 
 use std::path::PathBuf;
 
@@ -11,7 +16,7 @@ use crate::common::{Keyspace, Redis, shown, words};
 use rkv_resp::Protocol;
 use rkv_types::Limits;
 
-/// A part of a file.
+/// An item in a replies file.
 enum Line<'a> {
     /// A comment or an empty line.
     Text(&'a str),
@@ -53,8 +58,8 @@ fn parse(file: &str) -> Vec<Line<'_>> {
 }
 
 fn files() -> Vec<PathBuf> {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/replies");
-    let files = std::fs::read_dir(folder).expect("the folder is there");
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/replies");
+    let files = std::fs::read_dir(directory).expect("the directory exists");
     let mut files: Vec<_> = files.map(|file| file.expect("a file").path()).collect();
     files.sort();
     files
@@ -90,11 +95,9 @@ fn play(name: &str, file: &str, limits: Limits) -> Vec<String> {
     differing
 }
 
-/// Small collections are played twice, packed and as entries.
-///
-/// Lost without it: clients and their test suites, which match replies and errors letter by letter.
+/// Each file runs twice: with packed collections, and with elements as separate entries.
 #[test]
-fn replies_are_those_of_redis() {
+fn replies_match_redis() {
     let mut differing = Vec::new();
     let split = Limits {
         packed_parts: 0,
@@ -110,16 +113,22 @@ fn replies_are_those_of_redis() {
     assert!(differing.is_empty(), "{}", differing.join("\n"));
 }
 
-/// Writes the replies anew, from a redis-server.
+/// Records the replies from a redis-server.
 #[test]
-#[ignore = "asks a redis-server, and empties it"]
-#[allow(clippy::disallowed_methods, reason = "the reference is a process")]
+#[ignore = "needs a redis-server, and flushes it"]
+#[allow(
+    clippy::disallowed_methods,
+    reason = "the reference server is external"
+)]
 fn record() {
     let address = std::env::var("REDIS").expect("REDIS names a server's address");
     for path in files() {
         let file = std::fs::read_to_string(&path).expect("text");
-        let heard = |protocol| heard(&file, &address, protocol);
-        let (resp2, resp3) = (heard(Protocol::Resp2), heard(Protocol::Resp3));
+        let record_replies = |protocol| record_replies(&file, &address, protocol);
+        let (resp2, resp3) = (
+            record_replies(Protocol::Resp2),
+            record_replies(Protocol::Resp3),
+        );
         let mut written = String::new();
         for ((line, resp2), resp3) in parse(&file).iter().zip(resp2).zip(resp3) {
             match line {
@@ -144,9 +153,9 @@ fn record() {
 }
 
 #[allow(clippy::disallowed_methods, reason = "the reference has a clock")]
-fn heard(file: &str, address: &str, protocol: Protocol) -> Vec<String> {
+fn record_replies(file: &str, address: &str, protocol: Protocol) -> Vec<String> {
     let mut redis = Redis::connect(address, protocol);
-    redis.ask(&words("FLUSHALL"), false);
+    redis.query(&words("FLUSHALL"), false);
     let mut replies = Vec::new();
     for line in parse(file) {
         replies.push(match line {
@@ -155,7 +164,9 @@ fn heard(file: &str, address: &str, protocol: Protocol) -> Vec<String> {
                 std::thread::sleep(std::time::Duration::from_millis(ms));
                 String::new()
             }
-            Line::Command { mark, command, .. } => redis.ask(&words(command), mark == "unordered"),
+            Line::Command { mark, command, .. } => {
+                redis.query(&words(command), mark == "unordered")
+            }
         });
     }
     replies

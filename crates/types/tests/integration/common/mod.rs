@@ -1,7 +1,8 @@
-//! A keyspace in memory for tests, the words of a line, and a connection to a redis-server to compare with.
+//! Test helpers: an in-memory keyspace, a command line parser, and a client for a reference
+//! redis-server.
 #![allow(dead_code, reason = "each test uses a part of it")]
 #![allow(unreachable_pub, reason = "each test has this as a module")]
-#![allow(clippy::disallowed_types, reason = "the reference is a process")]
+#![allow(clippy::disallowed_types, reason = "the reference server is external")]
 
 pub mod model;
 pub mod random;
@@ -14,13 +15,13 @@ use bytes::{Bytes, BytesMut};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser};
 use rkv_types::{Context, Evaluation, KnownBlocks, Limits, apply};
 
-/// A keyspace whose commands are entries of their own.
+/// An in-memory keyspace.
 pub struct Keyspace {
     pub table: BTreeMap<Bytes, Bytes>,
     pub context: Context,
-    /// The notes of what is to be swept.
+    /// Drop markers that have not been swept yet.
     pub dropped: Vec<Bytes>,
-    /// As a leader keeps them from one entry to the next.
+    /// The block cache, kept between log entries as on a leader.
     blocks: KnownBlocks,
 }
 
@@ -39,13 +40,17 @@ impl Keyspace {
         }
     }
 
-    /// Carries out commands as one entry of the log.
+    /// Executes `commands` as one log entry.
     pub fn run(&mut self, commands: &[Vec<Bytes>]) -> Vec<Reply> {
         self.context.seed += 1;
         let mut evaluation = Evaluation::new(&self.table, self.context);
         evaluation.knows_blocks(std::mem::take(&mut self.blocks));
         evaluation.answers_client(self.context.seed.is_multiple_of(2));
-        let run = |command: &Vec<Bytes>| evaluation.run(command).expect("memory can be read");
+        let run = |command: &Vec<Bytes>| {
+            evaluation
+                .run(command)
+                .expect("in-memory reads cannot fail")
+        };
         let replies = commands.iter().map(run).collect();
         self.blocks = evaluation.take_blocks();
         let outcome = evaluation.finish();
@@ -56,17 +61,17 @@ impl Keyspace {
     }
 }
 
-/// The words of a line: between spaces, or in double quotes with `\xff`, `\n` and the like in them.
+/// Splits a line at spaces. Supports double quotes and the escapes `\xff`, `\n` and `\r`.
 pub fn words(line: &str) -> Vec<Bytes> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while !rest.is_empty() {
-        let (word, behind) = match rest.strip_prefix('"') {
+        let (word, tail) = match rest.strip_prefix('"') {
             Some(quoted) => quoted.split_once('"').expect("quotes are closed"),
             None => rest.split_once(' ').unwrap_or((rest, "")),
         };
         words.push(unescaped(word));
-        rest = behind.trim_start();
+        rest = tail.trim_start();
     }
     words
 }
@@ -74,17 +79,17 @@ pub fn words(line: &str) -> Vec<Bytes> {
 fn unescaped(word: &str) -> Bytes {
     let mut bytes = Vec::new();
     let mut rest = word.as_bytes();
-    while let Some((first, behind)) = rest.split_first() {
-        rest = behind;
-        let escaped = match (first, behind) {
+    while let Some((first, tail)) = rest.split_first() {
+        rest = tail;
+        let escaped = match (first, tail) {
             (b'\\', [b'x', high, low, ..]) => {
-                rest = &behind[3..];
+                rest = &tail[3..];
                 let digits = [*high, *low];
                 let digits = str::from_utf8(&digits).expect("hexadecimal digits");
                 u8::from_str_radix(digits, 16).expect("hexadecimal digits")
             }
             (b'\\', [letter @ (b'n' | b'r'), ..]) => {
-                rest = &behind[1..];
+                rest = &tail[1..];
                 if *letter == b'n' { b'\n' } else { b'\r' }
             }
             _ => *first,
@@ -94,7 +99,8 @@ fn unescaped(word: &str) -> Bytes {
     bytes.into()
 }
 
-/// A reply's bytes as a line of text; with `is_sorted` whatever the order of what is in it.
+/// Formats an encoded reply as one line. `is_sorted` sorts its tokens, to compare unordered
+/// replies.
 pub fn shown(reply: &Reply, protocol: Protocol, is_sorted: bool) -> String {
     let mut out = BytesMut::new();
     reply.write(protocol, &mut out);
@@ -113,7 +119,7 @@ fn text(reply: &[u8], is_sorted: bool) -> String {
     parts.join(" ")
 }
 
-/// A connection to a redis-server of one's own.
+/// A connection to a disposable redis-server.
 pub struct Redis {
     stream: TcpStream,
     buffer: BytesMut,
@@ -124,12 +130,12 @@ impl Redis {
         let stream = TcpStream::connect(address).expect("a redis-server listens there");
         let buffer = BytesMut::new();
         let mut redis = Redis { stream, buffer };
-        redis.ask(&words(&format!("HELLO {}", protocol.number())), false);
+        redis.query(&words(&format!("HELLO {}", protocol.number())), false);
         redis
     }
 
-    /// The reply's bytes as a line of text.
-    pub fn ask(&mut self, command: &[Bytes], is_sorted: bool) -> String {
+    /// Sends a command and returns the reply, formatted as one line.
+    pub fn query(&mut self, command: &[Bytes], is_sorted: bool) -> String {
         let mut out = format!("*{}\r\n", command.len()).into_bytes();
         for word in command {
             out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());

@@ -1,11 +1,11 @@
-//! Keys as plain collections of the standard library, and what commands do to them.
+//! A reference model that implements commands on standard library collections.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use rkv_resp::{Reply, integer};
 
-/// What a key holds.
+/// A key's value.
 #[derive(Debug, Clone)]
 enum Value {
     Text(Vec<u8>),
@@ -21,7 +21,7 @@ pub struct Model(BTreeMap<Bytes, Value>);
 
 const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// Commands that it knows in every form.
+/// Commands that the model supports in every generated form.
 const KNOWN: [&str; 30] = [
     "GET",
     "APPEND",
@@ -57,19 +57,19 @@ const KNOWN: [&str; 30] = [
 
 type Wrong = &'static str;
 
-/// What the key holds, if it is of this type; it begins as nothing of it.
-macro_rules! held {
+/// Returns the key's value, creating an empty one if it is missing. Fails if it has another type.
+macro_rules! current {
     ($model:expr, $key:expr, $kind:ident) => {{
         let empty = || Value::$kind(Default::default());
         match $model.0.entry($key.clone()).or_insert_with(empty) {
-            Value::$kind(held) => held,
+            Value::$kind(current) => current,
             _ => return Err(WRONG_TYPE),
         }
     }};
 }
 
 impl Model {
-    /// Whether it knows a command in this form.
+    /// Returns whether the model supports this form of the command.
     pub fn knows(args: &[Bytes]) -> bool {
         match (str::from_utf8(&args[0]).expect("a name"), args.len()) {
             ("COPY", 4) => args[1] != args[2],
@@ -82,7 +82,7 @@ impl Model {
         }
     }
 
-    /// The reply of a command that it knows.
+    /// Executes a supported command and returns its reply.
     pub fn run(&mut self, args: &[Bytes]) -> Reply {
         let name = str::from_utf8(&args[0]).expect("a name");
         let reply = match name.as_bytes()[0] {
@@ -96,10 +96,10 @@ impl Model {
         };
         self.0.retain(|_, value| match value {
             Value::Text(_) => true,
-            Value::Hash(held) => !held.is_empty(),
-            Value::Set(held) => !held.is_empty(),
-            Value::Sorted(held) => !held.is_empty(),
-            Value::List(held) => !held.is_empty(),
+            Value::Hash(current) => !current.is_empty(),
+            Value::Set(current) => !current.is_empty(),
+            Value::Sorted(current) => !current.is_empty(),
+            Value::List(current) => !current.is_empty(),
         });
         reply.unwrap_or_else(Reply::error)
     }
@@ -153,55 +153,55 @@ impl Model {
     }
 
     fn hash(&mut self, name: &str, args: &[Bytes]) -> Result<Reply, Wrong> {
-        let held = held!(self, args[1], Hash);
+        let current = current!(self, args[1], Hash);
         Ok(match name {
             "HSET" => {
-                let before = held.len();
+                let before = current.len();
                 let pairs = args[2..].chunks(2);
-                held.extend(pairs.map(|pair| (pair[0].clone(), pair[1].clone())));
-                count(held.len() - before)
+                current.extend(pairs.map(|pair| (pair[0].clone(), pair[1].clone())));
+                count(current.len() - before)
             }
             "HDEL" => count(
                 args[2..]
                     .iter()
-                    .filter(|field| held.remove(*field).is_some())
+                    .filter(|field| current.remove(*field).is_some())
                     .count(),
             ),
-            "HGET" => held
+            "HGET" => current
                 .get(&args[2])
                 .map_or(Reply::Null, |value| Reply::bulk(value.clone())),
-            "HLEN" => count(held.len()),
+            "HLEN" => count(current.len()),
             "HGETALL" => {
                 let pair = |(field, value): (&Bytes, &Bytes)| {
                     (Reply::bulk(field.clone()), Reply::bulk(value.clone()))
                 };
-                Reply::Map(held.iter().map(pair).collect())
+                Reply::Map(current.iter().map(pair).collect())
             }
             _ => unreachable!("{name} is not known"),
         })
     }
 
     fn set(&mut self, name: &str, args: &[Bytes]) -> Result<Reply, Wrong> {
-        let held = held!(self, args[1], Set);
+        let current = current!(self, args[1], Set);
         Ok(match name {
             "SADD" => count(
                 args[2..]
                     .iter()
-                    .filter(|member| held.insert((*member).clone()))
+                    .filter(|member| current.insert((*member).clone()))
                     .count(),
             ),
             "SREM" => count(
                 args[2..]
                     .iter()
-                    .filter(|member| held.remove(*member))
+                    .filter(|member| current.remove(*member))
                     .count(),
             ),
-            "SCARD" => count(held.len()),
-            "SISMEMBER" => count(held.contains(&args[2]).into()),
-            "SMEMBERS" => Reply::Set(held.iter().cloned().map(Reply::Bulk).collect()),
+            "SCARD" => count(current.len()),
+            "SISMEMBER" => count(current.contains(&args[2]).into()),
+            "SMEMBERS" => Reply::Set(current.iter().cloned().map(Reply::Bulk).collect()),
             "SINTER" | "SUNION" | "SDIFF" => {
-                let first = held.clone();
-                let second = held!(self, args[2], Set);
+                let first = current.clone();
+                let second = current!(self, args[2], Set);
                 let members: Vec<&Bytes> = match name {
                     "SINTER" => first.intersection(second).collect(),
                     "SUNION" => first.union(second).collect(),
@@ -216,49 +216,49 @@ impl Model {
     fn sorted(&mut self, name: &str, args: &[Bytes]) -> Result<Reply, Wrong> {
         let score = |text: &Bytes| str::from_utf8(text).ok()?.parse::<f64>().ok();
         if matches!(name, "ZRANGE" | "ZREVRANGE") {
-            places(&args[2], &args[3], 0)?;
+            index_range(&args[2], &args[3], 0)?;
         }
-        let held = held!(self, args[1], Sorted);
-        let mut ranked: Vec<_> = held
+        let current = current!(self, args[1], Sorted);
+        let mut ranked: Vec<_> = current
             .iter()
             .map(|(member, score)| (*score, member.clone()))
             .collect();
         ranked.sort_by(|a, b| a.partial_cmp(b).expect("scores are numbers"));
         Ok(match (name, args.len()) {
             ("ZADD", _) => {
-                let before = held.len();
+                let before = current.len();
                 for pair in args[2..].chunks(2) {
-                    held.insert(pair[1].clone(), score(&pair[0]).expect("a score"));
+                    current.insert(pair[1].clone(), score(&pair[0]).expect("a score"));
                 }
-                count(held.len() - before)
+                count(current.len() - before)
             }
             ("ZREM", _) => count(
                 args[2..]
                     .iter()
-                    .filter(|member| held.remove(*member).is_some())
+                    .filter(|member| current.remove(*member).is_some())
                     .count(),
             ),
-            ("ZSCORE", _) => held
+            ("ZSCORE", _) => current
                 .get(&args[2])
                 .map_or(Reply::Null, |score| Reply::Double(*score)),
-            ("ZCARD", _) => count(held.len()),
+            ("ZCARD", _) => count(current.len()),
             ("ZRANK" | "ZREVRANK", _) => {
-                let place = ranked.iter().position(|(_, member)| *member == args[2]);
+                let index = ranked.iter().position(|(_, member)| *member == args[2]);
                 let from_end = name == "ZREVRANK";
-                let rank = |place| {
+                let rank = |index| {
                     if from_end {
-                        ranked.len() - 1 - place
+                        ranked.len() - 1 - index
                     } else {
-                        place
+                        index
                     }
                 };
-                place.map_or(Reply::Null, |place| count(rank(place)))
+                index.map_or(Reply::Null, |index| count(rank(index)))
             }
             ("ZRANGE" | "ZREVRANGE", 4) => {
                 if name == "ZREVRANGE" {
                     ranked.reverse();
                 }
-                let (from, to) = places(&args[2], &args[3], ranked.len())?;
+                let (from, to) = index_range(&args[2], &args[3], ranked.len())?;
                 Reply::bulks(ranked[from..to].iter().map(|(_, member)| member.clone()))
             }
             ("ZPOPMIN" | "ZPOPMAX", 2) => {
@@ -268,7 +268,7 @@ impl Model {
                     ranked.last()
                 };
                 popped.map_or(Reply::EMPTY, |(score, member)| {
-                    held.remove(member);
+                    current.remove(member);
                     Reply::Array(vec![Reply::bulk(member.clone()), Reply::Double(*score)])
                 })
             }
@@ -278,36 +278,36 @@ impl Model {
 
     fn list(&mut self, name: &str, args: &[Bytes]) -> Result<Reply, Wrong> {
         if matches!(name, "LRANGE" | "LTRIM") {
-            places(&args[2], &args[3], 0)?;
+            index_range(&args[2], &args[3], 0)?;
         }
-        let held = held!(self, args[1], List);
+        let current = current!(self, args[1], List);
         Ok(match (name, args.len()) {
             ("LPUSH", _) => {
-                held.splice(0..0, args[2..].iter().rev().cloned());
-                count(held.len())
+                current.splice(0..0, args[2..].iter().rev().cloned());
+                count(current.len())
             }
             ("RPUSH", _) => {
-                held.extend_from_slice(&args[2..]);
-                count(held.len())
+                current.extend_from_slice(&args[2..]);
+                count(current.len())
             }
-            ("LPOP", 2) if !held.is_empty() => Reply::Bulk(held.remove(0)),
-            ("LPOP" | "RPOP", 2) => held.pop().map_or(Reply::Null, Reply::Bulk),
-            ("LLEN", _) => count(held.len()),
+            ("LPOP", 2) if !current.is_empty() => Reply::Bulk(current.remove(0)),
+            ("LPOP" | "RPOP", 2) => current.pop().map_or(Reply::Null, Reply::Bulk),
+            ("LLEN", _) => count(current.len()),
             ("LRANGE", _) => {
-                let (from, to) = places(&args[2], &args[3], held.len())?;
-                Reply::bulks(held[from..to].iter().cloned())
+                let (from, to) = index_range(&args[2], &args[3], current.len())?;
+                Reply::bulks(current[from..to].iter().cloned())
             }
             ("LTRIM", _) => {
-                let (from, to) = places(&args[2], &args[3], held.len())?;
-                *held = held[from..to].to_vec();
+                let (from, to) = index_range(&args[2], &args[3], current.len())?;
+                *current = current[from..to].to_vec();
                 Reply::OK
             }
-            ("LINSERT", _) if held.is_empty() => count(0),
-            ("LINSERT", _) => match held.iter().position(|element| *element == args[3]) {
+            ("LINSERT", _) if current.is_empty() => count(0),
+            ("LINSERT", _) => match current.iter().position(|element| *element == args[3]) {
                 None => Reply::Integer(-1),
                 Some(at) => {
-                    held.insert(at + usize::from(args[2] == "AFTER"), args[4].clone());
-                    count(held.len())
+                    current.insert(at + usize::from(args[2] == "AFTER"), args[4].clone());
+                    count(current.len())
                 }
             },
             _ => unreachable!("{name} is not known"),
@@ -319,15 +319,15 @@ fn count(count: usize) -> Reply {
     Reply::Integer(count as i64)
 }
 
-/// The places of a range whose ends are in it, as those of a slice.
-fn places(first: &[u8], last: &[u8], length: usize) -> Result<(usize, usize), Wrong> {
+/// Converts an inclusive index range to slice bounds.
+fn index_range(first: &[u8], last: &[u8], length: usize) -> Result<(usize, usize), Wrong> {
     const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
     let length = length as i64;
-    let place = |text: &[u8]| -> Result<i64, Wrong> {
-        let place = integer::parse(text).ok_or(NOT_AN_INTEGER)?;
-        Ok(if place < 0 { place + length } else { place })
+    let index = |text: &[u8]| -> Result<i64, Wrong> {
+        let index = integer::parse(text).ok_or(NOT_AN_INTEGER)?;
+        Ok(if index < 0 { index + length } else { index })
     };
-    let (first, last) = (place(first)?.max(0), place(last)?.min(length - 1));
+    let (first, last) = (index(first)?.max(0), index(last)?.min(length - 1));
     Ok(if first <= last {
         (first as usize, last as usize + 1)
     } else {

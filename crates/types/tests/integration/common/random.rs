@@ -1,9 +1,10 @@
-//! Random commands: each is made from one number.
+//! Generates random commands, each from one seed.
 
 use bytes::Bytes;
 
-/// Words by their first letters: `K` a key, `V` a value, `M` a member or field, `N` a small number, `F` a number with a
-/// fraction, `R` an end of a range of scores, `L` one of names; `a|b` one of these, `?` at the end: perhaps, `+`: once to thrice.
+/// Command templates. Placeholders: `K` key, `V` value, `M` member or field, `N` small integer, `F`
+/// float, `R` score bound. `a|b` picks one word. The suffix `?` makes a word optional, and `+`
+/// repeats it one to three times.
 const TEMPLATES: &str = "
 GET K
 SET K V NX|XX? GET? PXAT? N?
@@ -127,10 +128,10 @@ const NUMBERS: [&str; 10] = ["0", "1", "2", "3", "5", "9", "-1", "-2", "-4", "x"
 const FRACTIONS: [&str; 9] = ["0", "1", "2", "3", "2.5", "-1", "-0.5", "100", "inf"];
 const SCORES: [&str; 10] = ["-inf", "inf", "0", "1", "(1", "2", "(2.5", "(3", "50", "-1"];
 
-/// A source of choices.
-struct Dice(u64);
+/// A small pseudorandom generator.
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, end: usize) -> usize {
         self.0 = self
             .0
@@ -159,25 +160,25 @@ impl Dice {
     }
 }
 
-/// The command that a number stands for; `is_wanted` says which names may come.
+/// Generates the command for the seed `number`, among those whose name passes `is_wanted`.
 pub fn command(number: u64, is_wanted: impl Fn(&str) -> bool) -> Vec<Bytes> {
     let name = |template: &str| template.split(' ').next().expect("a name").to_owned();
     let templates = TEMPLATES.trim().lines();
     let templates: Vec<_> = templates
         .filter(|template| is_wanted(&name(template)))
         .collect();
-    let mut dice = Dice(number);
-    dice.below(2);
-    let template = dice.one_of(&templates);
+    let mut rng = Rng(number);
+    rng.below(2);
+    let template = rng.one_of(&templates);
     let mut words = Vec::new();
     for word in template.split(' ') {
         let (word, times) = match word.strip_suffix(['?', '+']) {
-            Some(rest) if word.ends_with('?') => (rest, dice.below(2)),
-            Some(rest) => (rest, 1 + dice.below(3)),
+            Some(rest) if word.ends_with('?') => (rest, rng.below(2)),
+            Some(rest) => (rest, 1 + rng.below(3)),
             None => (word, 1),
         };
         for _ in 0..times {
-            words.push(Bytes::from_static(dice.word(word).as_bytes()));
+            words.push(Bytes::from_static(rng.word(word).as_bytes()));
         }
     }
     words

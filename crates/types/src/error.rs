@@ -1,4 +1,4 @@
-//! Why a command ends without its reply: what it asks for cannot be, or the store cannot be read.
+//! Command failures: error replies, and storage read errors.
 
 use std::borrow::Cow;
 
@@ -6,19 +6,19 @@ use rkv_resp::CommandError;
 
 use crate::Unreadable;
 
-/// What each step of a command gives.
+/// The result of a step of a command.
 pub(crate) type Result<T, E = Stop> = std::result::Result<T, E>;
 
-/// The end of a command that has no reply of its own.
+/// The reason that a command stopped early.
 #[derive(Debug)]
 pub(crate) enum Stop {
-    /// The error that the client gets, its code first.
-    Refused(Cow<'static, str>),
-    /// Nobody gets a reply: the evaluation is over.
+    /// An error reply for the client, starting with its code.
+    Rejected(Cow<'static, str>),
+    /// A storage read failed. The evaluation is aborted without a reply.
     Unreadable(Unreadable),
 }
 
-/// The texts are Redis 7's own, letter by letter.
+/// This text and the following ones match Redis 7 byte for byte.
 pub(crate) const WRONG_TYPE: &str =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
 pub(crate) const NO_SUCH_KEY: &str = "ERR no such key";
@@ -27,9 +27,9 @@ pub(crate) const OVERFLOW: &str = "ERR increment or decrement would overflow";
 pub(crate) const NOT_FINITE: &str = "ERR increment would produce NaN or Infinity";
 pub(crate) const TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
-/// Ends the command with this error.
-pub(crate) fn refuse<T>(text: impl Into<Cow<'static, str>>) -> Result<T> {
-    Err(Stop::Refused(text.into()))
+/// Fails the command with this error reply.
+pub(crate) fn reject<T>(text: impl Into<Cow<'static, str>>) -> Result<T> {
+    Err(Stop::Rejected(text.into()))
 }
 
 impl From<Unreadable> for Stop {
@@ -40,6 +40,6 @@ impl From<Unreadable> for Stop {
 
 impl From<CommandError> for Stop {
     fn from(error: CommandError) -> Stop {
-        Stop::Refused(error.to_string().into())
+        Stop::Rejected(error.to_string().into())
     }
 }

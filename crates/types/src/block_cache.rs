@@ -1,7 +1,8 @@
-//! A leader's cache of the counted blocks of large sorted sets.
+//! The leader's cache of the rank index blocks of large sorted sets.
 //!
-//! A member that moves changes the counts of two blocks. Without the cache each would take a range read to find. A block says by itself
-//! which members it has, so any part of a set's blocks is of use.
+//! Changing a member's score updates the counts of two blocks, and without the cache each would
+//! take a range read to find. Every block records its own bounds, so any subset of a set's blocks
+//! is useful.
 
 use std::collections::BTreeMap;
 
@@ -11,22 +12,24 @@ use crate::Write;
 use crate::blocks::Block;
 use crate::place::{Stem, Tag, is_part};
 
-/// With more blocks the cache is emptied: they are those of some million members.
-const MOST: usize = 8192;
+/// The number of blocks at which the cache is cleared. This covers a few million members.
+const MAX_BLOCKS: usize = 8192;
 
-/// Blocks that were read or written, as the table has them.
+/// A cache of recently read or written blocks, consistent with the table.
 #[derive(Debug, Clone, Default)]
 pub struct KnownBlocks {
     sets: BTreeMap<Stem, Set>,
     count: usize,
 }
 
-/// Blocks of one sorted set in the order of their ends, each beside the score of its end: most searches read only these.
+/// The cached blocks of one sorted set, ordered by end. Each is paired with the score of its end,
+/// so that most comparisons need not dereference the block.
 #[derive(Debug, Clone, Default)]
 struct Set(Vec<(u64, Box<Block>)>);
 
 impl Set {
-    /// The position of the block that ends there, or else of the first that ends later.
+    /// Returns `Ok` with the index of the block that ends at `end`, or `Err` with the index of the
+    /// first that ends later.
     fn find(&self, end: &[u8]) -> Result<usize, usize> {
         let score = score_of(end);
         self.0.binary_search_by(|(other, block)| {
@@ -35,14 +38,14 @@ impl Set {
     }
 }
 
-/// The first 8 bytes of a rank key or of a bound, as a number that orders as they do.
+/// Returns the first 8 bytes of a rank key or bound as an order-preserving integer.
 fn score_of(rank: &[u8]) -> u64 {
     let padded = || std::array::from_fn(|at| rank.get(at).copied().unwrap_or(0));
     u64::from_be_bytes(rank.first_chunk().copied().unwrap_or_else(padded))
 }
 
 impl KnownBlocks {
-    /// These writes were made.
+    /// Updates the cache with writes that were applied to the table.
     pub fn follow(&mut self, writes: &[Write]) {
         for (key, value) in writes.iter().filter(|(key, _)| is_part(key, Tag::Block)) {
             match (key.split_first_chunk(), value) {
@@ -55,12 +58,12 @@ impl KnownBlocks {
         }
     }
 
-    /// Forgets all: the table is another.
+    /// Clears the cache. Call this when the table is replaced.
     pub fn clear(&mut self) {
         *self = KnownBlocks::default();
     }
 
-    /// The block that this rank key belongs to.
+    /// Returns the cached block that contains `rank`.
     pub(crate) fn of(&mut self, stem: &Stem, rank: &[u8]) -> Option<&mut Block> {
         let set = self.sets.get_mut(stem)?;
         let at = set.find(rank).map_or_else(|later| later, |ended| ended + 1);
@@ -68,7 +71,7 @@ impl KnownBlocks {
         (block.start[..] <= *rank).then_some(block)
     }
 
-    /// The block that ends there, or else the one around it.
+    /// Returns the cached block that ends at `end`, or else the one that contains `end`.
     pub(crate) fn ending_at(&self, stem: &Stem, end: &[u8]) -> Option<&Block> {
         let set = self.sets.get(stem)?;
         let (Ok(at) | Err(at)) = set.find(end);
@@ -77,10 +80,10 @@ impl KnownBlocks {
     }
 
     pub(crate) fn put(&mut self, stem: &Stem, block: &Block) {
-        if self.count >= MOST {
+        if self.count >= MAX_BLOCKS {
             self.clear();
         }
-        // Copied, so that the cache keeps no larger buffer alive.
+        // Copy the bounds, so that the cache does not keep a larger buffer alive.
         let mut end = Bytes::from([&block.start[..], &block.end].concat());
         let (start, count) = (end.split_to(block.start.len()), block.count);
         let block = Block { start, end, count };
@@ -111,9 +114,8 @@ impl KnownBlocks {
 mod tests {
     use super::*;
 
-    /// Lost without it: a member at a border, or of a block that is not cached, is counted in the neighbour, and ranks are wrong for good.
     #[test]
-    fn a_block_has_its_start_and_not_its_end() {
+    fn block_includes_its_start_and_excludes_its_end() {
         let (mut known, stem) = (KnownBlocks::default(), Stem::default());
         let rank = |member: &str| Bytes::from(format!("onescore{member}"));
         for (start, end, count) in [("h", "k", 3), ("b", "d", 1), ("d", "f", 2)] {
