@@ -58,6 +58,6 @@ async fn what_is_no_value_is_refused_there() {
             said.starts_with(&format!("-ERR {name} is refused in keyspace 'carts'")),
             "{said}"
         );
-        assert!(said.contains(": use one of rule lww"), "{said}");
+        assert!(said.contains(": use a keyspace with rule=lww"), "{said}");
     }
 }
