@@ -1,4 +1,5 @@
-//! ACL LOG: what this node has refused to users. As in Redis, what is refused again within a minute is counted.
+//! ACL LOG: the requests that this node has denied. As in Redis, a denial that repeats within a
+//! minute increments the count of its entry.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,26 +10,26 @@ use parking_lot::Mutex;
 use rkv_resp::Reply;
 use rkv_resp::frame::detach;
 
-/// So many are kept: Redis's own default.
-const ENTRIES: usize = 128;
-const COUNTED_WITHIN: Duration = Duration::from_secs(60);
-/// So much is kept of what was refused.
-const OBJECT_BYTES: usize = 128;
+/// Maximum number of entries, as in Redis by default.
+const MAX_ENTRIES: usize = 128;
+const MERGE_WINDOW: Duration = Duration::from_secs(60);
+/// Maximum stored length of the denied command, key, channel or keyspace name.
+const MAX_OBJECT_BYTES: usize = 128;
 
-/// The latest refusals.
+/// The most recent denials.
 #[derive(Default)]
 pub(crate) struct AclLog {
     next_id: AtomicU64,
-    /// The latest first.
+    /// Newest first.
     entries: Mutex<VecDeque<Entry>>,
 }
 
-/// What was refused.
+/// A denied request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Refused {
+pub(crate) struct Denial {
     /// `command`, `key`, `channel`, `keyspace` or `auth`.
     pub(crate) reason: &'static str,
-    /// Whether it stood in a MULTI.
+    /// Whether the command was sent inside MULTI.
     pub(crate) is_in_multi: bool,
     pub(crate) object: Bytes,
     pub(crate) user: String,
@@ -36,27 +37,27 @@ pub(crate) struct Refused {
 
 struct Entry {
     id: u64,
-    refused: Refused,
+    denial: Denial,
     count: i64,
     first: Instant,
     last: Instant,
-    /// As CLIENT LIST has it.
+    /// The client's line in CLIENT LIST.
     client: String,
 }
 
 impl AclLog {
-    /// Notes that something was refused to `client`.
-    pub(crate) fn add(&self, mut refused: Refused, client: String) {
-        refused.object = detach(
-            &refused
+    /// Records a denial for `client`.
+    pub(crate) fn add(&self, mut denial: Denial, client: String) {
+        denial.object = detach(
+            &denial
                 .object
-                .slice(..refused.object.len().min(OBJECT_BYTES)),
+                .slice(..denial.object.len().min(MAX_OBJECT_BYTES)),
         );
         let now = Instant::now();
         let mut entries = self.entries.lock();
-        let is_again =
-            |it: &Entry| it.refused == refused && now.duration_since(it.last) < COUNTED_WITHIN;
-        let before = entries.iter().position(is_again);
+        let is_repeat =
+            |it: &Entry| it.denial == denial && now.duration_since(it.last) < MERGE_WINDOW;
+        let before = entries.iter().position(is_repeat);
         let entry = match before.and_then(|at| entries.remove(at)) {
             Some(before) => Entry {
                 count: before.count + 1,
@@ -66,7 +67,7 @@ impl AclLog {
             },
             None => Entry {
                 id: self.next_id.fetch_add(1, Ordering::Relaxed),
-                refused,
+                denial,
                 count: 1,
                 first: now,
                 last: now,
@@ -74,14 +75,14 @@ impl AclLog {
             },
         };
         entries.push_front(entry);
-        entries.truncate(ENTRIES);
+        entries.truncate(MAX_ENTRIES);
     }
 
     /// ACL LOG
     pub(crate) fn get(&self, count: usize, wall_ms: u64) -> Reply {
         let entries = self.entries.lock();
-        let told = entries.iter().take(count).map(|it| it.reply(wall_ms));
-        Reply::Array(told.collect())
+        let listed = entries.iter().take(count).map(|it| it.reply(wall_ms));
+        Reply::Array(listed.collect())
     }
 
     /// ACL LOG RESET
@@ -92,12 +93,12 @@ impl AclLog {
 
 impl Entry {
     fn reply(&self, wall_ms: u64) -> Reply {
-        let Refused {
+        let Denial {
             reason,
             is_in_multi,
             object,
             user,
-        } = &self.refused;
+        } = &self.denial;
         let context = if *is_in_multi { "multi" } else { "toplevel" };
         let at_ms = |at: Instant| {
             let age_ms = u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -127,31 +128,30 @@ impl Entry {
 mod tests {
     use super::*;
 
-    /// Lost without it: a client that tries again and again pushes all others out of the log.
     #[test]
-    fn what_is_refused_again_is_counted() {
+    fn repeated_denial_increments_its_entry() {
         let log = AclLog::default();
-        let refused = |object: &str| Refused {
+        let denial = |object: &str| Denial {
             reason: "key",
             is_in_multi: false,
             object: object.to_owned().into(),
             user: "ann".to_owned(),
         };
         for object in ["a", "b", "a"] {
-            log.add(refused(object), "id=1".to_owned());
+            log.add(denial(object), "id=1".to_owned());
         }
         let counts = |log: &AclLog| {
             let entries = log.entries.lock();
-            let told = entries
+            let listed = entries
                 .iter()
-                .map(|it| (it.refused.object.clone(), it.count));
-            told.collect::<Vec<_>>()
+                .map(|it| (it.denial.object.clone(), it.count));
+            listed.collect::<Vec<_>>()
         };
         assert_eq!(counts(&log), [("a".into(), 2), ("b".into(), 1)]);
-        for number in 0..ENTRIES {
-            log.add(refused(&format!("c{number}")), String::new());
+        for number in 0..MAX_ENTRIES {
+            log.add(denial(&format!("c{number}")), String::new());
         }
-        assert_eq!(log.entries.lock().len(), ENTRIES);
+        assert_eq!(log.entries.lock().len(), MAX_ENTRIES);
         log.reset();
         assert!(counts(&log).is_empty());
     }

@@ -1,5 +1,7 @@
-//! Plain commands and scripts for a strong keyspace that a client has sent one behind the other: they are asked together, and their
-//! replies leave together. So each of a pipeline costs little more than itself.
+//! Batches consecutive pipelined commands and scripts for a strong keyspace.
+//!
+//! A batch is sent as one request and its replies are written together, which keeps the overhead
+//! per command small.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Instant;
@@ -12,15 +14,15 @@ use rkv_scripts::sha1_hex;
 use rkv_types::Spec;
 use smallvec::SmallVec;
 
-use super::slots::Manner;
-use super::stats::Counted;
+use super::reply_queue::ReplyOptions;
+use super::stats::TurnStats;
 use super::strong::is_unanswered;
 
-/// A command that may be bundled.
+/// A command that can be batched.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Row {
+pub(crate) struct Batchable {
     pub(crate) kind: Kind,
-    /// What it is counted as.
+    /// The label under which statistics count it.
     label: Label,
 }
 
@@ -30,11 +32,12 @@ pub(crate) enum Kind {
     Plain(&'static Spec),
     /// EVAL or EVAL_RO.
     Script,
-    /// The same by digest. It is bundled as the command of this name, with the script's text.
+    /// EVALSHA or EVALSHA_RO. It is batched as the command with this name, with the script's source
+    /// in place of the digest.
     Digest(&'static str),
 }
 
-static ROWS: LazyLock<Names<Row>> = LazyLock::new(|| {
+static BATCHABLE: LazyLock<Names<Batchable>> = LazyLock::new(|| {
     let plain = rkv_types::command::all().filter(|spec| spec.is_plain());
     let plain = plain.map(|spec| (spec.name, Kind::Plain(spec)));
     let scripts = [
@@ -45,64 +48,70 @@ static ROWS: LazyLock<Names<Row>> = LazyLock::new(|| {
     ];
     Names::new(plain.chain(scripts).filter_map(|(name, kind)| {
         let label = Label::of(&[Bytes::from_static(name.as_bytes())])?;
-        Some((name, Row { kind, label }))
+        Some((name, Batchable { kind, label }))
     }))
 });
 
-impl Row {
-    /// That of a command; none: it is not bundled, or has a wrong number of arguments.
+impl Batchable {
+    /// Looks up a command. `None` if it cannot be batched or has the wrong number of arguments.
     #[inline]
-    pub(crate) fn of(args: &[&[u8]]) -> Option<Row> {
-        ROWS.find(args.first()?).filter(|row| match row.kind {
+    pub(crate) fn of(args: &[&[u8]]) -> Option<Batchable> {
+        BATCHABLE.find(args.first()?).filter(|row| match row.kind {
             Kind::Plain(spec) => spec.takes(args.len()),
             Kind::Script | Kind::Digest(_) => args.len() >= 3,
         })
     }
 }
 
-/// The arguments of a command, wherever they lie.
+/// Borrows the arguments of a command as byte slices.
 pub(crate) fn slices(args: &[Bytes]) -> SmallVec<[&[u8]; 8]> {
     args.iter().map(|arg| &arg[..]).collect()
 }
 
-/// Some of them.
+/// Consecutive commands that are sent to the keyspace as one request.
 #[derive(Debug)]
-pub(crate) struct Together {
+pub(crate) struct PipelineBatch {
     pub(crate) keyspace: Arc<str>,
-    /// That of all their replies.
+    /// The reply queue entry that all of the commands share.
     pub(crate) slot: u64,
-    /// How these are sent.
-    pub(crate) manner: Manner,
-    /// When the first was read.
+    /// How the replies are sent.
+    pub(crate) reply_options: ReplyOptions,
+    /// When the first command was read.
     pub(crate) began: Instant,
     labels: SmallVec<[Label; 16]>,
     bundle: Bundle,
-    /// Others of this slot come behind them: they were refused together.
-    goes_on: bool,
+    /// Whether another batch follows for the same reply queue entry, because a rejected batch was
+    /// split.
+    has_next: bool,
 }
 
-/// The same once they are asked.
+/// A batch that has been sent.
 #[derive(Debug)]
-pub(crate) struct UnderWay {
-    pub(crate) of: Together,
+pub(crate) struct InFlight {
+    pub(crate) of: PipelineBatch,
     pub(crate) parcel: Parcel,
 }
 
-impl Together {
-    /// None yet.
-    pub(crate) fn new(keyspace: Arc<str>, slot: u64, manner: Manner, began: Instant) -> Together {
-        Together {
+impl PipelineBatch {
+    /// Creates an empty batch.
+    pub(crate) fn new(
+        keyspace: Arc<str>,
+        slot: u64,
+        reply_options: ReplyOptions,
+        began: Instant,
+    ) -> PipelineBatch {
+        PipelineBatch {
             keyspace,
             slot,
-            manner,
+            reply_options,
             began,
             labels: SmallVec::new(),
-            bundle: Bundle::new(manner.protocol),
-            goes_on: false,
+            bundle: Bundle::new(reply_options.protocol),
+            has_next: false,
         }
     }
 
-    pub(crate) fn add(&mut self, row: Row, args: &[&[u8]]) {
+    pub(crate) fn add(&mut self, row: Batchable, args: &[&[u8]]) {
         match row.kind {
             Kind::Plain(spec) => self.bundle.add(spec, args),
             Kind::Script | Kind::Digest(_) => self.bundle.add_script(args),
@@ -110,7 +119,7 @@ impl Together {
         self.labels.push(row.label);
     }
 
-    /// How many there are.
+    /// Returns the number of commands.
     pub(crate) fn len(&self) -> usize {
         self.labels.len()
     }
@@ -119,33 +128,35 @@ impl Together {
         self.bundle.bytes()
     }
 
-    pub(crate) fn begin(mut self) -> UnderWay {
+    pub(crate) fn begin(mut self) -> InFlight {
         let parcel = self.bundle.finish();
-        UnderWay { of: self, parcel }
+        InFlight { of: self, parcel }
     }
 }
 
-impl UnderWay {
-    /// Both halves, to be asked one after the other: what refuses them together is no reason to refuse each.
-    pub(crate) fn halves(self) -> [Together; 2] {
-        let UnderWay { of, parcel } = self;
+impl InFlight {
+    /// Splits a rejected batch into two halves, to be sent in order. The commands may succeed
+    /// separately even though the batch was rejected.
+    pub(crate) fn halves(self) -> [PipelineBatch; 2] {
+        let InFlight { of, parcel } = self;
         let commands = Vec::from_iter(parcel.to_commands().into_iter().zip(&of.labels));
         let (first, second) = commands.split_at(commands.len() / 2);
-        let half = |commands: &[(Vec<Bytes>, &Label)], goes_on| {
-            let mut half = Together::new(of.keyspace.clone(), of.slot, of.manner, of.began);
-            half.goes_on = goes_on;
+        let half = |commands: &[(Vec<Bytes>, &Label)], has_next| {
+            let mut half =
+                PipelineBatch::new(of.keyspace.clone(), of.slot, of.reply_options, of.began);
+            half.has_next = has_next;
             for &(ref args, &label) in commands {
                 let args = slices(args);
-                if let Some(row) = Row::of(&args) {
-                    half.add(Row { label, ..row }, &args);
+                if let Some(row) = Batchable::of(&args) {
+                    half.add(Batchable { label, ..row }, &args);
                 }
             }
             half
         };
-        [half(first, true), half(second, of.goes_on)]
+        [half(first, true), half(second, of.has_next)]
     }
 
-    /// The commands as their client has sent them.
+    /// Returns the commands as the client sent them.
     pub(crate) fn as_sent(&self) -> Vec<Vec<Bytes>> {
         let mut commands = self.parcel.to_commands();
         for (args, label) in commands.iter_mut().zip(&self.of.labels) {
@@ -156,19 +167,20 @@ impl UnderWay {
         commands
     }
 
-    /// What their slot gets: their replies behind those `before` them, or one error for all. None: others come behind them. `us`: how
-    /// long they took.
+    /// Returns the reply for the batch's queue entry: the earlier replies in `before` followed by
+    /// this batch's, or a single error if the outcome is unknown. `None` if another batch follows
+    /// for the same entry. `us` is the latency in microseconds.
     pub(crate) fn reply(
         &self,
         answer: Result<Bytes, String>,
         us: u64,
         before: &mut BytesMut,
-        counted: &mut Counted,
+        counted: &mut TurnStats,
     ) -> Option<Reply> {
-        let Together {
+        let PipelineBatch {
             labels,
-            manner,
-            goes_on,
+            reply_options,
+            has_next,
             ..
         } = &self.of;
         let mut count = |label: &Label, reply: &[u8]| {
@@ -182,8 +194,8 @@ impl UnderWay {
             counted.note_lookup(*label, reply);
         };
         match answer {
-            Ok(mut replies) if labels.len() == 1 && before.is_empty() && !goes_on => {
-                // It may be large, and is not copied then.
+            Ok(mut replies) if labels.len() == 1 && before.is_empty() && !has_next => {
+                // Avoid copying a single reply, which may be large.
                 let reply = Replies::take_first(&mut replies).unwrap_or_default();
                 count(&labels[0], &reply);
                 return Some(Reply::Written(reply));
@@ -202,11 +214,11 @@ impl UnderWay {
                 }
                 for label in labels {
                     let begin = before.len();
-                    error.write(manner.protocol, before);
+                    error.write(reply_options.protocol, before);
                     count(label, &before[begin..]);
                 }
             }
         }
-        (!goes_on).then(|| Reply::Written(before.split().freeze()))
+        (!has_next).then(|| Reply::Written(before.split().freeze()))
     }
 }

@@ -1,4 +1,4 @@
-//! The list of connected clients: CLIENT LIST shows it, CLIENT KILL ends one.
+//! Per-client state that CLIENT LIST shows and CLIENT KILL acts on.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,15 +12,15 @@ use rkv_resp::Protocol;
 
 use super::credentials::DEFAULT_USER;
 
-/// One connection as the others see it.
+/// The state of a connection that other connections can access.
 pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) addr: SocketAddr,
     pub(crate) since: Instant,
-    pub(crate) shown: Mutex<Shown>,
-    /// The system's number of its socket.
+    pub(crate) shown: Mutex<ClientInfo>,
+    /// The socket's file descriptor.
     fd: i32,
-    /// What its buffers held after its last turn.
+    /// Buffer sizes at the end of the last turn.
     buffers: Buffers,
     is_killed: AtomicBool,
     is_blocked: AtomicBool,
@@ -28,7 +28,7 @@ pub(crate) struct Client {
     task: AtomicWaker,
 }
 
-/// Bytes that a connection holds.
+/// Buffer sizes of a connection, in bytes.
 #[derive(Debug, Default)]
 struct Buffers {
     input: AtomicUsize,
@@ -37,8 +37,8 @@ struct Buffers {
     replies: AtomicUsize,
 }
 
-/// What changes of a client.
-pub(crate) struct Shown {
+/// The mutable fields of CLIENT LIST.
+pub(crate) struct ClientInfo {
     pub(crate) name: Bytes,
     pub(crate) library: Bytes,
     pub(crate) library_version: Bytes,
@@ -47,19 +47,19 @@ pub(crate) struct Shown {
     pub(crate) protocol: Protocol,
     pub(crate) last: Instant,
     pub(crate) command: &'static str,
-    /// After MULTI: how many commands wait for EXEC, and what they take.
+    /// Inside MULTI: the number of queued commands and their size in bytes.
     pub(crate) transaction: Option<(usize, usize)>,
-    /// How many channels and patterns it listens to, and channels of SPUBLISH.
-    pub(crate) listens: [usize; 3],
+    /// The number of subscribed channels, patterns and sharded channels.
+    pub(crate) subscriptions: [usize; 3],
     /// CLIENT NO-EVICT
     pub(crate) is_never_evicted: bool,
     /// CLIENT NO-TOUCH
-    pub(crate) touches_nothing: bool,
+    pub(crate) is_no_touch: bool,
 }
 
-impl Default for Shown {
-    fn default() -> Shown {
-        Shown {
+impl Default for ClientInfo {
+    fn default() -> ClientInfo {
+        ClientInfo {
             name: Bytes::new(),
             library: Bytes::new(),
             library_version: Bytes::new(),
@@ -69,21 +69,21 @@ impl Default for Shown {
             last: Instant::now(),
             command: "NULL",
             transaction: None,
-            listens: [0; 3],
+            subscriptions: [0; 3],
             is_never_evicted: false,
-            touches_nothing: false,
+            is_no_touch: false,
         }
     }
 }
 
-impl Shown {
-    /// The flags of CLIENT LIST: `N` where there is none.
+impl ClientInfo {
+    /// Returns the flags for CLIENT LIST, or `N` if none is set.
     fn flags(&self) -> String {
         let flags = [
-            (self.listens != [0; 3], 'P'),
+            (self.subscriptions != [0; 3], 'P'),
             (self.transaction.is_some(), 'x'),
             (self.is_never_evicted, 'e'),
-            (self.touches_nothing, 'T'),
+            (self.is_no_touch, 'T'),
         ];
         let flags: String = flags
             .iter()
@@ -104,7 +104,7 @@ impl Client {
             id,
             addr,
             since: Instant::now(),
-            shown: Mutex::new(Shown::default()),
+            shown: Mutex::new(ClientInfo::default()),
             fd,
             buffers: Buffers::default(),
             is_killed: AtomicBool::new(false),
@@ -113,13 +113,13 @@ impl Client {
         }
     }
 
-    /// Its connection ends, whatever it is at.
+    /// Closes the connection, even if requests are in flight.
     pub(crate) fn kill(&self) {
         self.is_killed.store(true, Ordering::Release);
         self.wake();
     }
 
-    /// Whether somebody ended it.
+    /// Returns whether the client has been killed.
     pub(crate) fn is_killed(&self) -> bool {
         self.is_killed.load(Ordering::Acquire)
     }
@@ -133,19 +133,25 @@ impl Client {
         self.is_blocked.store(is_blocked, Ordering::Relaxed);
     }
 
-    /// Has its connection look whether it is to end.
+    /// Wakes the connection's task so that it checks whether it must close.
     pub(crate) fn wake(&self) {
         self.task.wake();
     }
 
-    /// Its connection is woken by this; to be said before it looks whether it is to end.
-    pub(crate) fn wake_by(&self, waker: &Waker) {
+    /// Registers the task's waker. Call this before checking whether the connection must close.
+    pub(crate) fn register_waker(&self, waker: &Waker) {
         self.task.register(waker);
     }
 
-    /// What its buffers hold now: bytes received and not parsed, room for more of them, bytes written and not taken,
-    /// and replies held back behind others.
-    pub(crate) fn holds(&self, input: usize, room: usize, output: usize, replies: usize) {
+    /// Records the buffer sizes in bytes: unparsed input, free input capacity, unsent output, and
+    /// replies that wait for earlier ones.
+    pub(crate) fn set_buffer_sizes(
+        &self,
+        input: usize,
+        room: usize,
+        output: usize,
+        replies: usize,
+    ) {
         let buffers = &self.buffers;
         buffers.input.store(input, Ordering::Relaxed);
         buffers.input_room.store(room, Ordering::Relaxed);
@@ -153,7 +159,8 @@ impl Client {
         buffers.replies.store(replies, Ordering::Relaxed);
     }
 
-    /// Its line of CLIENT LIST, without a line end. What does not exist here is shown as Redis shows it when unused.
+    /// Returns the client's line in CLIENT LIST, without a newline. Fields that rkv does not
+    /// support have the value that Redis shows when they are unused.
     pub(crate) fn line(&self, local: SocketAddr) -> String {
         let shown = self.shown.lock();
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -166,7 +173,7 @@ impl Client {
         ]
         .map(held);
         let own = size_of::<super::connection::Connection>();
-        let [channels, patterns, sharded] = shown.listens;
+        let [channels, patterns, sharded] = shown.subscriptions;
         let (multi, queued) = match shown.transaction {
             Some((commands, bytes)) => (i64::try_from(commands).unwrap_or(i64::MAX), bytes),
             None => (-1, 0),

@@ -1,6 +1,6 @@
-//! Counts calls, their time and their errors for `INFO commandstats` and `INFO errorstats`.
+//! Counts calls, latency and errors for `INFO commandstats` and `INFO errorstats`.
 //!
-//! A call's time is that from reading the command to having its reply.
+//! Latency is measured from reading a command until its reply is ready.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,26 +10,26 @@ use rkv_kv::PerThread;
 use rkv_resp::{Label, label};
 use smallvec::SmallVec;
 
-/// Codes of errors that are counted each by itself; those beyond are counted together.
-const ERROR_CODES: usize = 128;
-/// The longest code.
-const CODE_BYTES: usize = 32;
-/// Where errors beyond [`ERROR_CODES`] are counted.
+/// Maximum number of error codes that are counted separately.
+const MAX_ERROR_CODES: usize = 128;
+/// Maximum length of an error code.
+const MAX_CODE_BYTES: usize = 32;
+/// The code that errors beyond [`MAX_ERROR_CODES`] are counted under.
 const OTHER_CODES: &str = "OTHER";
 
-/// What all connections counted, by command.
+/// Per-command statistics of all connections.
 #[derive(Default)]
 pub(crate) struct CommandStats {
-    commands: PerThread<Each>,
+    commands: PerThread<PerCommand>,
     errors: Mutex<BTreeMap<String, u64>>,
 }
 
-/// By [`Label`], in its order.
-struct Each(Box<[Totals]>);
+/// Totals indexed by [`Label`].
+struct PerCommand(Box<[Totals]>);
 
-impl Default for Each {
-    fn default() -> Each {
-        Each(label::all().map(|_| Totals::default()).collect())
+impl Default for PerCommand {
+    fn default() -> PerCommand {
+        PerCommand(label::all().map(|_| Totals::default()).collect())
     }
 }
 
@@ -41,10 +41,10 @@ struct Totals {
     failed: AtomicU64,
 }
 
-/// What one connection counted in a turn.
+/// Per-command statistics of one connection in one turn.
 #[derive(Debug, Default)]
-pub(crate) struct Called {
-    /// The command called last comes last: most calls are of the same command as the one before.
+pub(crate) struct TurnCommandStats {
+    /// Searched from the end, because most calls repeat the previous command.
     commands: SmallVec<[Calls; 2]>,
     errors: Vec<(String, u64)>,
 }
@@ -58,8 +58,8 @@ struct Calls {
     failed: u64,
 }
 
-impl Called {
-    /// A command was carried out.
+impl TurnCommandStats {
+    /// Counts an executed command.
     pub(crate) fn called(&mut self, label: impl Into<Label>, us: u64, failed: bool) {
         let calls = self.of(label.into());
         calls.calls += 1;
@@ -67,15 +67,18 @@ impl Called {
         calls.failed += u64::from(failed);
     }
 
-    /// A command was not carried out: by its arguments' number, or for want of a password.
+    /// Counts a command that was rejected before execution, for wrong arity or missing
+    /// authentication.
     pub(crate) fn rejected(&mut self, label: impl Into<Label>) {
         self.of(label.into()).rejected += 1;
     }
 
-    /// A client was told this error.
+    /// Counts an error reply by its code.
     pub(crate) fn failed(&mut self, text: &str) {
         let code = text.split(' ').next().unwrap_or_default();
-        let code = code.get(..CODE_BYTES.min(code.len())).unwrap_or_default();
+        let code = code
+            .get(..MAX_CODE_BYTES.min(code.len()))
+            .unwrap_or_default();
         match self.errors.iter_mut().find(|(known, _)| known == code) {
             Some((_, count)) => *count += 1,
             None => self.errors.push((code.to_owned(), 1)),
@@ -108,8 +111,8 @@ impl std::fmt::Debug for CommandStats {
 }
 
 impl CommandStats {
-    /// Takes over what a connection has counted.
-    pub(crate) fn add(&self, called: &mut Called) {
+    /// Drains a connection's counts into the totals.
+    pub(crate) fn add(&self, called: &mut TurnCommandStats) {
         for calls in called.commands.drain(..) {
             let Some(totals) = self.commands.mine().0.get(calls.label.index()) else {
                 continue;
@@ -126,7 +129,7 @@ impl CommandStats {
         }
         let mut errors = self.errors.lock();
         for (code, count) in called.errors.drain(..) {
-            let is_full = errors.len() >= ERROR_CODES && !errors.contains_key(&code);
+            let is_full = errors.len() >= MAX_ERROR_CODES && !errors.contains_key(&code);
             let code = if is_full {
                 OTHER_CODES.to_owned()
             } else {
@@ -136,7 +139,7 @@ impl CommandStats {
         }
     }
 
-    /// The lines of `INFO commandstats`: name and figures of each command that was asked for.
+    /// Returns the lines of `INFO commandstats`, one for each command that was called or rejected.
     pub(crate) fn commands(&self) -> Vec<(String, String)> {
         let line = |label: Label| {
             let [mut calls, mut us, mut rejected, mut failed] = [0; 4];
@@ -151,15 +154,15 @@ impl CommandStats {
                 return None;
             }
             let each = us as f64 / calls.max(1) as f64;
-            let figures = format!(
+            let values = format!(
                 "calls={calls},usec={us},usec_per_call={each:.2},rejected_calls={rejected},failed_calls={failed}"
             );
-            Some((format!("cmdstat_{}", label.text()), figures))
+            Some((format!("cmdstat_{}", label.text()), values))
         };
         label::all().filter_map(line).collect()
     }
 
-    /// The lines of `INFO errorstats`.
+    /// Returns the lines of `INFO errorstats`.
     pub(crate) fn errors(&self) -> Vec<(String, String)> {
         let errors = self.errors.lock();
         let line = |(code, count): (&String, &u64)| {
@@ -186,11 +189,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_of_many_turns_add_up() {
-        // Lost without it: exporters draw rates of commands that never were.
+    fn counts_accumulate_across_turns() {
         let stats = CommandStats::default();
         for _ in 0..2 {
-            let mut called = Called::default();
+            let mut called = TurnCommandStats::default();
             called.called(Name::GET, 10, false);
             called.called(Name::of("client|id"), 1, true);
             called.called(Name::GET, 5, true);
@@ -201,7 +203,7 @@ mod tests {
             stats.add(&mut called);
             stats.add(&mut called);
         }
-        let line = |name: &str, figures: &str| (name.to_owned(), figures.to_owned());
+        let line = |name: &str, values: &str| (name.to_owned(), values.to_owned());
         let get = "calls=4,usec=30,usec_per_call=7.50,rejected_calls=0,failed_calls=2";
         let set = "calls=0,usec=0,usec_per_call=0.00,rejected_calls=2,failed_calls=0";
         let id = "calls=2,usec=2,usec_per_call=1.00,rejected_calls=0,failed_calls=2";
@@ -221,14 +223,13 @@ mod tests {
     }
 
     #[test]
-    fn codes_of_errors_are_bounded() {
-        // Lost without it: a client that makes up error codes fills the node's memory.
+    fn number_of_error_codes_is_bounded() {
         let stats = CommandStats::default();
         for code in 0..1_000 {
-            let mut called = Called::default();
+            let mut called = TurnCommandStats::default();
             called.failed(&format!("E{code}"));
             stats.add(&mut called);
         }
-        assert_eq!(stats.errors().len(), ERROR_CODES + 1);
+        assert_eq!(stats.errors().len(), MAX_ERROR_CODES + 1);
     }
 }

@@ -1,8 +1,11 @@
-//! Runs one connection.
+//! Drives one client connection.
 //!
-//! It works in turns. A turn parses what came, begins what is asked, and writes the replies that are there with one call;
-//! then the connection waits for whatever comes first: bytes, answers, or room to write. It reads no more while its client
-//! does not take its replies, or while too much is in flight.
+//! A connection works in turns. A turn parses the buffered input, starts the requests, and writes
+//! the ready replies with one system call. The connection then waits for more input, for results,
+//! or for the socket to become writable.
+//!
+//! For backpressure, it stops reading while the client does not read its replies or too many
+//! requests are in flight.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -19,110 +22,115 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::commands::{self, Answer, Function, Work};
-use super::output::{Output, SLICES};
-use super::pace::Pace;
+use super::output::{MAX_SLICES, Output};
 use super::pipeline::Pipeline;
-use super::prefetch::{Ahead, Known};
+use super::prefetch::{LookAhead, ParsedRequest};
+use super::reply_queue::ReplyOptions;
 use super::server::{Admitted, FREE_BYTES};
 use super::session::Session;
-use super::slots::Manner;
+use super::slow_clients::TransferTimer;
 use super::socket::Socket;
 use super::strong::Watches;
-use super::threads::{self, Habit, Habits, Moving};
+use super::threads::{self, Migration, PatternDetector, TrafficPattern};
 use super::transaction::Transaction;
 
-pub(crate) mod rights;
+pub(crate) mod acl;
 mod strong;
 mod transactions;
 
-/// Requests (and keys of one request) in a turn; then replies leave, and other connections have their turn.
-const TURN: usize = 256;
-/// The least and the most that one read asks for; within a large value as much as has come of it.
+/// Maximum number of requests (or keys of a multi-key request) per turn. The connection then writes
+/// its replies and yields.
+const MAX_TURN_REQUESTS: usize = 256;
+/// Minimum and maximum size of a read. Within a large value, a read may be as large as the input
+/// already buffered.
 const READ_BYTES: std::ops::RangeInclusive<usize> = (16 << 10)..=(64 << 10);
-/// Messages leave in pieces of about this size.
+/// Approximate size of the chunks in which Pub/Sub messages are written.
 const MESSAGES_BYTES: usize = 64 << 10;
-/// A connection that is to close waits so long for its last answers, and for its client to take them.
-const CLOSE_WITHIN: Duration = Duration::from_secs(10);
-/// So long is read and thrown away what a client sent that is told an error and closed: else the error could be lost.
+/// How long a closing connection waits for its last results and for the client to read them.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long input is drained after a fatal error reply. Closing a socket with unread input could
+/// lose the error.
 const LINGER: Duration = Duration::from_secs(1);
-/// The same where the node stops: what a client sends just then would end the connection before it has read its answers.
+/// How long input is drained at shutdown. A request that arrives just then would reset the
+/// connection before the client has read its replies.
 const LINGER_AT_STOP: Duration = Duration::from_millis(300);
-/// So long a client that never pauses is still answered when the node stops.
-const STOP_WITHIN: Duration = Duration::from_secs(1);
+/// How long a continuously active client is still served during shutdown.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
 
-/// One connection.
+/// A client connection.
 pub(crate) struct Connection {
     admitted: Admitted,
     session: Session,
     parser: RequestParser,
-    ahead: Ahead,
+    ahead: LookAhead,
     pipeline: Pipeline,
-    /// From MULTI until the last command behind EXEC has begun.
+    /// The transaction, from MULTI until EXEC has started its last command.
     transaction: Option<Box<Transaction>>,
-    /// The same on a strong keyspace, until EXEC.
+    /// The transaction on a strong keyspace, from MULTI until EXEC.
     queued: Option<Box<strong::Queued>>,
-    /// What it watches on a strong keyspace.
+    /// The watched keys on a strong keyspace.
     watches: Option<Arc<Watches>>,
-    /// A WATCH was refused, and no transaction was tried since: the next one may rely on it.
+    /// A WATCH was rejected and no transaction has been attempted since, so the next one may depend
+    /// on it.
     has_refused_watch: bool,
-    /// EXEC was read, and not all behind it has ended.
+    /// EXEC was read, and not all of its commands have completed.
     is_committed: bool,
     input: BytesMut,
-    /// What the next read asks for.
+    /// The size of the next read.
     read_bytes: usize,
     output: Output,
-    /// The command parsed last.
+    /// The name of the most recently parsed command.
     command: &'static str,
-    /// Nothing more will come.
+    /// The client has closed its sending side.
     is_ended: bool,
-    /// Nothing more is begun, since then.
+    /// When the connection began to close. No requests are started after that.
     closing: Option<Instant>,
-    /// Its place in the stream is lost, or it was refused.
+    /// The connection is closing after a protocol error or a rejection.
     is_refused: bool,
-    /// Since when the node stops, as far as this connection has noticed.
+    /// When this connection noticed that the node is shutting down.
     stopping: Option<Instant>,
-    /// The request that has not wholly come.
-    arriving: Pace,
-    /// The replies that the socket does not take.
-    leaving: Pace,
-    habits: Habits,
-    /// When it had a turn with requests last, by the count of its thread.
+    /// Progress of a partially received request.
+    arriving: TransferTimer,
+    /// Progress of replies that the socket has not accepted.
+    leaving: TransferTimer,
+    pattern_detector: PatternDetector,
+    /// The thread's turn counter at this connection's last turn with requests.
     last_turn: u64,
 }
 
 /// How a turn ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Turn {
-    /// All that came is begun.
+    /// All buffered requests have been started.
     Idle,
-    /// Too much is under way, or written and not taken.
+    /// Too many requests are in flight, or too much output is unsent.
     Full,
-    /// Others are to have their turn first.
+    /// The turn's budget is used up, and the connection must yield.
     More,
 }
 
-/// Why a connection goes on no longer here.
+/// Why a connection stops running on its current runtime.
 #[derive(PartialEq, Eq)]
 enum End {
-    /// It is to go on on other threads.
-    Moves,
-    /// Its client is gone, or too slow.
+    /// It migrates to another runtime.
+    Migrates,
+    /// The client disconnected or is too slow.
     Lost,
-    /// All that it asked is answered, or it was killed.
+    /// All requests have been answered, or the client was killed.
     Over,
 }
 
-/// What a connection waited for.
-enum News {
-    /// Answers to what is under way.
+/// The event that woke a connection.
+enum Wakeup {
+    /// Results or Pub/Sub messages are available.
     Answers,
-    /// So many bytes came; none: the client sends no more.
+    /// This many bytes were read; 0 means end of input.
     Read(usize),
-    /// The socket takes more.
-    Room,
-    /// The node stops.
+    /// The socket is writable.
+    Writable,
+    /// The node is shutting down.
     Stop,
-    /// The client is gone, too slow, or was killed.
+    /// The client disconnected, is too slow, or was killed.
     Over,
 }
 
@@ -132,7 +140,7 @@ impl Connection {
         Connection {
             parser: RequestParser::new(session.limits()),
             pipeline: Pipeline::new(admitted.server.clone(), admitted.client.clone()),
-            ahead: Ahead::default(),
+            ahead: LookAhead::default(),
             transaction: None,
             queued: None,
             watches: None,
@@ -148,26 +156,27 @@ impl Connection {
             closing: None,
             is_refused: false,
             stopping: None,
-            arriving: Pace::default(),
-            leaving: Pace::default(),
-            habits: Habits::default(),
+            arriving: TransferTimer::default(),
+            leaving: TransferTimer::default(),
+            pattern_detector: PatternDetector::default(),
             last_turn: 0,
         }
     }
 
-    /// How its client sends its requests.
-    pub(crate) fn habit(&self) -> Habit {
-        self.habits.now()
+    /// Returns the client's traffic pattern.
+    pub(crate) fn traffic_pattern(&self) -> TrafficPattern {
+        self.pattern_detector.now()
     }
 
-    /// Goes on until the client leaves, breaks the protocol, or the node stops; or until it is to go on elsewhere.
-    pub(crate) async fn run(mut self, mut stream: impl Socket) -> Option<Box<Moving>> {
+    /// Runs until the client disconnects or violates the protocol, or the node shuts down. Returns
+    /// the connection if it must migrate to another runtime.
+    pub(crate) async fn run(mut self, mut stream: impl Socket) -> Option<Box<Migration>> {
         let end = self.serve(&mut stream).await;
-        if end != End::Moves {
+        if end != End::Migrates {
             self.pipeline.stop_waiting();
         }
         match end {
-            End::Moves => return self.leave(stream),
+            End::Migrates => return self.leave(stream),
             End::Lost => {}
             End::Over => {
                 let linger = match (self.is_refused, self.stopping) {
@@ -175,12 +184,12 @@ impl Connection {
                     (false, Some(_)) => Some(LINGER_AT_STOP),
                     (false, None) => None,
                 };
-                stream.say_goodbye();
+                stream.close_notify();
                 let stream = stream.tcp();
                 if stream.shutdown().await.is_ok()
                     && let Some(linger) = linger
                 {
-                    // Whether it takes its answers in time is its own affair.
+                    // It is up to the client to read its replies in time.
                     let _ = tokio::time::timeout(linger, discard(stream)).await;
                 }
             }
@@ -190,13 +199,14 @@ impl Connection {
         None
     }
 
-    /// Until it ends before it has run: its client was killed or has not proved itself in time, or the node stops.
-    pub(crate) async fn called_off(&mut self) {
+    /// Completes if the connection must close before it has started to run: the client was killed
+    /// or did not authenticate in time, or the node is shutting down.
+    pub(crate) async fn cancelled(&mut self) {
         let deadline = self.deadline().map(tokio::time::Instant::from_std);
         let mut late = pin!(until(deadline));
         poll_fn(|cx| {
             let client = &self.admitted.client;
-            client.wake_by(cx.waker());
+            client.register_waker(cx.waker());
             match client.is_killed() || self.admitted.server.is_stopping() {
                 true => Poll::Ready(()),
                 false => late.as_mut().poll(cx),
@@ -206,19 +216,19 @@ impl Connection {
     }
 
     async fn serve(&mut self, stream: &mut impl Socket) -> End {
-        let habit = self.habit();
+        let traffic_pattern = self.traffic_pattern();
         while !self.admitted.client.is_killed() {
             let turn = self.turn();
-            self.pipeline.begin_together(self.output.len());
-            let may_leave = self.pipeline.land(&mut self.output);
-            if may_leave && self.flush(stream).is_err() {
+            self.pipeline.send_strong(self.output.len());
+            let may_send = self.pipeline.flush_writes(&mut self.output);
+            if may_send && self.flush(stream).is_err() {
                 return End::Lost;
             }
-            // There may be room only now.
-            self.pipeline.begin_together(self.output.len());
-            self.tell(turn);
-            if self.habit() != habit && turn == Turn::Idle {
-                return End::Moves;
+            // The flush may have freed output capacity.
+            self.pipeline.send_strong(self.output.len());
+            self.report_turn(turn);
+            if self.traffic_pattern() != traffic_pattern && turn == Turn::Idle {
+                return End::Migrates;
             }
             let has_room = turn == Turn::Full && !self.pipeline.is_full(self.output.len());
             if turn == Turn::More || has_room {
@@ -229,71 +239,72 @@ impl Connection {
                 break;
             }
             match self.wait(stream, turn).await {
-                News::Answers | News::Room => {}
-                News::Read(0) => {
+                Wakeup::Answers | Wakeup::Writable => {}
+                Wakeup::Read(0) => {
                     self.is_ended = true;
                     self.pipeline.stop_waiting();
                 }
-                News::Read(bytes) => self.read(bytes),
-                News::Stop => self.close(),
-                News::Over => return End::Lost,
+                Wakeup::Read(bytes) => self.read(bytes),
+                Wakeup::Stop => self.close(),
+                Wakeup::Over => return End::Lost,
             }
         }
         End::Over
     }
 
-    /// Lets go of these threads.
-    fn leave(self, stream: impl Socket) -> Option<Box<Moving>> {
+    /// Detaches the connection from its runtime.
+    fn leave(self, stream: impl Socket) -> Option<Box<Migration>> {
         let connection = self;
         match stream.park() {
-            Ok(stream) => Some(Box::new(Moving { connection, stream })),
+            Ok(stream) => Some(Box::new(Migration { connection, stream })),
             Err(error) => threads::lost(&error),
         }
     }
 
-    /// Waits for whatever comes first.
-    async fn wait(&mut self, stream: &mut impl Socket, turn: Turn) -> News {
+    /// Waits for the next event.
+    async fn wait(&mut self, stream: &mut impl Socket, turn: Turn) -> Wakeup {
         let may_read = turn == Turn::Idle && !self.is_ended && self.closing.is_none();
-        let may_leave = !self.pipeline.is_landing();
+        let may_send = !self.pipeline.is_flushing();
         let room = if may_read { self.room() } else { 0 };
-        let (ends, lands) = (self.deadline(), self.pipeline.lands_until());
-        let deadline = ends.into_iter().chain(lands).min();
+        let (ends, flush_deadline) = (self.deadline(), self.pipeline.flush_deadline());
+        let deadline = ends.into_iter().chain(flush_deadline).min();
         let deadline = deadline.map(tokio::time::Instant::from_std);
         let mut late = pin!(until(deadline));
         poll_fn(|cx| {
             let client = &self.admitted.client;
-            client.wake_by(cx.waker());
+            client.register_waker(cx.waker());
             if client.is_killed() {
-                return Poll::Ready(News::Over);
+                return Poll::Ready(Wakeup::Over);
             }
             let stops = self.closing.is_none() && self.admitted.server.is_stopping();
-            if stops && self.stopping.get_or_insert_with(Instant::now).elapsed() >= STOP_WITHIN {
-                return Poll::Ready(News::Stop);
+            if stops && self.stopping.get_or_insert_with(Instant::now).elapsed() >= SHUTDOWN_GRACE {
+                return Poll::Ready(Wakeup::Stop);
             }
             if self.pipeline.is_waiting() && self.pipeline.inbox().poll(cx).is_ready() {
-                return Poll::Ready(News::Answers);
+                return Poll::Ready(Wakeup::Answers);
             }
-            if self.hears_messages() {
-                return Poll::Ready(News::Answers);
+            if self.can_deliver_messages() {
+                return Poll::Ready(Wakeup::Answers);
             }
             if may_read && let Poll::Ready(read) = stream.poll_receive(cx, &mut self.input, room) {
-                return Poll::Ready(read.map_or(News::Over, News::Read));
+                return Poll::Ready(read.map_or(Wakeup::Over, Wakeup::Read));
             }
-            // All that came before is answered.
+            // All requests received before the shutdown have been answered.
             if stops && may_read && !self.pipeline.is_waiting() {
-                return Poll::Ready(News::Stop);
+                return Poll::Ready(Wakeup::Stop);
             }
-            if may_leave
+            if may_send
                 && !self.output.is_empty()
                 && let Poll::Ready(ready) = stream.tcp().poll_write_ready(cx)
             {
-                return Poll::Ready(ready.map_or(News::Over, |()| News::Room));
+                return Poll::Ready(ready.map_or(Wakeup::Over, |()| Wakeup::Writable));
             }
             if deadline.is_some() {
-                let is_over = lands.is_none_or(|lands| ends.is_some_and(|ends| ends <= lands));
+                let is_over = flush_deadline
+                    .is_none_or(|flush_deadline| ends.is_some_and(|ends| ends <= flush_deadline));
                 return late.as_mut().poll(cx).map(|()| match is_over {
-                    true => News::Over,
-                    false => News::Answers,
+                    true => Wakeup::Over,
+                    false => Wakeup::Answers,
                 });
             }
             Poll::Pending
@@ -301,14 +312,19 @@ impl Connection {
         .await
     }
 
-    /// Whether there are messages for it that may leave now: not between the replies to what is under way.
-    fn hears_messages(&self) -> bool {
-        let has_news = || self.session.subscriber().is_some_and(|it| it.has_news());
-        self.pipeline.is_empty() && !self.pipeline.is_full(self.output.len()) && has_news()
+    /// Returns whether Pub/Sub messages can be written now. They are not interleaved with the
+    /// replies to requests in flight.
+    fn can_deliver_messages(&self) -> bool {
+        let has_messages = || {
+            self.session
+                .subscriber()
+                .is_some_and(|it| it.has_messages())
+        };
+        self.pipeline.is_empty() && !self.pipeline.is_full(self.output.len()) && has_messages()
     }
 
     fn deliver_messages(&mut self) {
-        while self.hears_messages()
+        while self.can_deliver_messages()
             && let Some(subscriber) = self.session.subscriber()
         {
             let protocol = self.session.protocol();
@@ -317,7 +333,8 @@ impl Connection {
         }
     }
 
-    /// Begins what came, as far as there is room, and writes what may leave.
+    /// Starts buffered requests as capacity allows, and appends ready replies and messages to the
+    /// output.
     fn turn(&mut self) -> Turn {
         let turn = self.take_turn();
         self.deliver_messages();
@@ -326,12 +343,12 @@ impl Connection {
 
     fn take_turn(&mut self) -> Turn {
         if !self.input.is_empty() || self.ahead.bytes() > 0 {
-            self.pipeline.look_at_the_clock();
-            self.session.look_at_keyspaces();
+            self.pipeline.update_clock();
+            self.session.refresh_scope();
             self.follow_session();
         }
         self.pipeline.settle(&mut self.output);
-        for _ in 0..TURN {
+        for _ in 0..MAX_TURN_REQUESTS {
             if self.pipeline.is_full(self.output.len()) {
                 return Turn::Full;
             }
@@ -343,11 +360,11 @@ impl Connection {
         Turn::More
     }
 
-    /// False: there is none.
+    /// Starts the next request. Returns `false` if there is none.
     #[inline]
     fn begin_next_request(&mut self) -> bool {
         if self.transaction.is_some() {
-            return self.go_on_in_transaction();
+            return self.advance_transaction();
         }
         if self.closing.is_some() {
             return false;
@@ -356,58 +373,60 @@ impl Connection {
             return true;
         }
         match self.next_request() {
-            Ok(Some(known)) => self.carry_out(known),
+            Ok(Some(parsed)) => self.dispatch(parsed),
             Ok(None) => return false,
             Err(error) => self.refuse_bytes(error),
         }
         true
     }
 
-    /// What a client that has yet to prove itself sends behind that is parsed by other limits.
-    fn next_request(&mut self) -> Result<Option<Known>, ProtocolError> {
-        let is_known = self.session.is_authenticated();
+    /// Parses the next request. There is no look-ahead before authentication, because the requests
+    /// after AUTH are parsed with different limits.
+    fn next_request(&mut self) -> Result<Option<ParsedRequest>, ProtocolError> {
+        let is_authenticated = self.session.is_authenticated();
         let scope = Some(&**self.session.scope());
-        // Who leads a strong keyspace looks ahead itself.
-        let scope = scope.filter(|scope| is_known && scope.strong.is_none());
+        // The leader of a strong keyspace does its own prefetching.
+        let scope = scope.filter(|scope| is_authenticated && scope.strong.is_none());
         self.ahead.next(&mut self.parser, &mut self.input, scope)
     }
 
-    fn carry_out(&mut self, known: Known) {
-        let Known {
+    fn dispatch(&mut self, parsed: ParsedRequest) {
+        let ParsedRequest {
             mut request,
             located,
-        } = known;
+        } = parsed;
         self.pipeline.counted.commands += 1;
-        let manner = self.session.next_manner();
-        if self.session.only_listens()
-            && let Some(reply) = while_listening(&request)
+        let reply_options = self.session.next_reply_options();
+        if self.session.is_subscriber_mode()
+            && let Some(reply) = subscriber_mode_reply(&request)
         {
-            return self.pipeline.answered(manner, reply);
+            return self.pipeline.answered(reply_options, reply);
         }
         if self.session.rules().is_some()
-            && let Some(reply) = self.refusal_by_rules(&request)
+            && let Some(reply) = self.check_acl(&request)
         {
-            return self.pipeline.answered(manner, reply);
+            return self.pipeline.answered(reply_options, reply);
         }
-        // Who has not authenticated goes on to where this is refused, unless the command is free of it.
+        // An unauthenticated request falls through to `named`, which rejects it unless the command
+        // needs no authentication.
         if self.session.is_authenticated()
             && let Some(keyspace) = self.session.scope().strong.clone()
-            && self.on_strong(manner, &keyspace, &mut request)
+            && self.on_strong(reply_options, &keyspace, &mut request)
         {
             return;
         }
         let name = match self.named(&request) {
             Ok(name) => name,
-            Err(error) => return self.pipeline.answered(manner, error.into()),
+            Err(error) => return self.pipeline.answered(reply_options, error.into()),
         };
-        self.carry_out_named(manner, name, request, located);
+        self.dispatch_named(reply_options, name, request, located);
     }
 
-    /// Inline: to move a request costs as much as to find its command.
+    /// Inlined, because moving a request costs as much as looking up its command.
     #[inline(always)]
-    fn carry_out_named(
+    fn dispatch_named(
         &mut self,
-        manner: Manner,
+        reply_options: ReplyOptions,
         name: Name,
         request: Request,
         located: Option<Located>,
@@ -415,21 +434,21 @@ impl Connection {
         let args = &request.args;
         let output = &mut self.output;
         let pipeline = &mut self.pipeline;
-        if pipeline.answer_at_once(manner, name, args, located, output) {
+        if pipeline.try_inline(reply_options, name, args, located, output) {
             return;
         }
         self.pipeline.note(name, args);
-        if let Err(reply) = self.begin(manner, Arguments::new(name, request)) {
-            self.pipeline.answered(manner, reply);
+        if let Err(reply) = self.begin(reply_options, Arguments::new(name, request)) {
+            self.pipeline.answered(reply_options, reply);
         }
     }
 
-    /// Which command it is, if this client may have it carried out.
+    /// Looks up the command. Fails if it is invalid or the client must authenticate first.
     fn named(&mut self, request: &Request) -> Result<Name, CommandError> {
-        let is_known = self.session.is_authenticated();
+        let is_authenticated = self.session.is_authenticated();
         let found = find(request).map_err(|error| match error {
-            // Where it is served is for those to know who may use it.
-            CommandError::Refused { .. } if !is_known => CommandError::NoAuth,
+            // Only authenticated clients may learn where a command is supported.
+            CommandError::Refused { .. } if !is_authenticated => CommandError::NoAuth,
             error => error,
         });
         let spec = found.inspect_err(|error| {
@@ -446,39 +465,40 @@ impl Connection {
             }
         })?;
         self.command = spec.text;
-        if !is_known && !spec.is_free_of_auth() {
+        if !is_authenticated && !spec.is_free_of_auth() {
             self.pipeline.counted.called.rejected(spec.name);
             return Err(CommandError::NoAuth);
         }
         Ok(spec.name)
     }
 
-    /// Begins a command; an error is the reply to one that cannot be.
-    fn begin(&mut self, manner: Manner, mut args: Arguments) -> Result<(), Reply> {
+    /// Starts a command. Fails with the error reply if it cannot be started.
+    fn begin(&mut self, reply_options: ReplyOptions, mut args: Arguments) -> Result<(), Reply> {
         let work = match commands::function(args.name())? {
             Function::Store(plan) | Function::Anywhere(plan) => {
                 plan(self.pipeline.scope(), &mut args)?
             }
             Function::Session(answer) => {
-                self.answer(manner, answer, args);
+                self.answer(reply_options, answer, args);
                 return Ok(());
             }
-            Function::Transaction(step) => return self.transact(manner, step),
+            Function::Transaction(step) => return self.transact(reply_options, step),
         };
         match work {
-            Work::Key(key, ask) => self.pipeline.ask(manner, key, ask),
-            Work::KeyIn(scope, key, ask) => self.pipeline.ask_in(scope, manner, key, ask),
-            Work::Each(each, args) => self.pipeline.ask_each(manner, each, args),
-            Work::Alone(ask) => self.pipeline.ask_alone(manner, ask),
+            Work::Key(key, ask) => self.pipeline.submit(reply_options, key, ask),
+            Work::KeyIn(scope, key, ask) => self.pipeline.submit_in(scope, reply_options, key, ask),
+            Work::Each(each, args) => self.pipeline.submit_multi_key(reply_options, each, args),
+            Work::Alone(ask) => self.pipeline.submit_exclusive(reply_options, ask),
             Work::LastWritten(ask, otherwise) => {
-                self.pipeline.ask_of_last_written(manner, ask, otherwise);
+                self.pipeline
+                    .submit_on_last_written(reply_options, ask, otherwise);
             }
-            Work::Reply(reply) => self.pipeline.answered(manner, reply),
+            Work::Reply(reply) => self.pipeline.answered(reply_options, reply),
         }
         Ok(())
     }
 
-    fn answer(&mut self, mut manner: Manner, answer: Answer, mut args: Arguments) {
+    fn answer(&mut self, mut reply_options: ReplyOptions, answer: Answer, mut args: Arguments) {
         if matches!(args.name(), Name::RESET | Name::QUIT) {
             self.forget_transaction();
         }
@@ -488,31 +508,32 @@ impl Connection {
         if self.session.is_over() {
             self.close();
         }
-        manner.protocol = self.session.protocol();
+        reply_options.protocol = self.session.protocol();
         if let Some(is_silent) = self.session.take_own_silence() {
-            manner.is_silent = is_silent;
+            reply_options.is_silent = is_silent;
         }
-        self.pipeline.answered(manner, reply);
+        self.pipeline.answered(reply_options, reply);
         if self.session.is_authenticated() != was_authenticated {
             self.parser.set_limits(self.session.limits());
         }
     }
 
-    /// The next request works where the session is.
+    /// Switches the pipeline to the session's current keyspace.
     fn follow_session(&mut self) {
         if !Arc::ptr_eq(self.session.scope(), self.pipeline.scope()) {
-            self.pipeline.go_to(self.session.scope().clone());
-            self.ahead.forget_places();
+            self.pipeline.switch_keyspace(self.session.scope().clone());
+            self.ahead.clear_locations();
         }
     }
 
-    /// Begins nothing more.
+    /// Stops starting new requests.
     fn close(&mut self) {
         self.closing.get_or_insert_with(Instant::now);
         self.pipeline.stop_waiting();
     }
 
-    /// What came is no request; or one that was too large, was dropped, and is lost alone.
+    /// Handles a parse error. An oversized request that the parser dropped fails on its own; any
+    /// other error closes the connection.
     fn refuse_bytes(&mut self, error: ProtocolError) {
         if !error.is_of_dropped() {
             return self.refuse(error.reply());
@@ -527,13 +548,13 @@ impl Connection {
             }
             other => other.reply(),
         };
-        let manner = self.session.next_manner();
-        self.pipeline.answered(manner, reply);
+        let reply_options = self.session.next_reply_options();
+        self.pipeline.answered(reply_options, reply);
     }
 
     fn refuse(&mut self, reply: Reply) {
-        let manner = self.session.next_manner();
-        self.pipeline.answered(manner, reply);
+        let reply_options = self.session.next_reply_options();
+        self.pipeline.answered(reply_options, reply);
         self.is_refused = true;
         self.close();
     }
@@ -543,10 +564,11 @@ impl Connection {
         is_last && self.pipeline.is_empty() && self.output.is_empty()
     }
 
-    // ---- bytes -------------------------------------------------------------------------------------------------------
+    // Socket I/O.
 
-    /// What the next read asks for: never more than twice what has come, whatever length is claimed. A connection that
-    /// waits for a request keeps no buffer: most connections of most nodes wait.
+    /// Returns the size of the next read. Beyond the normal read size, the buffer at most doubles,
+    /// whatever length the client claims. Frees an empty input buffer, because most connections are
+    /// idle most of the time.
     fn room(&mut self) -> usize {
         if self.input.is_empty() {
             self.input = BytesMut::new();
@@ -564,17 +586,17 @@ impl Connection {
         } else {
             *READ_BYTES.start()
         };
-        if self.input.len() > FREE_BYTES && self.admitted.server.is_crowded() {
+        if self.input.len() > FREE_BYTES && self.admitted.server.is_over_buffer_budget() {
             self.refuse(Reply::error(
-                "BUSY the buffers of this node's connections are full; nothing was applied",
+                "BUSY this node's connection buffers are full; nothing was applied",
             ));
         }
     }
 
-    /// Writes what the socket takes.
+    /// Writes as much output as the socket accepts.
     fn flush(&mut self, stream: &mut impl Socket) -> io::Result<()> {
         while !self.output.is_empty() {
-            let mut slices = [IoSlice::new(&[]); SLICES];
+            let mut slices = [IoSlice::new(&[]); MAX_SLICES];
             let count = self.output.slices(&mut slices);
             match stream.send(&slices[..count]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -595,9 +617,9 @@ impl Connection {
         Ok(())
     }
 
-    /// Tells others what was done in the turn.
-    fn tell(&mut self, turn: Turn) {
-        self.look_at_transaction();
+    /// Publishes the turn's statistics and buffer sizes, and updates the slow-client timer.
+    fn report_turn(&mut self, turn: Turn) {
+        self.update_transaction_state();
         let is_owed = turn == Turn::Idle && !self.input.is_empty();
         if self.pipeline.counted.commands > 0 || !is_owed {
             self.arriving.end();
@@ -607,7 +629,7 @@ impl Connection {
         }
         let transaction = self.transaction.as_ref().map(|it| (it.len(), it.bytes()));
         let commands = self.pipeline.counted.commands;
-        self.habits.came(commands);
+        self.pattern_detector.record(commands);
         if commands > 0 {
             let requests = usize::try_from(commands).unwrap_or(usize::MAX);
             rkv_yielding::client_has_a_turn(&mut self.last_turn, requests);
@@ -620,27 +642,29 @@ impl Connection {
         let input = self.input.len() + self.ahead.bytes();
         let [output, replies] = [self.output.len(), self.pipeline.bytes()];
         let room = self.input.capacity() - self.input.len();
-        self.admitted.client.holds(input, room, output, replies);
+        self.admitted
+            .client
+            .set_buffer_sizes(input, room, output, replies);
         self.admitted.client.set_blocked(self.pipeline.is_blocked());
         let queued = transaction.map_or(0, |(_, bytes)| bytes);
         self.admitted.buffers(input + output + replies + queued);
     }
 
-    /// When the connection ends unless something happens.
+    /// Returns the time at which the connection closes unless it makes progress.
     fn deadline(&self) -> Option<Instant> {
         let patience = &self.admitted.server.config.patience;
-        let proves_until = (!self.session.is_authenticated())
+        let auth_deadline = (!self.session.is_authenticated())
             .then_some(self.admitted.client.since + patience.auth);
         let arrives_until = self.arriving.until(patience.slow);
         let leaves_until = self.leaving.until(patience.slow);
-        let closes_until = self.closing.map(|since| since + CLOSE_WITHIN);
-        let all = [proves_until, arrives_until, leaves_until, closes_until];
+        let closes_until = self.closing.map(|since| since + CLOSE_TIMEOUT);
+        let all = [auth_deadline, arrives_until, leaves_until, closes_until];
         all.into_iter().flatten().min()
     }
 }
 
-/// What a client of RESP2 is answered that listens to channels; none: as always.
-fn while_listening(request: &Request) -> Option<Reply> {
+/// Returns the reply for a RESP2 client in subscriber mode. `None` if the command runs normally.
+fn subscriber_mode_reply(request: &Request) -> Option<Reply> {
     let name = request.args.first()?.to_ascii_lowercase();
     match name.as_slice() {
         b"subscribe" | b"unsubscribe" | b"psubscribe" | b"punsubscribe" | b"ssubscribe"
@@ -665,9 +689,9 @@ async fn until(deadline: Option<tokio::time::Instant>) {
     }
 }
 
-/// Reads what still comes, and throws it away.
+/// Reads and discards input until the stream ends.
 pub(crate) async fn discard(stream: &mut TcpStream) {
-    // On the heap: else every connection's task would have room for it.
+    // Allocated on the heap so that it does not enlarge every connection's task.
     let mut buffer = vec![0; 4096];
     while let Ok(1..) = stream.read(&mut buffer).await {}
 }

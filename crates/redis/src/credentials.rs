@@ -1,7 +1,7 @@
-//! Checks users and passwords.
+//! Authenticates users.
 //!
-//! Every configured user is compared, and every byte, whatever matches: the time that it takes reveals only the number of
-//! users.
+//! Every byte of every configured user is compared, whether or not one matches, so the timing
+//! reveals only the number of users.
 
 use std::sync::Arc;
 
@@ -14,27 +14,28 @@ use subtle::{Choice, ConstantTimeEq};
 use super::redact::REDACTED;
 use super::server::RedisConfig;
 
-/// The user who gives a password alone.
+/// The user that AUTH assumes when it is given only a password.
 pub(crate) const DEFAULT_USER: &str = "default";
 
 impl RedisConfig {
-    /// Whether there is anybody but a `default` who may do everything.
+    /// Returns whether a password or any user is configured.
     fn has_users(&self) -> bool {
         self.password.is_some() || !self.users.is_empty()
     }
 
-    /// Whether a client must prove who it is before anything else.
+    /// Returns whether clients must authenticate before sending other commands.
     pub(crate) fn needs_auth(&self) -> bool {
         let default = self.users.get(DEFAULT_USER);
         self.password.is_some() || self.has_users() && !default.is_some_and(Account::is_open)
     }
 
-    /// What this user may do; none: everything.
+    /// Returns the ACL rules of `user`. `None` allows everything.
     pub(crate) fn rules_of(&self, user: &str) -> Option<Arc<Rules>> {
         self.users.get(user)?.rules.clone()
     }
 
-    /// The users that there are: `default` is one where nobody is configured, or where it has a password.
+    /// Returns all user names. `default` exists implicitly if no user is configured or
+    /// `redis.password` is set.
     pub(crate) fn user_names(&self) -> impl Iterator<Item = &str> {
         let is_default_there = self.password.is_some() || !self.has_users();
         let default = is_default_there.then_some(DEFAULT_USER);
@@ -44,7 +45,7 @@ impl RedisConfig {
             .chain(users.filter(move |name| !(is_default_there && *name == DEFAULT_USER)))
     }
 
-    /// The user of this name, if there is one.
+    /// Returns the account with this name, or `None` if there is none.
     pub(crate) fn account(&self, name: &str) -> Option<Account> {
         let is_there = self.user_names().any(|known| known == name);
         let account = || {
@@ -66,8 +67,8 @@ impl RedisConfig {
         known.unwrap_or(REDACTED).to_owned()
     }
 
-    /// The user that `given` proves to be.
-    pub(crate) fn prove(&self, given: &Credentials) -> Result<String, CommandError> {
+    /// Verifies the credentials and returns the user name.
+    pub(crate) fn authenticate(&self, given: &Credentials) -> Result<String, CommandError> {
         if !self.has_users() {
             return match given.user.as_deref() {
                 None => Err(CommandError::NoPasswordConfigured),
@@ -88,26 +89,28 @@ impl RedisConfig {
             .clone()
             .filter(|(name, it)| it.is_open() && may_be_open(name));
         let open = open.find(|(name, _)| name.as_bytes() == user);
-        let mut proved = open.map(|(name, _)| name.as_str());
+        let mut matched = open.map(|(name, _)| name.as_str());
         for (name, secret) in default.chain(secrets) {
-            let is_he = same(user, name.as_bytes()) & same(&given.password, secret.as_bytes());
-            if bool::from(is_he) {
-                proved = Some(name);
+            let is_match = same(user, name.as_bytes()) & same(&given.password, secret.as_bytes());
+            if bool::from(is_match) {
+                matched = Some(name);
             }
         }
         let given_hash = digest(&SHA256, &given.password);
         for (name, account) in users {
             for hash in &account.password_hashes {
                 if bool::from(same(user, name.as_bytes()) & same(given_hash.as_ref(), hash)) {
-                    proved = Some(name);
+                    matched = Some(name);
                 }
             }
         }
-        proved.map(str::to_owned).ok_or(CommandError::WrongPassword)
+        matched
+            .map(str::to_owned)
+            .ok_or(CommandError::WrongPassword)
     }
 }
 
-/// In a time that depends on `given` alone.
+/// Compares two byte strings in a time that depends only on the length of `given`.
 fn same(given: &[u8], secret: &[u8]) -> Choice {
     let mut same = (given.len() as u64).ct_eq(&(secret.len() as u64));
     for (at, byte) in given.iter().enumerate() {
@@ -120,23 +123,28 @@ fn same(given: &[u8], secret: &[u8]) -> Choice {
 mod tests {
     use super::*;
 
-    fn prove(config: &RedisConfig, user: Option<&str>, password: &str) -> Result<String, String> {
+    fn authenticate(
+        config: &RedisConfig,
+        user: Option<&str>,
+        password: &str,
+    ) -> Result<String, String> {
         let given = Credentials {
             user: user.map(|user| user.to_owned().into()),
             password: password.to_owned().into(),
         };
-        config.prove(&given).map_err(|error| error.to_string())
+        config
+            .authenticate(&given)
+            .map_err(|error| error.to_string())
     }
 
     #[test]
-    fn only_the_right_pair_proves() {
-        // Lost without it: a prefix of a password, or one user's password under another's name, opens the store.
+    fn only_exact_user_and_password_authenticate() {
         let mut config = RedisConfig::default();
         let none = "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
                     configuration is correct?";
-        assert_eq!(prove(&config, None, "x"), Err(none.to_owned()));
+        assert_eq!(authenticate(&config, None, "x"), Err(none.to_owned()));
         assert_eq!(
-            prove(&config, Some("default"), "x"),
+            authenticate(&config, Some("default"), "x"),
             Ok("default".to_owned())
         );
         config.password = Some("secret".to_owned());
@@ -152,34 +160,43 @@ mod tests {
             (Some("bob"), "hers"),
             (Some(""), "secret"),
         ] {
-            assert_eq!(prove(&config, user, password), wrong, "{user:?} {password}");
+            assert_eq!(
+                authenticate(&config, user, password),
+                wrong,
+                "{user:?} {password}"
+            );
         }
-        assert_eq!(prove(&config, None, "secret"), Ok("default".to_owned()));
         assert_eq!(
-            prove(&config, Some("default"), "secret"),
+            authenticate(&config, None, "secret"),
             Ok("default".to_owned())
         );
-        assert_eq!(prove(&config, Some("ann"), "hers"), Ok("ann".to_owned()));
+        assert_eq!(
+            authenticate(&config, Some("default"), "secret"),
+            Ok("default".to_owned())
+        );
+        assert_eq!(
+            authenticate(&config, Some("ann"), "hers"),
+            Ok("ann".to_owned())
+        );
     }
     #[test]
-    fn who_is_off_or_needs_no_password_is_told_apart() {
-        // Lost without it: a user who was switched off comes in, or a `default` without a password locks everybody out.
+    fn off_and_nopass_flags_are_honoured() {
         let mut config = RedisConfig::default();
         let mut off = Account::from("his");
         off.is_off = true;
         config.users.insert("bob".to_owned(), off);
-        assert!(config.needs_auth() && prove(&config, Some("bob"), "his").is_err());
+        assert!(config.needs_auth() && authenticate(&config, Some("bob"), "his").is_err());
         let open = Account {
             needs_no_password: true,
             ..Account::default()
         };
         config.users.insert(DEFAULT_USER.to_owned(), open);
         assert!(!config.needs_auth());
-        assert_eq!(prove(&config, None, "any"), Ok("default".to_owned()));
+        assert_eq!(authenticate(&config, None, "any"), Ok("default".to_owned()));
         config.password = Some("secret".to_owned());
         assert!(
             config.needs_auth(),
-            "a password counts whatever else is said"
+            "a configured password overrides nopass"
         );
     }
 
@@ -194,7 +211,10 @@ mod tests {
             users: [(DEFAULT_USER.to_owned(), open)].into(),
             ..RedisConfig::default()
         };
-        assert!(prove(&config, None, "wrong").is_err());
-        assert_eq!(prove(&config, None, "secret"), Ok("default".to_owned()));
+        assert!(authenticate(&config, None, "wrong").is_err());
+        assert_eq!(
+            authenticate(&config, None, "secret"),
+            Ok("default".to_owned())
+        );
     }
 }

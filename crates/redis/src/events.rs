@@ -1,7 +1,8 @@
 //! Publishes the keyspace events of strong keyspaces on all nodes.
 //!
-//! A group's leader finds them, and any node may lead. So CONFIG SET holds for the whole cluster: the latest wins, and is repeated for
-//! nodes that start or were cut off.
+//! A Raft group's leader generates the events, and any node may be a leader. CONFIG SET therefore
+//! applies to the whole cluster: the latest setting wins, and is gossiped for nodes that restart or
+//! were partitioned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,28 +16,29 @@ use tokio::task::JoinHandle;
 use super::client::Client;
 use super::server::Server;
 
-/// How often the setting is repeated to one other node.
-const REPEAT_EVERY: Duration = Duration::from_millis(250);
-/// So many events travel in one message.
-const TOGETHER: usize = 256;
+/// The interval at which the setting is sent to one random peer.
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum number of events per message.
+const MAX_EVENTS_PER_MESSAGE: usize = 256;
 
-/// `notify-keyspace-events`, behind the unix time in milliseconds of its CONFIG SET; 0: it is that of the configuration.
+/// The Unix time in milliseconds of the last CONFIG SET, and the value of `notify-keyspace-events`.
+/// Time 0 means that the value comes from the configuration.
 #[derive(Default)]
 pub(crate) struct Setting(Mutex<(u64, EventClasses)>);
 
 impl Server {
-    /// Publishes from now on. The task repeats the setting until it is aborted.
+    /// Starts publishing events. The returned task gossips the setting until it is aborted.
     pub(crate) fn start_events(self: &Arc<Self>) -> JoinHandle<()> {
         if let Some(strong) = &self.config.strong {
             let server = Arc::downgrade(self);
             strong.listen(move |keyspace, events| {
                 if let Some(server) = server.upgrade() {
-                    for some in events.chunks(TOGETHER) {
+                    for some in events.chunks(MAX_EVENTS_PER_MESSAGE) {
                         let mut texts = vec![Bytes::from(keyspace.to_owned())];
                         texts.extend(some.iter().flat_map(|it| [it.name.into(), it.key.clone()]));
                         server.publish_events(&texts);
                         if let Some(peers) = &server.peers {
-                            peers.tell(&RedisMessage::Events, &texts);
+                            peers.broadcast(&RedisMessage::Events, &texts);
                         }
                     }
                 }
@@ -48,10 +50,10 @@ impl Server {
 
     async fn repeat_event_classes(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(REPEAT_EVERY).await;
+            tokio::time::sleep(GOSSIP_INTERVAL).await;
             let (set_ms, classes) = *self.events.0.lock();
             if let Some(peers) = self.peers.as_ref().filter(|_| set_ms > 0) {
-                peers.tell_any(
+                peers.send_to_any(
                     RedisMessage::EventClasses { set_ms },
                     &[classes.to_string().into()],
                 );
@@ -68,14 +70,14 @@ impl Server {
         let set_ms = self.engine.wall_ms().max(self.events.0.lock().0 + 1);
         self.adopt_event_classes(set_ms, classes);
         if let Some(peers) = &self.peers {
-            peers.tell(
+            peers.broadcast(
                 &RedisMessage::EventClasses { set_ms },
                 &[classes.to_string().into()],
             );
         }
     }
 
-    /// These hold from now on, unless others were set later.
+    /// Adopts the event classes, unless the current ones were set later.
     pub(crate) fn adopt_event_classes(&self, set_ms: u64, classes: EventClasses) {
         let mut setting = self.events.0.lock();
         if (set_ms, classes) > *setting {
@@ -86,7 +88,8 @@ impl Server {
         }
     }
 
-    /// Tells this node's subscribers; `texts` are those of [`RedisMessage::Events`].
+    /// Publishes events to this node's subscribers. `texts` is the body of
+    /// [`RedisMessage::Events`].
     pub(crate) fn publish_events(&self, texts: &[Bytes]) {
         let Some((keyspace, events)) = texts.split_first() else {
             return;

@@ -1,8 +1,8 @@
-//! Passes the answers of operations to their connection.
+//! Delivers the results of operations to their connection.
 //!
-//! An operation is answered once, on any thread and perhaps before the call that began it returns. The answer goes into
-//! this inbox. The connection looks there after each call, and is woken only when it waits, so an answer that is there at
-//! once costs no task and no channel.
+//! An operation completes exactly once, on any thread, possibly before the call that started it
+//! returns. Its result goes into the inbox. The connection checks the inbox after each call and is
+//! woken only if it is waiting, so an inline result needs no task and no channel.
 
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -13,122 +13,121 @@ use rkv_groups::Failure;
 use rkv_kv::KvError;
 use rkv_resp::Reply;
 
-use super::lanes::Access;
+use super::key_order::Access;
 
-/// Which operation an answer is for.
+/// Identifies the operation that a result belongs to.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Ticket {
-    /// The operation's number on its connection.
+    /// The operation's sequence number on its connection.
     pub(crate) operation: u64,
-    /// The slot of its request.
+    /// The reply queue entry of its request.
     pub(crate) slot: u64,
-    /// Its place among the keys of that.
+    /// The index of its key within the request.
     pub(crate) part: u32,
     /// The hash of its key.
     pub(crate) key: u64,
-    /// What it does with it.
+    /// Whether it reads or writes the key.
     pub(crate) access: Access,
 }
 
-/// What an operation came to.
+/// The result of an operation.
 #[derive(Debug)]
 pub(crate) enum Answer {
     /// GET: the value, if there is one.
     Value(Option<Bytes>),
-    /// One key of DEL or EXISTS: whether it counts. One of MSET: whether it was written.
+    /// For one key of DEL or EXISTS, whether it counts. For one key of MSET, whether it was
+    /// written.
     Counts(Result<bool, KvError>),
     /// One key of MGET.
     Part(Result<Option<Bytes>, KvError>),
-    /// Commands on a strong keyspace that were bundled: their replies, encoded.
+    /// The encoded replies to a batch on a strong keyspace.
     Bundle(Result<Bytes, Failure>),
-    /// What was written at once has landed; false: it is lost.
-    Landed(bool),
-    /// Everything else.
+    /// Whether the flush of the inline writes succeeded.
+    Flushed(bool),
+    /// The reply to any other command.
     Reply(Reply),
 }
 
-/// The answers that one connection has not looked at yet.
+/// The results that a connection has not processed yet.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
-    came: Mutex<Came>,
+    state: Mutex<InboxState>,
 }
 
 #[derive(Debug, Default)]
-struct Came {
+struct InboxState {
     answers: Vec<(Ticket, Answer)>,
-    /// The connection, while it waits.
-    waits: Option<Waker>,
+    /// The connection's waker, while it is waiting.
+    waker: Option<Waker>,
 }
 
 impl Inbox {
     fn put(&self, ticket: Ticket, answer: Answer) {
-        let mut came = self.came.lock();
-        came.answers.push((ticket, answer));
-        if let Some(waits) = came.waits.take() {
-            drop(came);
-            waits.wake();
+        let mut state = self.state.lock();
+        state.answers.push((ticket, answer));
+        if let Some(waker) = state.waker.take() {
+            drop(state);
+            waker.wake();
         }
     }
 
-    /// Moves all that came to `into`, which is empty.
+    /// Moves all results to `into`, which must be empty.
     pub(crate) fn take(&self, into: &mut Vec<(Ticket, Answer)>) {
-        debug_assert!(
-            into.is_empty(),
-            "answers are looked at before more are taken"
-        );
-        std::mem::swap(&mut self.came.lock().answers, into);
+        debug_assert!(into.is_empty(), "earlier results must be processed first");
+        std::mem::swap(&mut self.state.lock().answers, into);
     }
 
-    /// Ready when something is there; else the task is woken when something comes.
+    /// Returns `Ready` if there are results. Otherwise the next result wakes the task.
     pub(crate) fn poll(&self, cx: &Context<'_>) -> Poll<()> {
-        let mut came = self.came.lock();
-        if !came.answers.is_empty() {
+        let mut state = self.state.lock();
+        if !state.answers.is_empty() {
             return Poll::Ready(());
         }
-        match &mut came.waits {
-            Some(waits) => waits.clone_from(cx.waker()),
+        match &mut state.waker {
+            Some(waker) => waker.clone_from(cx.waker()),
             none => *none = Some(cx.waker().clone()),
         }
         Poll::Pending
     }
 }
 
-/// The duty to answer one operation. Forgetting it would leave the connection waiting for ever: dropped, it says so.
+/// Completes one operation. If dropped unused, it replies with an error so that the connection does
+/// not wait forever.
 #[derive(Debug)]
-pub(crate) struct Promise {
+pub(crate) struct ReplyHandle {
     inbox: Arc<Inbox>,
     ticket: Ticket,
-    is_kept: bool,
+    is_completed: bool,
 }
 
-impl Promise {
-    pub(crate) fn new(inbox: Arc<Inbox>, ticket: Ticket) -> Promise {
-        Promise {
+impl ReplyHandle {
+    pub(crate) fn new(inbox: Arc<Inbox>, ticket: Ticket) -> ReplyHandle {
+        ReplyHandle {
             inbox,
             ticket,
-            is_kept: false,
+            is_completed: false,
         }
     }
 
-    /// Answers.
-    pub(crate) fn keep(mut self, answer: Answer) {
-        self.is_kept = true;
+    /// Completes the operation with a result.
+    pub(crate) fn complete(mut self, answer: Answer) {
+        self.is_completed = true;
         self.inbox.put(self.ticket, answer);
     }
 
-    /// Answers with a reply.
+    /// Completes the operation with a reply.
     pub(crate) fn reply(self, reply: Reply) {
-        self.keep(Answer::Reply(reply));
+        self.complete(Answer::Reply(reply));
     }
 }
 
-impl Drop for Promise {
+impl Drop for ReplyHandle {
     fn drop(&mut self) {
-        if !self.is_kept {
+        if !self.is_completed {
             let text = match self.ticket.access {
-                Access::Read => "TRYAGAIN the node gave the request up",
+                Access::Read => "TRYAGAIN the node aborted the request",
                 Access::Write => {
-                    "UNKNOWN the node gave the request up; the write may have been applied"
+                    "UNKNOWN the node aborted the request; the write may have been applied"
                 }
             };
             self.inbox

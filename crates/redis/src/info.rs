@@ -1,7 +1,7 @@
-//! Composes the reply of INFO.
+//! Builds the reply to INFO.
 //!
-//! It has the fields that clients and exporters read, with what holds here, and three sections of our own. Keys are those
-//! of the whole cluster, as DBSIZE counts them, a moment old.
+//! The reply has the Redis fields that clients and exporters read, and three sections specific to
+//! rkv. Key counts cover the whole cluster, as for DBSIZE, and may be slightly stale.
 
 use std::fmt::Write as _;
 
@@ -12,13 +12,13 @@ use rkv_resp::Reply;
 use super::server::Server;
 use rkv_server::process::{cpu_seconds, resident_bytes};
 
-/// The version of Redis whose clients are at home here.
+/// The Redis version that rkv reports to clients.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 type Fields = Vec<(String, String)>;
 type Section = (&'static str, fn(&Server) -> Fields);
 
-/// The sections in the order in which they are told: Redis' own first, then ours.
+/// The sections in reply order: those of Redis first, then those of rkv.
 const SECTIONS: [Section; 16] = [
     ("Server", server_fields),
     ("Clients", client_fields),
@@ -38,13 +38,16 @@ const SECTIONS: [Section; 16] = [
     ("Handoff", handoff_fields),
 ];
 
-/// Told only by name, or to who asks for all.
+/// Sections that are returned only if requested by name or with `all` or `everything`.
 const ON_REQUEST: [&str; 2] = ["Commandstats", "Latencystats"];
 
-/// INFO of these sections; of the default ones if none is named.
-pub(crate) fn info(server: &Server, asked: &[Bytes]) -> Reply {
+/// Returns the requested sections, or the default ones if none is named.
+pub(crate) fn info(server: &Server, requested: &[Bytes]) -> Reply {
     let mut text = String::new();
-    for (title, fields) in SECTIONS.iter().filter(|(title, _)| is_asked(asked, title)) {
+    for (title, fields) in SECTIONS
+        .iter()
+        .filter(|(title, _)| is_requested(requested, title))
+    {
         if !text.is_empty() {
             text.push_str("\r\n");
         }
@@ -53,7 +56,7 @@ pub(crate) fn info(server: &Server, asked: &[Bytes]) -> Reply {
     Reply::Verbatim(text.into())
 }
 
-fn is_asked(asked: &[Bytes], title: &str) -> bool {
+fn is_requested(requested: &[Bytes], title: &str) -> bool {
     let is_default = !ON_REQUEST.contains(&title);
     let names = |section: &Bytes| {
         let is = |name: &str| section.eq_ignore_ascii_case(name.as_bytes());
@@ -62,9 +65,9 @@ fn is_asked(asked: &[Bytes], title: &str) -> bool {
             || (is("all") && title != "Modules")
             || (is("default") && is_default)
     };
-    match asked {
+    match requested {
         [] => is_default,
-        asked => asked.iter().any(names),
+        requested => requested.iter().any(names),
     }
 }
 
@@ -141,7 +144,8 @@ pub(crate) fn max_memory(server: &Server) -> u64 {
         .unwrap_or(0)
 }
 
-/// What every acknowledgement survives is `storage.durability`'s affair; nothing is loaded while requests are taken.
+/// `storage.durability` determines what an acknowledged write survives. No data is loaded while
+/// requests are served.
 fn persistence_fields(server: &Server) -> Fields {
     let is_volatile = server.engine.host().store().is_volatile();
     vec![
@@ -174,7 +178,7 @@ fn stats_fields(server: &Server) -> Fields {
     ]
 }
 
-/// Replication is the ring's: here every node is a master without replicas, as clients of Redis use the words.
+/// The ring handles replication, so in Redis terms every node is a master without replicas.
 fn replication_fields(server: &Server) -> Fields {
     vec![
         field("role", "master"),
@@ -208,7 +212,7 @@ fn cluster_fields(server: &Server) -> Fields {
 
 fn keyspace_fields(server: &Server) -> Fields {
     let databases = server.config.databases.iter().enumerate();
-    let told = databases.filter_map(|(index, name)| {
+    let lines = databases.filter_map(|(index, name)| {
         let (keys, ending) = match server.strong(name) {
             Some(_) => server.engine.strong_size_known(name),
             None => server
@@ -218,7 +222,7 @@ fn keyspace_fields(server: &Server) -> Fields {
         let text = format!("keys={keys},expires={ending}");
         (keys > 0).then(|| field(&format!("db{index}"), text))
     });
-    told.collect()
+    lines.collect()
 }
 
 fn ring_fields(server: &Server) -> Fields {
@@ -242,7 +246,8 @@ fn quorum_fields(server: &Server) -> Fields {
     let hints: u64 = report.hints.iter().map(|hint| hint.keys).sum();
     let (drift_ms, may_coordinate) = engine.drift();
     let defaults = &engine.default_keyspace().defaults;
-    let number = |asked: Option<u8>| asked.map_or_else(|| "majority".to_owned(), |k| k.to_string());
+    let number =
+        |requested: Option<u8>| requested.map_or_else(|| "majority".to_owned(), |k| k.to_string());
     vec![
         field(
             "quorum_n",
@@ -259,7 +264,7 @@ fn quorum_fields(server: &Server) -> Fields {
     ]
 }
 
-/// What this node gives and gets: transfers that it runs or waits to run, and hints that it holds.
+/// Reports this node's running and queued transfers, and the hints that it stores.
 fn handoff_fields(server: &Server) -> Fields {
     let report = server.engine.host().report();
     let transfers = &report.transfers;
@@ -290,7 +295,7 @@ fn handoff_fields(server: &Server) -> Fields {
     fields
 }
 
-/// The most that the process' memory was, where the system tells it.
+/// Returns the peak resident memory of the process, if the OS reports it.
 fn peak_bytes() -> Option<u64> {
     let text = std::fs::read_to_string("/proc/self/status").ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;

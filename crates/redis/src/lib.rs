@@ -7,18 +7,20 @@
 //! Modules, in the order in which a request passes through them:
 //!
 //! - `listener` accepts the connection, `threads` picks its runtime, and `connection` drives it
-//! - `socket` and `secure` read and write bytes, in plaintext or over TLS
+//! - `socket` and `tls` read and write bytes, in plaintext or over TLS
 //! - `prefetch` looks ahead at requests that are already buffered
 //! - `session` holds per-connection state; `credentials` authenticates the client, and
 //!   `isolation` confines it to the keyspaces of its user
-//! - `commands` implements the commands, using `operation` for one key, `many` for several keys
-//!   and `transaction` for commands queued until EXEC
+//! - `commands` implements the commands, using `operation` for one key, `multi_key` for several
+//!   keys and `transaction` for commands queued until EXEC
 //! - `strong` sends requests to strong keyspaces, `bundle` batches them, and `scripts` caches
 //!   scripts for EVALSHA
-//! - `pipeline` tracks requests in flight: `lanes` orders them per key, `inbox` collects results,
-//!   `slots` orders the replies, and `output` buffers them; `pace` limits slow clients
-//! - `messages`, `subscription` and `events` implement Pub/Sub and keyspace notifications;
-//!   `peers` connects them to the listeners of other nodes
+//! - `pipeline` tracks requests in flight: `key_order` orders them per key, `inbox` collects
+//!   results, `reply_queue` orders the replies, and `output` buffers them
+//! - `slow_clients` enforces a minimum transfer rate
+//! - `pubsub`, `subscription` and `events` implement Pub/Sub and keyspace notifications;
+//!   `peers` connects them to the listeners of other nodes, and `minority` disconnects
+//!   subscribers on the minority side of a network partition
 //!
 //! `server` holds the state that connections share: `client`, `stats`, `command_stats`, `slow_log`
 //! and `acl_log`, without the secrets that `redact` removes. `info`, `settings` and `metrics`
@@ -37,29 +39,28 @@ mod events;
 mod inbox;
 mod info;
 mod isolation;
-mod lanes;
+mod key_order;
 mod listener;
 #[cfg(test)]
 #[path = "../../tls/tests/made/mod.rs"]
 mod made;
-mod many;
-mod messages;
 mod metrics;
 mod minority;
+mod multi_key;
 mod operation;
 mod output;
-mod pace;
 mod peers;
 mod pipeline;
 mod prefetch;
+mod pubsub;
 mod redact;
+mod reply_queue;
 mod scope;
 mod scripts;
-mod secure;
 mod server;
 mod session;
 mod settings;
-mod slots;
+mod slow_clients;
 mod slow_log;
 mod socket;
 mod stats;
@@ -68,10 +69,11 @@ mod subscription;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod tls;
 mod transaction;
 
 pub use listener::serve;
 pub use metrics::{Read, RedisFigures};
-pub use pace::Patience;
 pub use server::RedisConfig;
+pub use slow_clients::Patience;
 pub use threads::Threads;

@@ -14,20 +14,22 @@ use tokio::task::{JoinError, JoinSet};
 
 use super::connection::Connection;
 use super::minority;
-use super::secure;
 use super::server::{RedisConfig, Server};
-use super::threads::{Moving, Threads};
+use super::threads::{Migration, Threads};
+use super::tls;
 
-/// A peer that has been silent for so long is asked whether it is still there; one whose machine is gone does not
-/// answer, and its connection ends.
+/// Idle time before TCP keepalive probes start. They close the connection if the client's host is
+/// gone.
 pub(crate) const KEEPALIVE: Duration = Duration::from_secs(300);
-/// How often it is asked.
-const KEEPALIVE_AGAIN: Duration = Duration::from_secs(20);
-/// How long no connection is taken after one could not be: the system is short of something.
-const ACCEPT_AGAIN: Duration = Duration::from_millis(100);
+/// The interval between keepalive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
+/// The delay after a failed accept, which indicates that the system is short of resources.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Serves the Redis protocol on `listener` until `shutdown` is true (or nobody is left who could say so): then no
-/// connection is taken, requests under way are finished, and this returns when all connections are closed.
+/// Serves the Redis protocol on `listener` until `shutdown` becomes true or its sender is dropped.
+///
+/// It then stops accepting connections, completes the requests in flight, and returns once all
+/// connections have closed.
 pub async fn serve(
     listener: TcpListener,
     engine: Arc<Engine>,
@@ -47,26 +49,26 @@ pub async fn serve(
     loop {
         tokio::select! {
             biased;
-            // The guard that it gives is not held over an await.
+            // Drop the returned guard so that it is not held across an await.
             () = async { drop(shutdown.wait_for(|stop| *stop).await) } => break,
-            Some(ended) = connections.join_next() => look_at(ended, &threads, &mut connections),
+            Some(ended) = connections.join_next() => handle_exit(ended, &threads, &mut connections),
             accepted = listener.accept() => match accepted {
                 Ok((stream, addr)) => {
                     let Some(connection) = admit(&server, &stream, addr) else {
-                        turn_away(stream);
+                        reject(stream);
                         continue;
                     };
                     match server.config.door.clone() {
                         None => connections.spawn_on(connection.run(stream), &threads.calls),
                         Some(door) => {
-                            let run = secure::run(connection, stream, door);
+                            let run = tls::run(connection, stream, door);
                             connections.spawn_on(run, &threads.calls)
                         }
                     };
                 }
                 Err(error) => {
-                    tracing::warn!(target: "rkv_node::redis::listener", "a redis connection could not be taken: {error}");
-                    tokio::time::sleep(ACCEPT_AGAIN).await;
+                    tracing::warn!(target: "rkv_node::redis::listener", "failed to accept a Redis connection: {error}; retrying");
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             },
         }
@@ -76,7 +78,7 @@ pub async fn serve(
     minority.abort();
     server.stop();
     while let Some(ended) = connections.join_next().await {
-        look_at(ended, &threads, &mut connections);
+        handle_exit(ended, &threads, &mut connections);
     }
 }
 
@@ -84,34 +86,34 @@ fn admit(server: &Arc<Server>, stream: &TcpStream, addr: SocketAddr) -> Option<C
     let admitted = server.admit(addr, stream.as_raw_fd())?;
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE)
-        .with_interval(KEEPALIVE_AGAIN);
+        .with_interval(KEEPALIVE_INTERVAL);
     let is_set_up = stream
         .set_nodelay(true)
         .and_then(|()| SockRef::from(stream).set_tcp_keepalive(&keepalive));
     if let Err(error) = is_set_up {
-        tracing::debug!(target: "rkv_node::redis::listener", "a redis connection from {addr} has not all its options: {error}");
+        tracing::debug!(target: "rkv_node::redis::listener", "failed to set socket options for Redis client {addr}: {error}");
     }
     Some(Connection::new(admitted))
 }
 
-/// Says why, if the socket takes it at once.
-fn turn_away(stream: TcpStream) {
+/// Rejects a connection over the limit, sending the error if that does not block.
+fn reject(stream: TcpStream) {
     if let Ok(mut stream) = stream.into_std() {
         let _ = stream.write(b"-ERR max number of clients reached\r\n");
     }
 }
 
-/// A connection has ended where it ran.
-fn look_at(
-    ended: Result<Option<Box<Moving>>, JoinError>,
+/// Handles a finished connection task, and respawns the connection if it is migrating.
+fn handle_exit(
+    ended: Result<Option<Box<Migration>>, JoinError>,
     threads: &Threads,
-    connections: &mut JoinSet<Option<Box<Moving>>>,
+    connections: &mut JoinSet<Option<Box<Migration>>>,
 ) {
     match ended {
         Ok(None) => {}
-        Ok(Some(moving)) => threads.take_in(moving, connections),
+        Ok(Some(migration)) => threads.resume(migration, connections),
         Err(error) => {
-            tracing::error!(target: "rkv_node::redis::listener", "a redis connection ended by a fault of ours: {error}")
+            tracing::error!(target: "rkv_node::redis::listener", "Redis connection closed by an internal error: {error}")
         }
     }
 }

@@ -1,37 +1,38 @@
-//! The figures of the Redis listener for metrics.
+//! Exposes the counters of the Redis listener as metrics.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::stats::Stats;
 
-/// The figures of one listener, there before it is and after it.
+/// A handle to the counters of one listener. It is valid before the listener starts and after it
+/// stops.
 #[derive(Clone, Debug, Default)]
 pub struct RedisFigures {
     pub(crate) stats: Arc<Stats>,
 }
 
-/// What they are now.
+/// A snapshot of the counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Read {
-    /// Connected.
+    /// Open connections.
     pub open: u64,
-    /// Connected so far.
+    /// Total connections accepted.
     pub accepted: u64,
-    /// Turned away.
+    /// Total connections rejected at the connection limit.
     pub rejected: u64,
-    /// Commands.
+    /// Total commands received.
     pub commands: u64,
-    /// Those answered with an error.
+    /// Total error replies.
     pub errors: u64,
-    /// Bytes that came.
+    /// Total bytes received.
     pub input_bytes: u64,
-    /// Bytes that left.
+    /// Total bytes sent.
     pub output_bytes: u64,
 }
 
 impl RedisFigures {
-    /// What they are now.
+    /// Returns the current values.
     pub fn read(&self) -> Read {
         let stats = &self.stats;
         let totals = stats.totals();

@@ -1,9 +1,11 @@
-//! Begins the operations of requests, each on one key.
+//! Starts single-key operations.
 //!
-//! Those of the frequent commands are named here: GET, SET, and each key of MGET, MSET, DEL and EXISTS. Each key is read or
-//! written by itself, with the quorums of its keyspace. DEL reads a key only to count it: the tombstone is written whatever
-//! the read saw, so that a delete also reaches values that the read missed. When the read fails, the key counts as deleted
-//! once its tombstone is acknowledged.
+//! The frequent commands have their own variants: GET, SET, and each key of MGET, MSET, DEL and
+//! EXISTS. Each key is read or written separately, with the quorums of its keyspace.
+//!
+//! DEL reads a key only to count it. The tombstone is written regardless of the result, so that it
+//! also deletes values that the read missed. If the read fails, the key counts as deleted once its
+//! tombstone is acknowledged.
 
 use std::sync::Arc;
 
@@ -16,19 +18,20 @@ use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_resp::Reply;
 
 use super::commands::WRONG_TYPE;
-use super::inbox::{Answer, Promise};
-use super::lanes::Access;
+use super::inbox::{Answer, ReplyHandle};
+use super::key_order::Access;
 use super::scope::Scope;
 
-/// One key's part of a request. Key and value are slices of the receive buffer; the store copies what it keeps.
+/// The part of a request that concerns one key. Key and value are slices of the receive buffer; the
+/// store copies the data that it keeps.
 #[derive(Debug)]
 pub(crate) struct Operation {
     pub(crate) key: Bytes,
-    pub(crate) ask: Ask,
+    pub(crate) ask: KeyOp,
 }
 
-/// What is asked of it.
-pub(crate) enum Ask {
+/// The operation to perform on a key.
+pub(crate) enum KeyOp {
     /// GET
     Get,
     /// SET
@@ -41,33 +44,33 @@ pub(crate) enum Ask {
     Delete,
     /// One key of EXISTS.
     Exists,
-    /// What any other command does.
+    /// A custom operation, for all other commands.
     Run(Access, Run),
 }
 
-/// Begins an operation on a key; the promise is kept once, perhaps before this returns.
-pub(crate) type Run = Box<dyn FnOnce(&Arc<Scope>, Bytes, Promise) + Send + Sync>;
+/// Starts an operation on a key. The handle is completed once, possibly before the call returns.
+pub(crate) type Run = Box<dyn FnOnce(&Arc<Scope>, Bytes, ReplyHandle) + Send + Sync>;
 
-impl Ask {
-    /// What `run` does, which reads or writes the key.
+impl KeyOp {
+    /// Creates a custom operation with the given access to its key.
     pub(crate) fn run(
         access: Access,
-        run: impl FnOnce(&Arc<Scope>, Bytes, Promise) + Send + Sync + 'static,
-    ) -> Ask {
-        Ask::Run(access, Box::new(run))
+        run: impl FnOnce(&Arc<Scope>, Bytes, ReplyHandle) + Send + Sync + 'static,
+    ) -> KeyOp {
+        KeyOp::Run(access, Box::new(run))
     }
 }
 
-impl std::fmt::Debug for Ask {
+impl std::fmt::Debug for KeyOp {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
-            Ask::Get => "Get",
-            Ask::Set(_) => "Set",
-            Ask::GetPart => "GetPart",
-            Ask::SetPart(_) => "SetPart",
-            Ask::Delete => "Delete",
-            Ask::Exists => "Exists",
-            Ask::Run(..) => "Run",
+            KeyOp::Get => "Get",
+            KeyOp::Set(_) => "Set",
+            KeyOp::GetPart => "GetPart",
+            KeyOp::SetPart(_) => "SetPart",
+            KeyOp::Delete => "Delete",
+            KeyOp::Exists => "Exists",
+            KeyOp::Run(..) => "Run",
         })
     }
 }
@@ -75,61 +78,61 @@ impl std::fmt::Debug for Ask {
 impl Operation {
     pub(crate) fn access(&self) -> Access {
         match self.ask {
-            Ask::Get | Ask::GetPart | Ask::Exists => Access::Read,
-            Ask::Set(_) | Ask::SetPart(_) | Ask::Delete => Access::Write,
-            Ask::Run(access, _) => access,
+            KeyOp::Get | KeyOp::GetPart | KeyOp::Exists => Access::Read,
+            KeyOp::Set(_) | KeyOp::SetPart(_) | KeyOp::Delete => Access::Write,
+            KeyOp::Run(access, _) => access,
         }
     }
 
-    /// Begins it; the promise is kept once, perhaps before this returns.
-    pub(crate) fn begin(self, server: &Arc<Scope>, promise: Promise) {
+    /// Starts the operation. The handle is completed once, possibly before this returns.
+    pub(crate) fn begin(self, server: &Arc<Scope>, handle: ReplyHandle) {
         let key = self.key;
         match self.ask {
-            Ask::Get => get(server.clone(), &key, promise),
-            Ask::Set(write) => set(server, &key, write, promise),
-            Ask::GetPart => get_part(server.clone(), &key, promise),
-            Ask::SetPart(write) => set_part(server, &key, write, promise),
-            Ask::Delete => delete(server.clone(), key, promise),
-            Ask::Exists => exists(server.clone(), &key, promise),
-            Ask::Run(_, run) => run(server, key, promise),
+            KeyOp::Get => get(server.clone(), &key, handle),
+            KeyOp::Set(write) => set(server, &key, write, handle),
+            KeyOp::GetPart => get_part(server.clone(), &key, handle),
+            KeyOp::SetPart(write) => set_part(server, &key, write, handle),
+            KeyOp::Delete => delete(server.clone(), key, handle),
+            KeyOp::Exists => exists(server.clone(), &key, handle),
+            KeyOp::Run(_, run) => run(server, key, handle),
         }
     }
 }
 
-/// The collection that a key may be: then it is not as simple.
-fn may_hold_parts(got: &Result<GetOutcome, KvError>) -> Option<Object> {
+/// Returns the object if it is the metadata record of a collection, which needs a further read.
+fn collection_metadata(got: &Result<GetOutcome, KvError>) -> Option<Object> {
     let object = got.as_ref().ok()?.object.as_ref()?;
     object.version().collection()?;
     Some(object.clone())
 }
 
-/// Whether there is anything under `key`, whose object was read.
+/// Calls `then` with whether `key` exists, given the object that was read for it.
 fn is_there(
     server: &Scope,
     key: &[u8],
     object: &Object,
     then: impl FnOnce(Result<bool, KvError>) + Send + 'static,
 ) {
-    let told = move |what: Result<What, KvError>| then(what.map(|what| what != What::Nothing));
+    let done = move |what: Result<What, KvError>| then(what.map(|what| what != What::Nothing));
     let keyspace = &server.keyspace;
     let engine = &server.engine;
-    engine.what(keyspace, key, Some(object), Box::new(told));
+    engine.what(keyspace, key, Some(object), Box::new(done));
 }
 
 /// GET
-fn get(server: Arc<Scope>, key: &[u8], promise: Promise) {
+fn get(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
     let (of, name) = (server.clone(), Bytes::copy_from_slice(key));
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
-        if let Some(head) = may_hold_parts(&got) {
+        if let Some(head) = collection_metadata(&got) {
             return is_there(&of, &name, &head, |is_there| {
-                promise.keep(match is_there {
+                handle.complete(match is_there {
                     Ok(true) => Answer::Reply(Reply::error(WRONG_TYPE)),
                     Ok(false) => Answer::Value(None),
                     Err(error) => Answer::Reply(Reply::error(error.redis_text())),
                 });
             });
         }
-        promise.keep(match value_of(got, of.engine.wall_ms()) {
+        handle.complete(match value_of(got, of.engine.wall_ms()) {
             Ok(value) => Answer::Value(value),
             Err(error) => Answer::Reply(Reply::error(error.redis_text())),
         });
@@ -139,7 +142,7 @@ fn get(server: Arc<Scope>, key: &[u8], promise: Promise) {
     server.engine.get(keyspace, key, &options, done);
 }
 
-/// The value to answer with, where now is `wall_ms`.
+/// Returns the value that is live at time `wall_ms`.
 pub(crate) fn value_of(
     got: Result<GetOutcome, KvError>,
     wall_ms: u64,
@@ -149,10 +152,10 @@ pub(crate) fn value_of(
 }
 
 /// One key of MGET.
-fn get_part(server: Arc<Scope>, key: &[u8], promise: Promise) {
+fn get_part(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
     let of = server.clone();
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
-        promise.keep(Answer::Part(value_of(got, of.engine.wall_ms())));
+        handle.complete(Answer::Part(value_of(got, of.engine.wall_ms())));
     });
     let keyspace = &server.keyspace;
     let options = GetOptions::default();
@@ -160,9 +163,9 @@ fn get_part(server: Arc<Scope>, key: &[u8], promise: Promise) {
 }
 
 /// One key of MSET.
-fn set_part(server: &Scope, key: &[u8], write: Write, promise: Promise) {
+fn set_part(server: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
     let done = Box::new(move |put: Result<_, KvError>| {
-        promise.keep(Answer::Counts(put.map(|_| true)));
+        handle.complete(Answer::Counts(put.map(|_| true)));
     });
     let keyspace = &server.keyspace;
     let options = PutOptions::default();
@@ -170,9 +173,9 @@ fn set_part(server: &Scope, key: &[u8], write: Write, promise: Promise) {
 }
 
 /// SET
-fn set(server: &Scope, key: &[u8], write: Write, promise: Promise) {
+fn set(server: &Scope, key: &[u8], write: Write, handle: ReplyHandle) {
     let done = Box::new(move |put: Result<_, KvError>| {
-        promise.reply(match put {
+        handle.reply(match put {
             Ok(_) => Reply::OK,
             Err(error) => Reply::error(error.redis_text()),
         });
@@ -183,16 +186,16 @@ fn set(server: &Scope, key: &[u8], write: Write, promise: Promise) {
 }
 
 /// One key of EXISTS.
-fn exists(server: Arc<Scope>, key: &[u8], promise: Promise) {
+fn exists(server: Arc<Scope>, key: &[u8], handle: ReplyHandle) {
     let (of, name) = (server.clone(), Bytes::copy_from_slice(key));
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
-        if let Some(head) = may_hold_parts(&got) {
+        if let Some(head) = collection_metadata(&got) {
             return is_there(&of, &name, &head, |is_there| {
-                promise.keep(Answer::Counts(is_there));
+                handle.complete(Answer::Counts(is_there));
             });
         }
         let wall_ms = of.engine.wall_ms();
-        promise.keep(Answer::Counts(got.map(|got| is_live(&got, wall_ms))));
+        handle.complete(Answer::Counts(got.map(|got| is_live(&got, wall_ms))));
     });
     let keyspace = &server.keyspace;
     let options = GetOptions::default();
@@ -200,27 +203,27 @@ fn exists(server: Arc<Scope>, key: &[u8], promise: Promise) {
 }
 
 /// One key of DEL.
-fn delete(server: Arc<Scope>, key: Bytes, promise: Promise) {
+fn delete(server: Arc<Scope>, key: Bytes, handle: ReplyHandle) {
     let (of, name) = (server.clone(), key.clone());
     let and_write = Box::new(move |got: Result<GetOutcome, KvError>| {
-        if let Some(head) = may_hold_parts(&got) {
+        if let Some(head) = collection_metadata(&got) {
             let (server, key) = (of.clone(), name.clone());
             return is_there(&of, &name, &head, move |was_there| {
-                bury(&server, &key, was_there.unwrap_or(true), promise);
+                write_tombstone(&server, &key, was_there.unwrap_or(true), handle);
             });
         }
         let wall_ms = of.engine.wall_ms();
         let was_live = got.map_or(true, |got| is_live(&got, wall_ms));
-        bury(&of, &name, was_live, promise);
+        write_tombstone(&of, &name, was_live, handle);
     });
     let keyspace = &server.keyspace;
     let options = GetOptions::default();
     server.engine.get(keyspace, &key, &options, and_write);
 }
 
-fn bury(server: &Scope, key: &[u8], was_there: bool, promise: Promise) {
+fn write_tombstone(server: &Scope, key: &[u8], was_there: bool, handle: ReplyHandle) {
     let done = Box::new(move |put: Result<_, KvError>| {
-        promise.keep(Answer::Counts(put.map(|_| was_there)));
+        handle.complete(Answer::Counts(put.map(|_| was_there)));
     });
     let (keyspace, options) = (&server.keyspace, PutOptions::default());
     let engine = &server.engine;

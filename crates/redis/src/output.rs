@@ -1,7 +1,6 @@
-//! Collects the replies on their way to a client.
+//! Buffers encoded replies for a client.
 //!
-//! Small replies are written one behind the other and leave together; a large value is not copied but sent from where it
-//! lies.
+//! Small replies are concatenated and sent together. Large values are sent without copying.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -10,24 +9,26 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_resp::reply::write_length;
 use rkv_resp::{Protocol, Reply};
 
-/// From this size on a value is sent from where it lies: below, a copy is cheaper than a slice of its own.
-const UNCOPIED_BYTES: usize = 16 << 10;
-/// An empty buffer above this size is given back.
+/// Minimum size of a value that is sent without copying. Below it, a copy is cheaper than a
+/// separate slice.
+const MIN_ZERO_COPY_BYTES: usize = 16 << 10;
+/// An empty buffer with a larger capacity is freed.
 const KEPT_BYTES: usize = 64 << 10;
-/// More places than this are given back.
-const KEPT_PLACES: usize = 64;
-/// How many slices one system call takes.
-pub(crate) const SLICES: usize = 32;
+/// The list of unflushed offsets is freed if its capacity is larger.
+const KEPT_OFFSETS: usize = 64;
+/// Maximum number of slices per system call.
+pub(crate) const MAX_SLICES: usize = 32;
 
-/// What one connection has still to send.
+/// The unsent output of one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Output {
-    /// In front of `tail`.
+    /// The chunks that precede `tail`.
     parts: VecDeque<Bytes>,
     tail: BytesMut,
     len: usize,
-    /// Where an OK stands whose write has yet to land, counted from the front: nothing leaves until it has.
-    landing: Vec<usize>,
+    /// The offsets of OK replies for writes that are not flushed yet. No output is sent until they
+    /// are.
+    unflushed: Vec<usize>,
 }
 
 impl Output {
@@ -35,7 +36,7 @@ impl Output {
         self.len == 0
     }
 
-    /// Bytes to send.
+    /// Returns the number of unsent bytes.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -44,14 +45,14 @@ impl Output {
     pub(crate) fn push(&mut self, reply: &Reply, protocol: Protocol) {
         let before = self.tail.len();
         match reply {
-            Reply::Bulk(body) if body.len() >= UNCOPIED_BYTES => {
+            Reply::Bulk(body) if body.len() >= MIN_ZERO_COPY_BYTES => {
                 write_length(b'$', body.len(), &mut self.tail);
                 self.len += self.tail.len() - before + body.len() + 2;
                 self.parts.push_back(self.tail.split().freeze());
                 self.parts.push_back(body.clone());
                 self.tail.extend_from_slice(b"\r\n");
             }
-            Reply::Written(bytes) if bytes.len() >= UNCOPIED_BYTES => {
+            Reply::Written(bytes) if bytes.len() >= MIN_ZERO_COPY_BYTES => {
                 self.len += bytes.len();
                 self.parts.push_back(self.tail.split().freeze());
                 self.parts.push_back(bytes.clone());
@@ -63,22 +64,22 @@ impl Output {
         }
     }
 
-    /// Appends an OK that holds once its write has landed.
-    pub(crate) fn push_landing(&mut self, protocol: Protocol) {
-        self.landing.push(self.len);
+    /// Appends an OK that is valid only once its write has been flushed.
+    pub(crate) fn push_unflushed(&mut self, protocol: Protocol) {
+        self.unflushed.push(self.len);
         self.push(&Reply::OK, protocol);
     }
 
-    /// All that was written has landed.
-    pub(crate) fn landed(&mut self) {
-        match self.landing.capacity() > KEPT_PLACES {
-            true => self.landing = Vec::new(),
-            false => self.landing.clear(),
+    /// Records that all pending writes have been flushed.
+    pub(crate) fn mark_flushed(&mut self) {
+        match self.unflushed.capacity() > KEPT_OFFSETS {
+            true => self.unflushed = Vec::new(),
+            false => self.unflushed.clear(),
         }
     }
 
-    /// Puts this error in the place of each OK whose write has not landed; returns how many there were.
-    pub(crate) fn has_not_landed(&mut self, error: &Reply) -> usize {
+    /// Replaces the OK of each unflushed write with `error`, and returns their number.
+    pub(crate) fn fail_unflushed(&mut self, error: &Reply) -> usize {
         let mut held = BytesMut::with_capacity(self.len);
         self.parts.drain(..).for_each(|part| held.put(part));
         held.put(self.tail.split());
@@ -86,20 +87,20 @@ impl Output {
         Reply::OK.write(Protocol::Resp2, &mut ok);
         error.write(Protocol::Resp2, &mut text);
         let mut from = 0;
-        for at in &self.landing {
+        for at in &self.unflushed {
             self.tail.put_slice(&held[from..*at]);
             self.tail.put_slice(&text);
             from = at + ok.len();
         }
         self.tail.put_slice(&held[from..]);
         self.len = self.tail.len();
-        let count = self.landing.len();
-        self.landed();
+        let count = self.unflushed.len();
+        self.mark_flushed();
         count
     }
 
-    /// The front of what is to be sent; returns how many slices there are.
-    pub(crate) fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>; SLICES]) -> usize {
+    /// Fills `slices` with the start of the output and returns the number of slices used.
+    pub(crate) fn slices<'a>(&'a self, slices: &mut [IoSlice<'a>; MAX_SLICES]) -> usize {
         let tail: &[u8] = &self.tail;
         let all = self.parts.iter().map(|part| &part[..]).chain([tail]);
         let mut count = 0;
@@ -110,7 +111,7 @@ impl Output {
         count
     }
 
-    /// So many bytes were sent.
+    /// Removes `bytes` sent bytes from the front.
     pub(crate) fn sent(&mut self, mut bytes: usize) {
         self.len -= bytes;
         while let Some(part) = self.parts.front_mut() {
@@ -136,14 +137,13 @@ impl Output {
 mod tests {
     use super::*;
 
-    /// Lost without it: a client reads OK for a write that the disk never took, or replies of other requests are torn.
     #[test]
-    fn an_error_takes_the_place_of_what_has_not_landed() {
-        let large = Bytes::from(vec![b'x'; UNCOPIED_BYTES + 7]);
+    fn unflushed_ok_replies_are_replaced_by_error() {
+        let large = Bytes::from(vec![b'x'; MIN_ZERO_COPY_BYTES + 7]);
         let error = Reply::error("UNKNOWN");
         let (mut output, mut expected) = (Output::default(), Output::default());
         for at in 0..3 {
-            output.push_landing(Protocol::Resp3);
+            output.push_unflushed(Protocol::Resp3);
             expected.push(&error, Protocol::Resp3);
             for reply in [Reply::OK, Reply::Bulk(large.clone())] {
                 if at < 2 {
@@ -156,19 +156,18 @@ mod tests {
             let parts = output.parts.iter().map(|part| &part[..]);
             parts.chain([&output.tail[..]]).collect::<Vec<_>>().concat()
         };
-        assert_eq!(output.has_not_landed(&error), 3);
+        assert_eq!(output.fail_unflushed(&error), 3);
         assert_eq!(output.len(), expected.len());
         assert!(all(&output) == all(&expected));
-        output.push_landing(Protocol::Resp2);
-        output.landed();
-        assert_eq!(output.has_not_landed(&error), 0);
+        output.push_unflushed(Protocol::Resp2);
+        output.mark_flushed();
+        assert_eq!(output.fail_unflushed(&error), 0);
         assert!(all(&output).ends_with(b"+OK\r\n"));
     }
 
     #[test]
-    fn what_leaves_in_pieces_is_what_was_written() {
-        // Lost without it: a value larger than the socket's buffer would arrive damaged.
-        let large = Bytes::from(vec![b'x'; UNCOPIED_BYTES + 7]);
+    fn partial_writes_preserve_output() {
+        let large = Bytes::from(vec![b'x'; MIN_ZERO_COPY_BYTES + 7]);
         let replies = [
             Reply::OK,
             Reply::Bulk(large.clone()),
@@ -185,7 +184,7 @@ mod tests {
             assert_eq!(output.len(), expected.len());
             let mut got = Vec::new();
             while !output.is_empty() {
-                let mut slices = [IoSlice::new(&[]); SLICES];
+                let mut slices = [IoSlice::new(&[]); MAX_SLICES];
                 let count = output.slices(&mut slices);
                 let front = slices[..count].iter().flat_map(|slice| slice.iter());
                 let before = got.len();

@@ -1,4 +1,4 @@
-//! The questions that Redis listeners of a cluster ask each other.
+//! Requests between the Redis listeners of a cluster, for Pub/Sub, scripts and keyspace events.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,29 +13,30 @@ use rkv_server::RedisPeers;
 use rkv_types::EventClasses;
 use tokio::runtime::Handle;
 
-use super::messages::Kind;
+use super::pubsub::Kind;
 use super::server::Server;
 
-/// So long others are waited for. What they say later counts for nothing.
-const WITHIN: Duration = Duration::from_millis(100);
-/// The same for scripts: who misses one that another node has tells its client that there is none.
-const SCRIPTS_WITHIN: Duration = Duration::from_secs(1);
+/// Timeout for the replies of peers. Later replies are ignored.
+const REPLY_TIMEOUT: Duration = Duration::from_millis(100);
+/// Timeout for script lookups. It is longer because a missed reply makes the node report an
+/// existing script as unknown.
+const SCRIPTS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Told how many were reached on other nodes, and what texts these have sent.
+/// Called with the sum of the peers' counts and the strings that they returned.
 pub(crate) type Done = Box<dyn FnOnce(u64, Vec<Bytes>) + Send>;
 
 /// The listeners of other nodes.
 pub(crate) struct Peers {
     link: Arc<RedisPeers>,
-    /// Where it is waited for others.
+    /// The runtime that runs the timeouts.
     runtime: Handle,
     last: AtomicU64,
-    open: Arc<Mutex<BTreeMap<u64, Question>>>,
+    open: Arc<Mutex<BTreeMap<u64, PendingQuery>>>,
 }
 
-struct Question {
+struct PendingQuery {
     missing: usize,
-    /// It is over as soon as so many are counted.
+    /// The request completes early once `count` reaches this value.
     enough: u64,
     count: u64,
     texts: Vec<Bytes>,
@@ -43,29 +44,29 @@ struct Question {
 }
 
 impl Peers {
-    /// To be called on the runtime.
+    /// Must be called within a Tokio runtime.
     pub(crate) fn new(link: Arc<RedisPeers>) -> Peers {
         Peers {
             link,
             runtime: Handle::current(),
-            // 0 is for what nobody waits for.
+            // Number 0 is reserved for messages that expect no reply.
             last: AtomicU64::new(1),
             open: Arc::default(),
         }
     }
 
-    /// From now on what others ask is answered from `server`.
+    /// Starts answering the requests of peers from `server`.
     pub(crate) fn listen(&self, server: Weak<Server>) {
         self.link.listen(move |from, message, body| {
             if let Some(server) = server.upgrade()
                 && let Some(peers) = &server.peers
             {
-                peers.hear(&server, from, message, body);
+                peers.receive(&server, from, message, body);
             }
         });
     }
 
-    fn hear(&self, server: &Server, from: &NodeName, message: RedisMessage, body: Bytes) {
+    fn receive(&self, server: &Server, from: &NodeName, message: RedisMessage, body: Bytes) {
         let Some(texts) = split(body) else {
             return;
         };
@@ -125,30 +126,30 @@ impl Peers {
 
     fn answered(&self, number: u64, count: u64, texts: Vec<Bytes>) {
         let mut open = self.open.lock();
-        let Some(question) = open.get_mut(&number) else {
+        let Some(query) = open.get_mut(&number) else {
             return;
         };
-        question.missing -= 1;
-        question.count += count;
-        question.texts.extend(texts);
-        if (question.missing == 0 || question.count >= question.enough)
-            && let Some(question) = open.remove(&number)
+        query.missing -= 1;
+        query.count += count;
+        query.texts.extend(texts);
+        if (query.missing == 0 || query.count >= query.enough)
+            && let Some(query) = open.remove(&number)
         {
             drop(open);
-            (question.done)(question.count, question.texts);
+            (query.done)(query.count, query.texts);
         }
     }
 
-    /// Tells all others, and nobody answers.
-    pub(crate) fn tell(&self, message: &RedisMessage, texts: &[Bytes]) {
+    /// Sends a one-way message to all live peers.
+    pub(crate) fn broadcast(&self, message: &RedisMessage, texts: &[Bytes]) {
         let body = join(texts);
         for node in self.link.live() {
             self.link.send(&node, message.clone(), body.clone());
         }
     }
 
-    /// Tells one of them, at random.
-    pub(crate) fn tell_any(&self, message: RedisMessage, texts: &[Bytes]) {
+    /// Sends a one-way message to one random live peer.
+    pub(crate) fn send_to_any(&self, message: RedisMessage, texts: &[Bytes]) {
         let others = self.link.live();
         let random = getrandom::u32().unwrap_or(0) as usize;
         if let Some(at) = random.checked_rem(others.len()) {
@@ -156,20 +157,20 @@ impl Peers {
         }
     }
 
-    /// Asks all others, and waits for their answers.
+    /// Sends a request to all live peers and calls `done` when all have replied or on timeout.
     pub(crate) fn ask(&self, message: impl Fn(u64) -> RedisMessage, texts: &[Bytes], done: Done) {
-        self.ask_until((WITHIN, u64::MAX), message, texts, done);
+        self.ask_with_limits((REPLY_TIMEOUT, u64::MAX), message, texts, done);
     }
 
-    /// Asks all others for the scripts with these digests, until all are there.
+    /// Requests the scripts with these digests from all live peers.
     pub(crate) fn find_scripts(&self, digests: &[Bytes], done: Done) {
         let message = |number| RedisMessage::FindScripts { number };
-        // Of several, one node may have some and another the others.
+        // Several scripts may be spread over different nodes, so wait for every reply.
         let enough = if digests.len() == 1 { 1 } else { u64::MAX };
-        self.ask_until((SCRIPTS_WITHIN, enough), message, digests, done);
+        self.ask_with_limits((SCRIPTS_TIMEOUT, enough), message, digests, done);
     }
 
-    fn ask_until(
+    fn ask_with_limits(
         &self,
         (within, enough): (Duration, u64),
         message: impl Fn(u64) -> RedisMessage,
@@ -181,14 +182,14 @@ impl Peers {
             return done(0, Vec::new());
         }
         let number = self.last.fetch_add(1, Ordering::Relaxed);
-        let question = Question {
+        let query = PendingQuery {
             missing: others.len(),
             enough,
             count: 0,
             texts: Vec::new(),
             done,
         };
-        self.open.lock().insert(number, question);
+        self.open.lock().insert(number, query);
         let body = join(texts);
         for node in &others {
             self.link.send(node, message(number), body.clone());
@@ -196,9 +197,9 @@ impl Peers {
         let open = self.open.clone();
         self.runtime.spawn(async move {
             tokio::time::sleep(within).await;
-            let question = open.lock().remove(&number);
-            if let Some(question) = question {
-                (question.done)(question.count, question.texts);
+            let query = open.lock().remove(&number);
+            if let Some(query) = query {
+                (query.done)(query.count, query.texts);
             }
         });
     }

@@ -1,7 +1,15 @@
-//! The operations of a connection that are in flight, and their answers.
+//! Tracks a connection's operations in flight and their results.
 //!
-//! Operations begin as requests are parsed, as many side by side as [`IN_FLIGHT`] and the memory of their replies allow;
-//! those on one key wait for each other ([`super::lanes`]). Replies leave in order ([`super::slots`]).
+//! Operations start as requests are parsed, and run concurrently up to [`MAX_IN_FLIGHT`] and the
+//! memory limit for replies. Operations on the same key wait for each other ([`super::key_order`]).
+//! Replies are sent in request order ([`super::reply_queue`]).
+//!
+//! ```text
+//! request -> KeyOrder -> store -> Inbox -> ReplyQueue -> Output -> socket
+//! ```
+//!
+//! A plain GET or SET on an otherwise idle connection can complete inline and skip the queues. If
+//! such a write still needs a flush, the output is held back until the flush completes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,103 +22,105 @@ use rkv_quorum::Object;
 use rkv_resp::{Args, Label, Name, Reply};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::bundle::{Kind, Row, Together};
+use super::bundle::{Batchable, Kind, PipelineBatch};
 use super::client::Client;
-use super::inbox::{Answer, Inbox, Promise, Ticket};
-use super::lanes::{Access, Lanes};
-use super::many::{Each, Spread};
-use super::operation::{Ask, Operation};
+use super::inbox::{Answer, Inbox, ReplyHandle, Ticket};
+use super::key_order::{Access, KeyOrder};
+use super::multi_key::{Each, MultiKeyRequest};
+use super::operation::{KeyOp, Operation};
 use super::output::Output;
+use super::reply_queue::{ReplyOptions, ReplyQueue};
 use super::scope::Scope;
 use super::server::Server;
-use super::slots::{Manner, Slots};
 use super::slow_log;
-use super::stats::Counted;
+use super::stats::TurnStats;
 use super::strong::{self, Next};
 
-/// Operations of one connection that are under way or wait for one on the same key; and replies that have not left.
-const IN_FLIGHT: usize = 1024;
-/// The memory of a longer key written last is given back with the next.
+/// Maximum number of running or waiting operations per connection, and also of queued replies.
+const MAX_IN_FLIGHT: usize = 1024;
+/// If the buffer for the last written key is larger, the next write frees it.
 const KEPT_KEY_BYTES: usize = 1024;
 
-/// Marks the ticket of writes that are to land.
-const LANDING: u32 = u32::MAX - 2;
+/// The `part` of the ticket for a flush of inline writes.
+const FLUSH: u32 = u32::MAX - 2;
 
-/// Writes that were made at once, on their way to where others survive.
+/// The state of the flush that makes inline writes as durable as other writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Landings {
+enum FlushState {
     None,
-    /// These are to be sent there.
-    Owed(Landing),
-    /// By the operation of this number, whose answer is waited for until then.
-    UnderWay {
+    /// A flush is needed and has not started.
+    Needed(Landing),
+    /// The operation with this number is flushing, and times out at `until`.
+    InFlight {
         operation: u64,
         until: Instant,
     },
-    /// They are lost, and their clients have yet to be told.
+    /// The flush failed, and the replies have yet to be replaced by errors.
     Lost,
 }
 
-const LATE: &str = "UNKNOWN the disk has not answered in time; the write may have been applied";
-const LOST: &str = "UNKNOWN the disk has failed; the write may have been applied";
+const LATE: &str = "UNKNOWN timed out waiting for the disk; the write may have been applied";
+const LOST: &str = "UNKNOWN the disk write failed; the write may have been applied";
 
-/// One connection's requests, from parsed to answered.
+/// One connection's requests, from parsing to reply.
 pub(crate) struct Pipeline {
     server: Arc<Server>,
-    /// Where the next request works.
+    /// The scope of the next request.
     scope: Arc<Scope>,
     inbox: Arc<Inbox>,
-    slots: Slots,
-    lanes: Lanes<Parked>,
+    reply_queue: ReplyQueue,
+    key_order: KeyOrder<Parked>,
     in_flight: usize,
     next: u64,
-    spread: Option<Spread>,
-    /// What the request is that is looked at now.
+    multi_key: Option<MultiKeyRequest>,
+    /// Statistics record of the request being dispatched.
     noted: Option<Note>,
-    /// What the requests that have no reply yet were, in their order.
+    /// Statistics records of the unanswered requests, in request order.
     notes: VecDeque<Note>,
-    /// When the last reply was there, or the turn began.
+    /// When the last reply became ready or the turn began.
     now: Instant,
-    /// The key written last; of a long one the memory is given back when another is written.
+    /// The most recently written key, for WAIT.
     written: Option<Vec<u8>>,
-    /// Where that key lies.
+    /// The scope of that key.
     written_in: Arc<Scope>,
     client: Arc<Client>,
     alone: Alone,
-    /// About what a value that was got of late measures: so much may each operation under way bring.
+    /// A decaying maximum of recent value sizes, used to estimate the reply size of each operation
+    /// in flight.
     value_bytes: usize,
-    pub(crate) counted: Counted,
-    /// What was asked of strong keyspaces and has not begun.
-    together: strong::Queue,
-    /// Replies to some that were refused together, of the request of this number: the others' are to come.
+    pub(crate) counted: TurnStats,
+    /// Requests for strong keyspaces.
+    strong_queue: strong::Queue,
+    /// The reply queue entry of a batch that was split, and the replies that it has received so
+    /// far.
     replies: (u64, BytesMut),
-    /// Their keyspace may have several.
+    /// Whether the keyspace of the queued strong requests may have several shards.
     has_shards: bool,
-    /// What waits for something to take, as BLPOP does.
+    /// The blocking command in flight, such as BLPOP.
     waits: Option<AskId>,
-    landings: Landings,
+    flush_state: FlushState,
     // Empty between calls.
-    came: Vec<(Ticket, Answer)>,
+    results: Vec<(Ticket, Answer)>,
     begin: Vec<Parked>,
 }
 
-/// An operation that waits for others on its key.
+/// An operation that waits for earlier ones on its key.
 type Parked = (Ticket, Arc<Scope>, Operation);
 
-/// What a request was, until its reply is there.
+/// The data needed to count and log a request once its reply is ready.
 #[derive(Debug)]
 struct Note {
-    /// None: it was no command.
+    /// `None` if the request was not a valid command.
     label: Option<Label>,
     began: Instant,
-    /// It may wait for something to take: that is not counted as its time.
+    /// Whether the command may block. Blocking does not count as latency.
     waits: bool,
-    /// The first of its arguments, and how many there are; none where nobody may see them.
+    /// The first arguments and the total argument count. `None` if they must not be logged.
     args: Option<Box<(Args, usize)>>,
 }
 
 impl Note {
-    /// Of what is told of elsewhere, or is no command.
+    /// Returns a record for a request that is counted elsewhere or is not a valid command.
     fn nothing(began: Instant) -> Note {
         Note {
             label: None,
@@ -121,16 +131,17 @@ impl Note {
     }
 }
 
-/// A request about all keys: nothing else of the connection is under way beside it.
+/// The state of a keyspace-wide request, which runs while the connection has nothing else in
+/// flight.
 enum Alone {
     None,
-    /// It waits for what is under way.
+    /// It waits for the operations in flight.
     Waits {
         slot: u64,
-        ask: Ask,
+        ask: KeyOp,
     },
-    /// It is the operation of this number.
-    UnderWay(u64),
+    /// It is running as the operation with this number.
+    InFlight(u64),
 }
 
 impl Pipeline {
@@ -146,82 +157,87 @@ impl Pipeline {
             now: Instant::now(),
             written: None,
             inbox: Arc::default(),
-            slots: Slots::default(),
-            lanes: Lanes::new(),
+            reply_queue: ReplyQueue::default(),
+            key_order: KeyOrder::new(),
             in_flight: 0,
             next: 0,
-            spread: None,
+            multi_key: None,
             alone: Alone::None,
             value_bytes: 0,
-            counted: Counted::default(),
-            together: strong::Queue::default(),
+            counted: TurnStats::default(),
+            strong_queue: strong::Queue::default(),
             replies: (0, BytesMut::new()),
             has_shards: false,
             waits: None,
-            landings: Landings::None,
-            came: Vec::new(),
+            flush_state: FlushState::None,
+            results: Vec::new(),
             begin: Vec::new(),
         }
     }
 
-    /// Where answers come in; to wait for them.
+    /// Returns the inbox, so that the caller can wait for results.
     pub(crate) fn inbox(&self) -> &Inbox {
         &self.inbox
     }
 
-    /// Whether answers are to come.
+    /// Returns whether results are outstanding.
     pub(crate) fn is_waiting(&self) -> bool {
         self.in_flight > 0
     }
 
-    /// Whether every request has been answered, and its reply written.
+    /// Returns whether the reply to every request has been moved to the output.
     pub(crate) fn is_empty(&self) -> bool {
-        self.slots.len() == 0
+        self.reply_queue.len() == 0
     }
 
-    /// What replies hold that cannot leave yet.
+    /// Returns the size in bytes of the replies that cannot be sent yet.
     pub(crate) fn bytes(&self) -> usize {
-        self.slots.bytes()
+        self.reply_queue.bytes()
     }
 
-    /// Whether no more may begin for now, with so many bytes of replies already written.
+    /// Returns whether no further operation may start, given `written` bytes of unsent output.
     pub(crate) fn is_full(&self, written: usize) -> bool {
-        // What a request of several values has gathered only leaves when its last key has begun.
-        if self.spread.is_some() && self.in_flight == 0 && self.slots.len() == 1 && written == 0 {
+        // The values collected for an MGET cannot be sent until its last key has started, so it
+        // must be allowed to proceed.
+        if self.multi_key.is_some()
+            && self.in_flight == 0
+            && self.reply_queue.len() == 1
+            && written == 0
+        {
             return false;
         }
         let to_come = self.in_flight.saturating_mul(self.value_bytes);
         !matches!(self.alone, Alone::None)
-            || self.is_landing()
-            || self.in_flight >= IN_FLIGHT
-            || self.slots.len() >= IN_FLIGHT
-            || written + self.slots.bytes() + to_come >= self.server.output_bytes()
+            || self.is_flushing()
+            || self.in_flight >= MAX_IN_FLIGHT
+            || self.reply_queue.len() >= MAX_IN_FLIGHT
+            || written + self.reply_queue.bytes() + to_come >= self.server.output_bytes()
     }
 
-    /// A turn with requests begins: they began now or later.
-    pub(crate) fn look_at_the_clock(&mut self) {
+    /// Reads the clock at the start of a turn with requests.
+    pub(crate) fn update_clock(&mut self) {
         self.now = Instant::now();
     }
 
-    /// When the last reply was there, or the turn began.
+    /// Returns when the last reply became ready or the turn began.
     pub(crate) fn now(&self) -> Instant {
         self.now
     }
 
-    /// Where the next request works.
+    /// Returns the scope of the next request.
     pub(crate) fn scope(&self) -> &Arc<Scope> {
         &self.scope
     }
 
-    /// The next request works there.
-    pub(crate) fn go_to(&mut self, scope: Arc<Scope>) {
+    /// Sets the scope of the next request.
+    pub(crate) fn switch_keyspace(&mut self, scope: Arc<Scope>) {
         self.scope = scope;
     }
 
-    /// What the request that is answered or asked next is.
+    /// Records the command of the next request, for statistics and the slow log.
     pub(crate) fn note(&mut self, name: Name, args: &Args) {
         let is_secret = matches!(name, Name::AUTH | Name::HELLO);
-        let most = if is_secret { 0 } else { slow_log::ARGS };
+        let most = if is_secret { 0 } else { slow_log::MAX_ARGS };
         let first = match self.server.slow_log.is_on() {
             true => args.iter().take(most).cloned().collect(),
             false => Args::new(),
@@ -229,7 +245,7 @@ impl Pipeline {
         self.note_as(Some(name.into()), first, args.len());
     }
 
-    /// The same; `args` are the first of so many.
+    /// Like [`Pipeline::note`], given the first `args` out of `count`.
     pub(crate) fn note_as(&mut self, label: Option<Label>, args: Args, count: usize) {
         self.noted = Some(Note {
             label,
@@ -238,17 +254,17 @@ impl Pipeline {
         });
     }
 
-    /// The same of a command on a strong keyspace.
+    /// Like [`Pipeline::note`], for a command on a strong keyspace.
     pub(crate) fn note_strong(&mut self, mut args: Args) {
         let (label, count) = (Label::of(&args), args.len());
         match self.server.slow_log.is_on() {
-            true => args.truncate(slow_log::ARGS),
+            true => args.truncate(slow_log::MAX_ARGS),
             false => args.clear(),
         }
         self.note_as(label, args, count);
     }
 
-    /// The same of one that waits for something to take.
+    /// Like [`Pipeline::note`], for a blocking command.
     pub(crate) fn note_waiting(&mut self, label: Option<Label>) {
         self.note_as(label, Args::new(), 0);
         self.noted.iter_mut().for_each(|note| note.waits = true);
@@ -260,34 +276,46 @@ impl Pipeline {
         self.notes.push_back(note);
     }
 
-    /// A request that is answered already.
-    pub(crate) fn answered(&mut self, manner: Manner, reply: Reply) {
+    /// Adds a request with a ready reply.
+    pub(crate) fn answered(&mut self, reply_options: ReplyOptions, reply: Reply) {
         self.open();
-        self.slots.ready(manner, reply);
+        self.reply_queue.ready(reply_options, reply);
     }
 
-    /// A request about the key written last, behind that write; `otherwise` is the reply where none was written.
-    pub(crate) fn ask_of_last_written(&mut self, manner: Manner, ask: Ask, otherwise: Reply) {
+    /// Submits an operation on the last written key, ordered after that write. Replies with
+    /// `otherwise` if no key has been written.
+    pub(crate) fn submit_on_last_written(
+        &mut self,
+        reply_options: ReplyOptions,
+        ask: KeyOp,
+        otherwise: Reply,
+    ) {
         let Some(written) = &self.written else {
-            return self.answered(manner, otherwise);
+            return self.answered(reply_options, otherwise);
         };
         let key = Bytes::copy_from_slice(written);
         let scope = self.written_in.clone();
-        self.ask_in(scope, manner, key, ask);
+        self.submit_in(scope, reply_options, key, ask);
     }
 
-    /// A request of one operation, in another keyspace than the connection's.
-    pub(crate) fn ask_in(&mut self, scope: Arc<Scope>, manner: Manner, key: Bytes, ask: Ask) {
+    /// Submits a single-key request in a keyspace other than the connection's.
+    pub(crate) fn submit_in(
+        &mut self,
+        scope: Arc<Scope>,
+        reply_options: ReplyOptions,
+        key: Bytes,
+        ask: KeyOp,
+    ) {
         let own = std::mem::replace(&mut self.scope, scope);
-        self.ask(manner, key, ask);
+        self.submit(reply_options, key, ask);
         self.scope = own;
     }
 
-    /// A request of one operation.
-    pub(crate) fn ask(&mut self, manner: Manner, key: Bytes, ask: Ask) {
+    /// Submits a single-key request.
+    pub(crate) fn submit(&mut self, reply_options: ReplyOptions, key: Bytes, ask: KeyOp) {
         self.open();
-        // One without a deadline has been tried.
-        if let Ask::Set(Write::Value { body, at_ms }) = &ask
+        // A SET without expiry has already tried the inline path.
+        if let KeyOp::Set(Write::Value { body, at_ms }) = &ask
             && at_ms.is_some()
             && self.in_flight == 0
         {
@@ -295,20 +323,27 @@ impl Pipeline {
             let keyspace = &self.scope.keyspace;
             let landing = engine.landing();
             if engine.put_at_once(keyspace, &key, None, body, *at_ms) {
-                let lands = landing.is_some();
-                self.owe(landing);
+                let awaits_flush = landing.is_some();
+                self.require_flush(landing);
                 self.remember(&key);
-                return self.slots.ready(Manner { lands, ..manner }, Reply::OK);
+                return self.reply_queue.ready(
+                    ReplyOptions {
+                        awaits_flush,
+                        ..reply_options
+                    },
+                    Reply::OK,
+                );
             }
         }
-        let slot = self.slots.open(manner);
+        let slot = self.reply_queue.open(reply_options);
         self.begin(slot, 0, Operation { key, ask });
     }
 
-    /// Answers within this call what can be: a plain GET or SET while nothing else is under way. False: nothing was done.
-    pub(crate) fn answer_at_once(
+    /// Fast path: executes a plain GET or SET inline if nothing else is in flight. Returns `false`
+    /// if it did nothing.
+    pub(crate) fn try_inline(
         &mut self,
-        manner: Manner,
+        reply_options: ReplyOptions,
         name: Name,
         args: &Args,
         located: Option<Located>,
@@ -319,7 +354,7 @@ impl Pipeline {
         }
         let engine = &self.server.engine;
         let keyspace = &self.scope.keyspace;
-        let mut lands = false;
+        let mut awaits_flush = false;
         let reply = match (name, &args[1..]) {
             (Name::GET, [key]) => {
                 let Some(object) = engine.get_at_once(keyspace, key, located) else {
@@ -341,8 +376,8 @@ impl Pipeline {
                 if !engine.put_at_once(keyspace, key, located, value, None) {
                     return false;
                 }
-                lands = landing.is_some();
-                self.owe(landing);
+                awaits_flush = landing.is_some();
+                self.require_flush(landing);
                 self.remember(key);
                 Reply::OK
             }
@@ -354,39 +389,45 @@ impl Pipeline {
         if self.server.slow_log.is_slow(us) {
             self.log_slow(us, args, args.len());
         }
-        match lands {
-            _ if manner.is_silent => {}
-            true => output.push_landing(manner.protocol),
-            false => output.push(&reply, manner.protocol),
+        match awaits_flush {
+            _ if reply_options.is_silent => {}
+            true => output.push_unflushed(reply_options.protocol),
+            false => output.push(&reply, reply_options.protocol),
         }
         true
     }
 
-    /// A request to a strong keyspace: it begins with the others that came with it, by [`Pipeline::begin_together`].
-    pub(crate) fn ask_together(&mut self, manner: Manner, asked: strong::Asked) {
+    /// Queues a request for a strong keyspace. [`Pipeline::send_strong`] sends it together with its
+    /// neighbours.
+    pub(crate) fn submit_strong(
+        &mut self,
+        reply_options: ReplyOptions,
+        request: strong::StrongRequest,
+    ) {
         self.open();
         let ticket = Ticket {
             operation: self.next,
-            slot: self.slots.open(manner),
+            slot: self.reply_queue.open(reply_options),
             part: strong::PART,
             key: 0,
             access: Access::Write,
         };
         self.next += 1;
         self.in_flight += 1;
-        self.together.push(ticket, asked);
+        self.strong_queue.push(ticket, request);
     }
 
-    /// The same of a plain command or a script, which is bundled with its neighbours. False: it is to be asked by itself.
+    /// Adds a plain command or a script to a batch for a strong keyspace. Returns `false` if it
+    /// must be submitted separately.
     #[inline]
-    pub(crate) fn ask_bundled(
+    pub(crate) fn submit_batched(
         &mut self,
-        manner: Manner,
+        reply_options: ReplyOptions,
         keyspace: &Arc<str>,
-        row: Row,
+        row: Batchable,
         args: &[&[u8]],
     ) -> bool {
-        if self.together.is_empty() {
+        if self.strong_queue.is_empty() {
             self.has_shards = self.server.has_shards(keyspace);
         }
         if self.has_shards {
@@ -396,44 +437,51 @@ impl Pipeline {
             Kind::Plain(_) => {}
             Kind::Script => self.server.scripts.note(args[1]),
             Kind::Digest(name) => {
-                // Else another node may know it, or the calls that wait are to share its text.
+                // An unknown script may be cached on another node, and queued calls of a long
+                // script should share its source.
                 let Some(text) = self.server.scripts.find_short(args[1]) else {
                     return false;
                 };
                 let args = [&[name.as_bytes(), &text], &args[2..]].concat();
-                self.bundle(manner, keyspace, row, &args);
+                self.bundle(reply_options, keyspace, row, &args);
                 return true;
             }
         }
-        self.bundle(manner, keyspace, row, args);
+        self.bundle(reply_options, keyspace, row, args);
         true
     }
 
-    fn bundle(&mut self, manner: Manner, keyspace: &Arc<str>, row: Row, args: &[&[u8]]) {
+    fn bundle(
+        &mut self,
+        reply_options: ReplyOptions,
+        keyspace: &Arc<str>,
+        row: Batchable,
+        args: &[&[u8]],
+    ) {
         self.in_flight += 1;
-        let most_bytes = strong::most_bytes(self.is_in_memory());
-        // Its reply leaves with that of the command before it.
-        if let Some(slot) = self.slots.last()
-            && let of = (keyspace, slot, manner)
-            && self.together.joins(of, row, args, most_bytes)
+        let max_bytes = strong::max_bytes(self.is_in_memory());
+        // The command shares the reply queue entry of the previous one.
+        if let Some(slot) = self.reply_queue.last()
+            && let of = (keyspace, slot, reply_options)
+            && self.strong_queue.joins(of, row, args, max_bytes)
         {
             return;
         }
-        let slot = self.slots.open(manner);
+        let slot = self.reply_queue.open(reply_options);
         self.notes.push_back(Note::nothing(self.now));
-        let mut together = Together::new(keyspace.clone(), slot, manner, self.now);
-        together.add(row, args);
-        self.together.push_bundle(together);
+        let mut batch = PipelineBatch::new(keyspace.clone(), slot, reply_options, self.now);
+        batch.add(row, args);
+        self.strong_queue.push_bundle(batch);
     }
 
-    /// A bundle has ended.
+    /// Handles the result of a batch.
     fn bundle_ended(&mut self, answer: Answer) {
-        let Some(ended) = self.together.take_bundled() else {
+        let Some(ended) = self.strong_queue.take_bundled() else {
             return;
         };
         let answer = match answer {
             Answer::Bundle(Err(Failure::Refused(_))) if ended.of.len() > 1 => {
-                return self.together.ask_in_parts(ended);
+                return self.strong_queue.retry_in_halves(ended);
             }
             Answer::Bundle(Ok(replies)) => Ok(replies),
             Answer::Bundle(Err(failure)) => Err(strong::text_of(&failure)),
@@ -444,14 +492,14 @@ impl Pipeline {
         let us = micros(ended.of.began.elapsed());
         if self.server.slow_log.is_slow(us) {
             for args in ended.as_sent() {
-                let first = &args[..args.len().min(slow_log::ARGS)];
+                let first = &args[..args.len().min(slow_log::MAX_ARGS)];
                 self.log_slow(us, first, args.len());
             }
         }
         self.replies.0 = ended.of.slot;
         let reply = ended.reply(answer, us, &mut self.replies.1, &mut self.counted);
         if let Some(reply) = reply {
-            self.slots.reply(ended.of.slot, reply);
+            self.reply_queue.reply(ended.of.slot, reply);
         }
     }
 
@@ -459,93 +507,97 @@ impl Pipeline {
         self.server.engine.host().store().is_volatile()
     }
 
-    fn owe(&mut self, landing: Option<Landing>) {
-        if let (Landings::None, Some(landing)) = (self.landings, landing) {
-            self.landings = Landings::Owed(landing);
+    fn require_flush(&mut self, landing: Option<Landing>) {
+        if let (FlushState::None, Some(landing)) = (self.flush_state, landing) {
+            self.flush_state = FlushState::Needed(landing);
         }
     }
 
-    /// Has what was written at once land. Whether replies may leave: those of writes that did not land in time are errors then.
-    pub(crate) fn land(&mut self, output: &mut Output) -> bool {
-        if let Landings::Owed(landing) = self.landings {
+    /// Flushes the inline writes and returns whether output may be sent. If the flush fails or
+    /// times out, their replies become errors.
+    pub(crate) fn flush_writes(&mut self, output: &mut Output) -> bool {
+        if let FlushState::Needed(landing) = self.flush_state {
             let landed = self.server.engine.land_at_once(landing);
-            self.landings = match landed {
-                Some(Ok(())) => Landings::None,
-                Some(Err(_)) => Landings::Lost,
-                None => self.begin_landing(landing),
+            self.flush_state = match landed {
+                Some(Ok(())) => FlushState::None,
+                Some(Err(_)) => FlushState::Lost,
+                None => self.begin_flush(landing),
             };
         }
-        match self.landings {
-            Landings::None | Landings::Owed(_) => output.landed(),
-            Landings::UnderWay { until, .. } if Instant::now() < until => return false,
-            Landings::UnderWay { .. } => {
+        match self.flush_state {
+            FlushState::None | FlushState::Needed(_) => output.mark_flushed(),
+            FlushState::InFlight { until, .. } if Instant::now() < until => return false,
+            FlushState::InFlight { .. } => {
                 self.in_flight -= 1;
-                self.have_not_landed(LATE, output);
+                self.fail_unflushed(LATE, output);
             }
-            Landings::Lost => self.have_not_landed(LOST, output),
+            FlushState::Lost => self.fail_unflushed(LOST, output),
         }
-        self.landings = Landings::None;
+        self.flush_state = FlushState::None;
         true
     }
 
-    fn begin_landing(&mut self, landing: Landing) -> Landings {
+    fn begin_flush(&mut self, landing: Landing) -> FlushState {
         let operation = self.next;
         let ticket = Ticket {
             operation,
             slot: 0,
-            part: LANDING,
+            part: FLUSH,
             key: 0,
             access: Access::Write,
         };
-        let promise = Promise::new(self.inbox.clone(), ticket);
+        let handle = ReplyHandle::new(self.inbox.clone(), ticket);
         self.server.engine.land(landing, move |landed| {
-            promise.keep(Answer::Landed(landed.is_ok()));
+            handle.complete(Answer::Flushed(landed.is_ok()));
         });
         self.next += 1;
         self.in_flight += 1;
-        let patience = self.server.engine.default_keyspace().defaults.timeout_ms;
-        Landings::UnderWay {
+        let timeout_ms = self.server.engine.default_keyspace().defaults.timeout_ms;
+        FlushState::InFlight {
             operation,
-            until: Instant::now() + Duration::from_millis(patience),
+            until: Instant::now() + Duration::from_millis(timeout_ms),
         }
     }
 
-    fn have_not_landed(&mut self, why: &'static str, output: &mut Output) {
-        let told = output.has_not_landed(&Reply::error(why));
-        self.counted.errors += told as u64;
-        (0..told).for_each(|_| self.counted.called.failed(why));
+    fn fail_unflushed(&mut self, why: &'static str, output: &mut Output) {
+        let failed = output.fail_unflushed(&Reply::error(why));
+        self.counted.errors += failed as u64;
+        (0..failed).for_each(|_| self.counted.called.failed(why));
     }
 
-    /// Whether replies wait for what was written at once.
-    pub(crate) fn is_landing(&self) -> bool {
-        matches!(self.landings, Landings::UnderWay { .. } | Landings::Lost)
+    /// Returns whether the output is waiting for a flush of inline writes.
+    pub(crate) fn is_flushing(&self) -> bool {
+        matches!(
+            self.flush_state,
+            FlushState::InFlight { .. } | FlushState::Lost
+        )
     }
 
-    /// Until when they do at the latest.
-    pub(crate) fn lands_until(&self) -> Option<Instant> {
-        match self.landings {
-            Landings::UnderWay { until, .. } => Some(until),
+    /// Returns the deadline of that flush.
+    pub(crate) fn flush_deadline(&self) -> Option<Instant> {
+        match self.flush_state {
+            FlushState::InFlight { until, .. } => Some(until),
             _ => None,
         }
     }
 
-    /// Whether something is asked of a strong keyspace.
-    pub(crate) fn asks_together(&self) -> bool {
-        !self.together.is_empty()
+    /// Returns whether requests for a strong keyspace are queued or in flight.
+    pub(crate) fn has_strong_requests(&self) -> bool {
+        !self.strong_queue.is_empty()
     }
 
-    /// Begins what waits for a strong keyspace, if nothing of it is under way, and its client takes the replies: so many bytes are
-    /// written.
-    pub(crate) fn begin_together(&mut self, written: usize) {
-        if self.together.is_empty() || written >= self.server.output_bytes() {
+    /// Sends the next queued requests to their strong keyspace, unless some are in flight or the
+    /// unsent output, `written` bytes, is at its limit.
+    pub(crate) fn send_strong(&mut self, written: usize) {
+        if self.strong_queue.is_empty() || written >= self.server.output_bytes() {
             return;
         }
-        let promise = |ticket| Promise::new(self.inbox.clone(), ticket);
-        match self.together.next(self.is_in_memory()) {
+        let handle = |ticket| ReplyHandle::new(self.inbox.clone(), ticket);
+        match self.strong_queue.next(self.is_in_memory()) {
             None => {}
-            Some(Next::Asked(all)) => {
+            Some(Next::StrongRequest(all)) => {
                 let all = all.into_iter();
-                let all = all.map(|(ticket, asked)| (promise(ticket), asked));
+                let all = all.map(|(ticket, request)| (handle(ticket), request));
                 self.waits = strong::begin(&self.server, all.collect());
             }
             Some(Next::Bundle(keyspace, parcel)) => {
@@ -556,9 +608,9 @@ impl Pipeline {
                     key: 0,
                     access: Access::Write,
                 };
-                let promise = promise(ticket);
+                let handle = handle(ticket);
                 self.next += 1;
-                strong::begin_bundle(&self.server, &keyspace, parcel, promise);
+                strong::begin_bundle(&self.server, &keyspace, parcel, handle);
             }
         }
     }
@@ -568,17 +620,18 @@ impl Pipeline {
         self.waits.is_some()
     }
 
-    /// The client is gone, or about to be: it is not to be given what it waits for.
+    /// Cancels the blocking command, so that a disconnecting client does not consume an element.
     pub(crate) fn stop_waiting(&mut self) {
         if let (Some(ask), Some(strong)) = (self.waits.take(), &self.server.config.strong) {
             strong.forget(ask);
         }
     }
 
-    /// A request about all keys: it begins when all before it has ended, and nothing begins until it has.
-    pub(crate) fn ask_alone(&mut self, manner: Manner, ask: Ask) {
+    /// Submits a keyspace-wide request. It starts once all earlier requests have completed, and
+    /// blocks later ones until it completes.
+    pub(crate) fn submit_exclusive(&mut self, reply_options: ReplyOptions, ask: KeyOp) {
         self.open();
-        let slot = self.slots.open(manner);
+        let slot = self.reply_queue.open(reply_options);
         self.alone = Alone::Waits { slot, ask };
         self.begin_alone();
     }
@@ -587,84 +640,86 @@ impl Pipeline {
         if self.in_flight > 0 || !matches!(self.alone, Alone::Waits { .. }) {
             return;
         }
-        let under_way = Alone::UnderWay(self.next);
-        if let Alone::Waits { slot, ask } = std::mem::replace(&mut self.alone, under_way) {
+        let in_flight = Alone::InFlight(self.next);
+        if let Alone::Waits { slot, ask } = std::mem::replace(&mut self.alone, in_flight) {
             let key = Bytes::new();
             self.begin(slot, 0, Operation { key, ask });
         }
     }
 
-    /// A request of several keys, one at least; they begin one by one, by [`Pipeline::begin_next_key`].
-    pub(crate) fn ask_each(&mut self, manner: Manner, each: Each, args: Args) {
+    /// Submits a request with one or more keys. [`Pipeline::begin_next_key`] starts them one at a
+    /// time.
+    pub(crate) fn submit_multi_key(&mut self, reply_options: ReplyOptions, each: Each, args: Args) {
         self.open();
         let slot = match each {
-            Each::Exists | Each::Delete => self.slots.open_count(manner, args.len()),
-            Each::Set => self.slots.open_all(manner, args.len() / 2),
-            Each::Get => self.slots.open_gather(manner, args.len()),
+            Each::Exists | Each::Delete => self.reply_queue.open_count(reply_options, args.len()),
+            Each::Set => self.reply_queue.open_all(reply_options, args.len() / 2),
+            Each::Get => self.reply_queue.open_gather(reply_options, args.len()),
         };
-        self.spread = Some(Spread::new(slot, each, args));
+        self.multi_key = Some(MultiKeyRequest::new(slot, each, args));
     }
 
-    /// Begins the next key of a request of several; false: all have begun.
+    /// Starts the next key of a multi-key request. Returns `false` if all have been started.
     pub(crate) fn begin_next_key(&mut self) -> bool {
-        let Some(spread) = &mut self.spread else {
+        let Some(multi_key) = &mut self.multi_key else {
             return false;
         };
-        let slot = spread.slot;
-        let Some((part, operation)) = spread.next() else {
-            self.spread = None;
+        let slot = multi_key.slot;
+        let Some((part, operation)) = multi_key.next() else {
+            self.multi_key = None;
             return false;
         };
         self.begin(slot, part, operation);
         true
     }
 
-    /// Looks at the answers that came, and writes the replies that may leave.
+    /// Processes the results in the inbox and moves ready replies to `output`.
     pub(crate) fn settle(&mut self, output: &mut Output) {
-        // Nothing comes of what was not asked yet.
-        if self.in_flight > self.together.unasked() {
-            self.inbox.take(&mut self.came);
-            self.look(None);
-            if self.landings == Landings::None {
-                output.landed();
+        // Commands that have not been sent cannot have results.
+        if self.in_flight > self.strong_queue.unsent() {
+            self.inbox.take(&mut self.results);
+            self.process_results(None);
+            if self.flush_state == FlushState::None {
+                output.mark_flushed();
             }
             self.begin_alone();
         }
         let mut now = None;
-        while let Some((manner, reply)) = self.slots.pop_ready() {
+        while let Some((reply_options, reply)) = self.reply_queue.pop_ready() {
             let now = *now.get_or_insert_with(Instant::now);
             self.now = now;
             self.ended(&reply, now);
             if strong::is_unanswered(&reply) {
                 tracing::info!(target: "rkv_node::redis::pipeline", client = self.client.id,
-                    "no answer came in time: its connection ends"
+                    "request timed out with an unknown outcome; closing the connection"
                 );
                 return self.client.kill();
             }
-            match manner.lands {
-                _ if manner.is_silent => {}
-                true => output.push_landing(manner.protocol),
-                false => output.push(&reply, manner.protocol),
+            match reply_options.awaits_flush {
+                _ if reply_options.is_silent => {}
+                true => output.push_unflushed(reply_options.protocol),
+                false => output.push(&reply, reply_options.protocol),
             }
         }
         self.write_part(output);
     }
 
-    /// Writes what is there of a reply whose parts are asked for one after the other: all of them may be more than fits in memory.
+    /// Writes the replies that a split batch has received so far, because all of them together
+    /// might not fit in memory.
     fn write_part(&mut self, output: &mut Output) {
         let (number, replies) = &mut self.replies;
-        if let Some((first, manner)) = self.slots.first()
+        if let Some((first, reply_options)) = self.reply_queue.first()
             && first == *number
             && !replies.is_empty()
         {
             let part = Reply::Written(replies.split().freeze());
-            if !manner.is_silent {
-                output.push(&part, manner.protocol);
+            if !reply_options.is_silent {
+                output.push(&part, reply_options.protocol);
             }
         }
     }
 
-    /// Counts a request whose reply is there.
+    /// Counts a completed request.
     fn ended(&mut self, reply: &Reply, now: Instant) {
         let Some(note) = self.notes.pop_front() else {
             return;
@@ -685,7 +740,7 @@ impl Pipeline {
             false => micros(now.saturating_duration_since(note.began)),
         };
         self.counted.called.called(label, us, error.is_some());
-        // WAIT is slow by request
+        // WAIT is slow by design.
         if let Some((args, count)) = note.args.as_deref()
             && label != Name::WAIT.into()
             && self.server.slow_log.is_slow(us)
@@ -713,23 +768,24 @@ impl Pipeline {
         }
         self.next += 1;
         self.in_flight += 1;
-        if !self.lanes.is_free(ticket.key, ticket.access) {
+        if !self.key_order.is_free(ticket.key, ticket.access) {
             let parked = (ticket, self.scope.clone(), operation);
-            self.lanes.park(ticket.key, ticket.access, parked);
+            self.key_order.park(ticket.key, ticket.access, parked);
             return;
         }
-        self.hand_on(ticket, &self.scope.clone(), operation);
-        // Answered before the call returned, as on one node in memory: then it never stands in a lane.
-        let mut came = self.came.iter();
-        if came.any(|(of, _)| of.operation == ticket.operation) {
-            self.look(Some(ticket.operation));
+        self.start_operation(ticket, &self.scope.clone(), operation);
+        // An operation that completed inline, as on a single in-memory node, is never registered
+        // for its key.
+        let mut results = self.results.iter();
+        if results.any(|(of, _)| of.operation == ticket.operation) {
+            self.process_results(Some(ticket.operation));
         } else {
-            self.lanes.began(ticket.key, ticket.access);
-            self.look(None);
+            self.key_order.began(ticket.key, ticket.access);
+            self.process_results(None);
         }
     }
 
-    /// Keeps the key written last, in a buffer of its own.
+    /// Copies the last written key into its own buffer.
     fn remember(&mut self, key: &[u8]) {
         let written = self.written.get_or_insert_default();
         if written.capacity() > KEPT_KEY_BYTES {
@@ -742,60 +798,62 @@ impl Pipeline {
         }
     }
 
-    fn hand_on(&mut self, ticket: Ticket, scope: &Arc<Scope>, operation: Operation) {
-        operation.begin(scope, Promise::new(self.inbox.clone(), ticket));
-        self.inbox.take(&mut self.came);
+    fn start_operation(&mut self, ticket: Ticket, scope: &Arc<Scope>, operation: Operation) {
+        operation.begin(scope, ReplyHandle::new(self.inbox.clone(), ticket));
+        self.inbox.take(&mut self.results);
     }
 
-    /// Looks at what came, and begins what waited for it. `laneless` stands in no lane.
-    fn look(&mut self, laneless: Option<u64>) {
+    /// Processes the received results and starts the operations that they unblock. `unordered` is
+    /// an operation that was never registered for its key.
+    fn process_results(&mut self, unordered: Option<u64>) {
         let mut bundled = None;
         loop {
-            for (ticket, answer) in self.came.drain(..) {
+            for (ticket, answer) in self.results.drain(..) {
                 if ticket.part == strong::BUNDLE {
                     bundled = Some(answer);
                     continue;
                 }
-                if ticket.part == LANDING {
-                    // Whoever has waited too long for it has been told so.
-                    if matches!(self.landings, Landings::UnderWay { operation, .. } if operation == ticket.operation)
+                if ticket.part == FLUSH {
+                    // Ignore a flush that has timed out: its writes already got an error.
+                    if matches!(self.flush_state, FlushState::InFlight { operation, .. } if operation == ticket.operation)
                     {
                         self.in_flight -= 1;
-                        self.landings = match answer {
-                            Answer::Landed(true) => Landings::None,
-                            _ => Landings::Lost,
+                        self.flush_state = match answer {
+                            Answer::Flushed(true) => FlushState::None,
+                            _ => FlushState::Lost,
                         };
                     }
                     continue;
                 }
                 self.in_flight -= 1;
-                if matches!(self.alone, Alone::UnderWay(number) if number == ticket.operation) {
+                if matches!(self.alone, Alone::InFlight(number) if number == ticket.operation) {
                     self.alone = Alone::None;
                 }
                 if ticket.part == strong::PART {
-                    self.together.ended();
+                    self.strong_queue.ended();
                     self.waits = None;
-                } else if laneless != Some(ticket.operation) {
-                    self.lanes.ended(ticket.key, ticket.access, &mut self.begin);
+                } else if unordered != Some(ticket.operation) {
+                    self.key_order
+                        .ended(ticket.key, ticket.access, &mut self.begin);
                 }
                 match answer {
                     Answer::Value(value) => {
                         note_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
                         let reply = value.map_or(Reply::Null, Reply::Bulk);
-                        self.slots.reply(ticket.slot, reply);
+                        self.reply_queue.reply(ticket.slot, reply);
                     }
                     Answer::Part(value) => {
                         if let Ok(value) = &value {
                             note_value(value.as_ref(), &mut self.value_bytes, &mut self.counted);
                         }
-                        let most_bytes = self.server.output_bytes();
-                        self.slots
-                            .gather(ticket.slot, ticket.part, value, most_bytes);
+                        let max_bytes = self.server.output_bytes();
+                        self.reply_queue
+                            .gather(ticket.slot, ticket.part, value, max_bytes);
                     }
-                    Answer::Counts(counts) => self.slots.count(ticket.slot, counts),
-                    // These have tickets of their own.
-                    Answer::Bundle(_) | Answer::Landed(_) => {}
-                    Answer::Reply(reply) => self.slots.reply(ticket.slot, reply),
+                    Answer::Counts(counts) => self.reply_queue.count(ticket.slot, counts),
+                    // Handled above, by their tickets.
+                    Answer::Bundle(_) | Answer::Flushed(_) => {}
+                    Answer::Reply(reply) => self.reply_queue.reply(ticket.slot, reply),
                 }
             }
             if let Some(answer) = bundled.take() {
@@ -804,7 +862,7 @@ impl Pipeline {
             let Some((ticket, scope, operation)) = self.begin.pop() else {
                 return;
             };
-            self.hand_on(ticket, &scope, operation);
+            self.start_operation(ticket, &scope, operation);
         }
     }
 }
@@ -813,8 +871,8 @@ fn micros(took: Duration) -> u64 {
     u64::try_from(took.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// A value was read, or its absence.
-fn note_value(value: Option<&Bytes>, value_bytes: &mut usize, counted: &mut Counted) {
+/// Counts a hit or miss, and updates the estimate of the value size.
+fn note_value(value: Option<&Bytes>, value_bytes: &mut usize, counted: &mut TurnStats) {
     let bytes = value.map_or(0, Bytes::len);
     *value_bytes = bytes.max(*value_bytes - *value_bytes / 8);
     counted.hits += u64::from(value.is_some());

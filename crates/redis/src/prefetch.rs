@@ -1,7 +1,7 @@
-//! Prefetches the entries of a pipeline's next requests.
+//! Prefetches the entries for the next requests of a pipeline.
 //!
-//! A request for a key begins with waiting for memory, which takes longer than all the rest. The entries of the next few
-//! requests are fetched together, so that their waits overlap.
+//! Memory latency dominates the cost of a key lookup. Fetching the entries for several requests
+//! together overlaps their cache misses.
 
 use std::collections::VecDeque;
 
@@ -11,32 +11,32 @@ use rkv_resp::{ProtocolError, Request, RequestParser};
 
 use super::scope::Scope;
 
-/// At most so many requests are ahead.
-const REQUESTS: usize = 16;
-/// No more are once they measure so much.
-const BYTES: usize = 16 << 10;
+/// Maximum number of requests parsed ahead.
+const MAX_REQUESTS: usize = 16;
+/// Look-ahead stops once the parsed requests reach this size.
+const MAX_BYTES: usize = 16 << 10;
 
-/// Requests that were parsed and not begun.
+/// Requests that have been parsed but not started.
 #[derive(Debug, Default)]
-pub(crate) struct Ahead {
-    requests: VecDeque<Known>,
-    /// What they measured when they were parsed.
+pub(crate) struct LookAhead {
+    requests: VecDeque<ParsedRequest>,
+    /// Their size in bytes when they were parsed.
     bytes: usize,
 }
 
-/// A request, and where its key lies if somebody has looked.
+/// A request, with the location of its key if that has been computed.
 #[derive(Debug)]
-pub(crate) struct Known {
+pub(crate) struct ParsedRequest {
     pub(crate) request: Request,
     pub(crate) located: Option<Located>,
 }
 
-impl Ahead {
+impl LookAhead {
     pub(crate) fn is_empty(&self) -> bool {
         self.requests.is_empty()
     }
 
-    /// What is held of the connection's input.
+    /// Returns the number of input bytes that the parsed requests retain.
     pub(crate) fn bytes(&self) -> usize {
         match self.is_empty() {
             true => 0,
@@ -44,61 +44,62 @@ impl Ahead {
         }
     }
 
-    /// The next request: of those that are ahead, else of `input`, where a look is taken ahead if that is allowed.
+    /// Returns the next request, parsing it from `input` if none is queued. Looks ahead only if
+    /// `scope` is given.
     pub(crate) fn next(
         &mut self,
         parser: &mut RequestParser,
         input: &mut BytesMut,
         scope: Option<&Scope>,
-    ) -> Result<Option<Known>, ProtocolError> {
-        if let Some(known) = self.requests.pop_front() {
-            return Ok(Some(known));
+    ) -> Result<Option<ParsedRequest>, ProtocolError> {
+        if let Some(parsed) = self.requests.pop_front() {
+            return Ok(Some(parsed));
         }
         let Some(request) = parser.next(input)? else {
-            // A connection that waits keeps no memory for it.
+            // Free the queue while the connection is idle.
             self.requests = VecDeque::new();
             return Ok(None);
         };
         let located = None;
-        let first = Known { request, located };
+        let first = ParsedRequest { request, located };
         match scope {
             Some(scope) if !input.is_empty() => {
                 self.requests.push_back(first);
-                self.look(parser, input, scope);
+                self.look_ahead(parser, input, scope);
                 Ok(self.requests.pop_front())
             }
             _ => Ok(Some(first)),
         }
     }
 
-    /// The requests that are ahead work in another keyspace than was thought.
-    pub(crate) fn forget_places(&mut self) {
+    /// Discards the key locations after the connection has switched keyspaces.
+    pub(crate) fn clear_locations(&mut self) {
         self.requests.iter_mut().for_each(|it| it.located = None);
     }
 
-    fn look(&mut self, parser: &mut RequestParser, input: &mut BytesMut, scope: &Scope) {
+    fn look_ahead(&mut self, parser: &mut RequestParser, input: &mut BytesMut, scope: &Scope) {
         let began = input.len();
-        while self.requests.len() < REQUESTS && began - input.len() < BYTES {
-            // An error comes again, in its turn.
+        while self.requests.len() < MAX_REQUESTS && began - input.len() < MAX_BYTES {
+            // A parse error recurs when its request is reached.
             let Ok(Some(request)) = parser.next(input) else {
                 break;
             };
             let located = None;
-            self.requests.push_back(Known { request, located });
+            self.requests.push_back(ParsedRequest { request, located });
         }
         self.bytes = began - input.len();
         if self.requests.len() == 1 {
             return;
         }
         let (engine, keyspace) = (&scope.engine, &scope.keyspace);
-        for known in &mut self.requests {
-            known.located = key_of(&known.request).map(|key| engine.locate(keyspace, key));
+        for parsed in &mut self.requests {
+            parsed.located = key_of(&parsed.request).map(|key| engine.locate(keyspace, key));
         }
         engine.expect(self.requests.iter().filter_map(|it| it.located.as_ref()));
     }
 }
 
-/// The key of a plain GET or SET.
+/// Returns the key of a plain GET or SET.
 fn key_of(request: &Request) -> Option<&[u8]> {
     match &request.args[..] {
         [name, key] if name.eq_ignore_ascii_case(b"get") => Some(key),

@@ -1,7 +1,8 @@
-//! What an operation works on: the server, and the keyspace that its connection was at when it was asked.
+//! The context of an operation: the server, and the keyspace that its connection had selected when
+//! the request was read.
 //!
-//! SELECT and RKV.USE go to another one, and so do AUTH and HELLO of a user who has a keyspace of his own. What is under way
-//! stays where it was asked.
+//! SELECT and RKV.USE switch keyspaces, as do AUTH and HELLO for a user with a home keyspace.
+//! Operations in flight keep their original scope.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -12,27 +13,28 @@ use rkv_resp::acl::Rules;
 
 use super::server::Server;
 
-/// The server, seen from one keyspace.
+/// The server together with one keyspace.
 #[derive(Clone)]
 pub(crate) struct Scope {
     server: Arc<Server>,
     pub(crate) keyspace: Keyspace,
-    /// Its name if it is a strong one: then requests go to its group.
+    /// The name of the keyspace if it is strong. Requests then go to its Raft groups.
     pub(crate) strong: Option<Arc<str>>,
-    /// Where the keyspace was looked up.
+    /// The table in which the keyspace was looked up.
     table: Arc<KeyspaceTable>,
     /// The rules of the connection's user; `None` allows everything.
     rules: Option<Arc<Rules>>,
 }
 
 impl Scope {
-    /// The keyspace of this name; one that is not there is told by each request.
+    /// Returns the scope of the named keyspace. If it does not exist, each request fails with an
+    /// error.
     pub(crate) fn new(server: &Arc<Server>, name: &str) -> Arc<Scope> {
         let missing = || Keyspace::missing(name);
         Scope::of(server, name).unwrap_or_else(|_| Scope::with(server, missing(), None))
     }
 
-    /// The keyspace of this name, if there is one.
+    /// Returns the scope of the named keyspace. Fails if it does not exist.
     pub(crate) fn of(server: &Arc<Server>, name: &str) -> Result<Arc<Scope>, KvError> {
         if let Some(strong) = server.strong(name) {
             return Ok(Scope::with(server, Keyspace::missing(name), Some(strong)));
@@ -42,7 +44,6 @@ impl Scope {
         Ok(Scope::with(server, keyspace, None))
     }
 
-    /// The server itself.
     pub(crate) fn server(&self) -> &Arc<Server> {
         &self.server
     }
@@ -51,7 +52,7 @@ impl Scope {
     pub(crate) fn elsewhere(&self, name: &str) -> Result<Arc<Scope>, Reply> {
         if self.server.strong(name).is_some() {
             return Err(Reply::error(format!(
-                "ERR '{name}' is a strong keyspace, which does not serve this command; use RKV.USE and plain Redis commands"
+                "ERR '{name}' is a strong keyspace, which does not support this command; use RKV.USE and plain Redis commands"
             )));
         }
         Scope::of(&self.server, name).map_err(|error| Reply::error(error.redis_text()))
@@ -81,7 +82,7 @@ impl Scope {
         })
     }
 
-    /// The same keyspace as it is now, if any has changed.
+    /// Returns an updated scope if the keyspace table has changed.
     pub(crate) fn renewed(&self) -> Option<Arc<Scope>> {
         let is_current = self.server.engine.has_keyspaces(&self.table);
         (!is_current)

@@ -16,12 +16,12 @@ const MAX_BYTES: usize = 64 << 20;
 /// The approximate size of an entry, apart from its source.
 const ENTRY_BYTES: usize = 200;
 
-/// A script is short up to here.
+/// Maximum size of a script that is copied into batches.
 const SHORT_BYTES: usize = 2 << 10;
 
-/// The scripts that a node knows.
+/// A node's script cache.
 #[derive(Default)]
-pub(crate) struct Library(Mutex<Cache>);
+pub(crate) struct ScriptCache(Mutex<Cache>);
 
 #[derive(Default)]
 struct Cache {
@@ -85,7 +85,7 @@ impl Cache {
     }
 }
 
-impl Library {
+impl ScriptCache {
     /// Caches an evictable script, or marks it as used.
     pub(crate) fn note(&self, source: &[u8]) {
         let hash = xxh3_64(source);
@@ -132,7 +132,8 @@ impl Library {
         Some(self.0.lock().touch(&digest)?.source.clone())
     }
 
-    /// The same of one that may be copied for each call of it that waits in a pipeline.
+    /// Like [`ScriptCache::find`], but only for a script short enough to be copied for each
+    /// pipelined call.
     #[inline(never)]
     pub(crate) fn find_short(&self, digest: &[u8]) -> Option<Bytes> {
         self.find(digest).filter(|text| text.len() <= SHORT_BYTES)
@@ -154,13 +155,13 @@ mod tests {
         Bytes::from("-- ".to_owned() + &"x".repeat(size))
     }
 
-    fn find(library: &Library, size: usize) -> bool {
+    fn find(library: &ScriptCache, size: usize) -> bool {
         library.find(sha1_hex(&script(size)).as_bytes()).is_some()
     }
 
     #[test]
     fn scripts_are_found_by_digest_until_flushed() {
-        let library = Library::default();
+        let library = ScriptCache::default();
         let short = library.load(&script(1)).unwrap().to_uppercase();
         assert_eq!(library.find_short(short.as_bytes()), Some(script(1)));
         let long = library.load(&script(SHORT_BYTES)).unwrap();
@@ -173,7 +174,7 @@ mod tests {
 
     #[test]
     fn only_unpinned_scripts_are_evicted_least_recently_used_first() {
-        let library = Library::default();
+        let library = ScriptCache::default();
         library.load(&script(1));
         (2..=5).for_each(|size| library.note(&script(size)));
         library.load(&script(2));
@@ -189,7 +190,7 @@ mod tests {
 
     #[test]
     fn load_fails_at_the_limit_and_eval_still_caches() {
-        let library = Library::default();
+        let library = ScriptCache::default();
         let loaded = [0, 1, 2, 3, 4, 0].map(|more| library.load(&script(LARGE + more)).is_some());
         assert_eq!(loaded, [true, true, true, true, false, true]);
         library.note(&script(LARGE + 4));

@@ -1,4 +1,5 @@
-//! What all Redis connections share: engine, configuration, clients, figures, and the memory for their buffers.
+//! The state that all Redis connections share: the node core, configuration, clients, statistics
+//! and the memory budget for buffers.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,32 +21,32 @@ use super::client::Client;
 use super::commands::Snapshots;
 use super::credentials::DEFAULT_USER;
 use super::events;
-use super::messages::Messages;
 use super::peers::{Done, Peers};
-use super::scripts::Library;
+use super::pubsub::PubSub;
+use super::scripts::ScriptCache;
 use super::slow_log::SlowLog;
 use super::stats::Stats;
 
 use super::metrics::RedisFigures;
-use super::pace::Patience;
+use super::slow_clients::Patience;
 use rkv_resp::acl::Account;
 use rkv_tls::gate::TlsGate;
 
-/// What a single argument may measure beyond the largest value: such a value gets the store's error and keeps its
-/// connection.
+/// Lower bound on the parser's argument size limit. A value within that limit but above the store's
+/// gets the store's error and keeps its connection.
 const MIN_BULK_BYTES: usize = 1 << 20;
-/// What all connections' buffers may hold together. Beyond, each is held to [`FREE_BYTES`] of replies, and a request
-/// that is larger is refused.
+/// Limit on the buffers of all connections together. Above it, each connection may buffer only
+/// [`FREE_BYTES`] of replies, and larger requests are rejected.
 const BUFFER_BYTES: usize = 1 << 30;
-/// What a connection may always hold.
+/// The buffer size that a connection may always use.
 pub(crate) const FREE_BYTES: usize = 64 << 10;
-/// What a connection may hold of replies that its client does not read, while there is room.
+/// Limit on a connection's unread replies while the shared budget is not exhausted.
 const OUTPUT_BYTES: usize = 32 << 20;
 
-/// What the listener looks at of the configuration.
+/// The configuration of the Redis listener.
 #[derive(Clone)]
 pub struct RedisConfig {
-    /// `redis.password`: that of the user `default`.
+    /// `redis.password`: the password of the user `default`.
     pub password: Option<String>,
     /// `redis.users`, by name.
     pub users: BTreeMap<String, Account>,
@@ -57,17 +58,17 @@ pub struct RedisConfig {
     pub connections: usize,
     /// `limits.memory_bytes`, which applies to the memory backend.
     pub memory_bytes: Option<u64>,
-    /// `advertise.redis`: what clients are told.
+    /// `advertise.redis`: the address that is advertised to clients.
     pub announced: String,
-    /// How long a client may take.
+    /// Timeouts for clients.
     pub patience: Patience,
-    /// How clients come in over TLS; none: they do not.
+    /// The TLS acceptor. `None` disables TLS.
     pub door: Option<TlsGate>,
-    /// What serves strong keyspaces; none: nothing does.
+    /// The service for strong keyspaces. `None` if they are unavailable.
     pub strong: Option<Arc<Strong>>,
-    /// The Redis listeners of other nodes.
+    /// The link to the Redis listeners of other nodes.
     pub peers: Option<Arc<RedisPeers>>,
-    /// What is counted, for whoever reads it elsewhere.
+    /// The counters that the listener updates for metrics.
     pub figures: RedisFigures,
 }
 
@@ -91,7 +92,7 @@ impl Default for RedisConfig {
 }
 
 impl RedisConfig {
-    /// The keyspace of a database, for who has proved to be `user`.
+    /// Returns the keyspace that database `index` maps to for `user`.
     pub(crate) fn database(&self, index: usize, user: &str) -> Option<&str> {
         let user = self.users.get(user).filter(|_| index == 0);
         let own = user.and_then(|user| user.keyspace.as_ref());
@@ -99,7 +100,7 @@ impl RedisConfig {
             .map(String::as_str)
     }
 
-    /// Where a connection begins.
+    /// Returns the initial keyspace of a connection.
     pub(crate) fn first_database(&self) -> &str {
         self.database(0, DEFAULT_USER).unwrap_or(DEFAULT_NAME)
     }
@@ -110,18 +111,18 @@ pub(crate) struct Server {
     pub(crate) engine: Arc<Engine>,
     pub(crate) config: RedisConfig,
     pub(crate) local: SocketAddr,
-    /// 40 hexadecimal digits, drawn at each start.
+    /// 40 random hexadecimal digits, generated at startup.
     pub(crate) run_id: String,
     pub(crate) started: Instant,
     pub(crate) stats: Arc<Stats>,
     pub(crate) slow_log: SlowLog,
     pub(crate) acl_log: AclLog,
-    /// The ring as cluster clients are told it.
+    /// The ring as reported to cluster clients.
     pub(crate) snapshots: Snapshots,
-    /// Who listens to what.
-    pub(crate) messages: Messages,
+    /// Pub/Sub subscriptions.
+    pub(crate) messages: PubSub,
     pub(crate) events: events::Setting,
-    pub(crate) scripts: Library,
+    pub(crate) scripts: ScriptCache,
     pub(crate) peers: Option<Peers>,
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
     next_id: AtomicU64,
@@ -132,16 +133,16 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn new(engine: Arc<Engine>, config: RedisConfig, local: SocketAddr) -> Server {
         let mut id = [0; 20];
-        // It only tells one life of the server from another.
+        // The ID only distinguishes runs of the server, so the time is an adequate fallback.
         if getrandom::fill(&mut id).is_err() {
             id[..8].copy_from_slice(&engine.wall_ms().to_be_bytes());
         }
         Server {
             engine,
             stats: config.figures.stats.clone(),
-            messages: Messages::default(),
+            messages: PubSub::default(),
             events: events::Setting::default(),
-            scripts: Library::default(),
+            scripts: ScriptCache::default(),
             peers: config.peers.clone().map(Peers::new),
             config,
             local,
@@ -157,13 +158,13 @@ impl Server {
         }
     }
 
-    /// Ends the script that runs on this node; false: none does.
+    /// Kills the script running on this node. Returns `false` if there is none.
     pub(crate) fn kill_script(&self) -> bool {
         let strong = self.config.strong.as_ref();
         strong.is_some_and(|strong| strong.kill_script())
     }
 
-    /// Asks the other nodes for the scripts among these that this one lacks, and then goes on.
+    /// Fetches the scripts that this node lacks from its peers, then calls `then`.
     pub(crate) fn find_scripts(
         self: &Arc<Self>,
         digests: &[Bytes],
@@ -184,7 +185,7 @@ impl Server {
         peers.find_scripts(&missing, done);
     }
 
-    /// Tells the subscribers of all nodes, and then how many there are.
+    /// Publishes a message on all nodes, then calls `then` with the number of receivers.
     pub(crate) fn publish(
         &self,
         is_sharded: bool,
@@ -195,11 +196,11 @@ impl Server {
         let here = self.messages.publish(is_sharded, channel, text);
         let done: Done = Box::new(move |there, _| then(here + there));
         let publish = |number| RedisMessage::Publish { number, is_sharded };
-        self.ask_peers(publish, message, done);
+        self.query_peers(publish, message, done);
     }
 
-    /// Asks the listeners of all other nodes, if there may be any.
-    pub(crate) fn ask_peers(
+    /// Sends a request to the listeners of all other nodes, if there are any.
+    pub(crate) fn query_peers(
         &self,
         message: impl Fn(u64) -> RedisMessage,
         texts: &[Bytes],
@@ -211,7 +212,7 @@ impl Server {
         }
     }
 
-    /// No connection begins anything more.
+    /// Notifies all connections that the node is shutting down.
     pub(crate) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Release);
         for client in self.clients() {
@@ -219,12 +220,12 @@ impl Server {
         }
     }
 
-    /// Whether the node stops.
+    /// Returns whether the node is shutting down.
     pub(crate) fn is_stopping(&self) -> bool {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// What a client that has proved itself may send.
+    /// Returns the request limits for an authenticated client.
     pub(crate) fn limits(&self) -> Limits {
         let bounds = self.engine.bounds();
         let max_bulk = bounds
@@ -240,7 +241,8 @@ impl Server {
         }
     }
 
-    /// The strong keyspace of this name. `strong` is one from its first request on.
+    /// Returns the name if it denotes a strong keyspace. The keyspace `strong` counts even before
+    /// its first request creates it.
     pub(crate) fn strong(&self, name: &str) -> Option<Arc<str>> {
         let view = self.engine.view();
         let listed = view.ring().keyspaces.named(name);
@@ -251,14 +253,15 @@ impl Server {
         (is_strong && self.config.strong.is_some()).then(|| name.into())
     }
 
-    /// Whether a strong keyspace may have several shards: then the keys of one request share a slot.
+    /// Returns whether a strong keyspace may have several shards. The keys of a request must then
+    /// share a hash slot.
     pub(crate) fn has_shards(&self, name: &str) -> bool {
         let view = self.engine.view();
         let listed = view.ring().keyspaces.named(name);
         listed.is_some_and(|(_, listed)| listed.policy.most() > 1)
     }
 
-    /// The first slot of each of its shards.
+    /// Returns the first hash slot of each shard of a keyspace.
     pub(crate) fn shards_of(&self, name: &str) -> Vec<u16> {
         let view = self.engine.view();
         let listed = view.ring().keyspaces.named(name);
@@ -268,9 +271,9 @@ impl Server {
             .collect()
     }
 
-    // ---- who is connected --------------------------------------------------------------------------------------------
+    // Connected clients.
 
-    /// A new connection, unless there are too many; it counts until what is returned is dropped.
+    /// Registers a connection until the returned guard is dropped. `None` at the connection limit.
     pub(crate) fn admit(self: &Arc<Self>, addr: SocketAddr, fd: i32) -> Option<Admitted> {
         let mut clients = self.clients.lock();
         if clients.len() >= self.config.connections {
@@ -289,26 +292,26 @@ impl Server {
         })
     }
 
-    /// How many are connected.
+    /// Returns the number of connected clients.
     pub(crate) fn connected(&self) -> usize {
         self.clients.lock().len()
     }
 
-    /// All that are connected, the oldest first.
+    /// Returns all connected clients, oldest first.
     pub(crate) fn clients(&self) -> Vec<Arc<Client>> {
         self.clients.lock().values().cloned().collect()
     }
 
-    // ---- memory ------------------------------------------------------------------------------------------------------
+    // Buffer memory.
 
-    /// Whether the buffers of all connections are at their bound.
-    pub(crate) fn is_crowded(&self) -> bool {
+    /// Returns whether the shared buffer budget is exhausted.
+    pub(crate) fn is_over_buffer_budget(&self) -> bool {
         self.buffered.load(Ordering::Relaxed) >= BUFFER_BYTES
     }
 
-    /// What a connection may hold of replies now.
+    /// Returns the current limit on a connection's buffered replies.
     pub(crate) fn output_bytes(&self) -> usize {
-        if self.is_crowded() {
+        if self.is_over_buffer_budget() {
             FREE_BYTES
         } else {
             OUTPUT_BYTES
@@ -316,7 +319,7 @@ impl Server {
     }
 }
 
-/// A place among the connections, given back when dropped.
+/// A registered connection. Dropping it unregisters the client.
 pub(crate) struct Admitted {
     pub(crate) server: Arc<Server>,
     pub(crate) client: Arc<Client>,
@@ -324,8 +327,8 @@ pub(crate) struct Admitted {
 }
 
 impl Admitted {
-    /// The connection's buffers hold so much now. What every connection may hold is not counted, so that the usual
-    /// connection does not touch what all share.
+    /// Records the size of the connection's buffers. The first [`FREE_BYTES`] are not counted, so
+    /// that typical connections never touch the shared counter.
     pub(crate) fn buffers(&mut self, bytes: usize) {
         let bytes = bytes.saturating_sub(FREE_BYTES);
         if bytes != self.buffered {

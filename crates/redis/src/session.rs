@@ -8,37 +8,37 @@ use rkv_resp::connection::{Credentials, ReplyMode};
 use rkv_resp::frame::detach;
 use rkv_resp::{CommandError, Limits, Protocol, Reply};
 
-use super::acl_log::Refused;
-use super::client::{Client, Shown};
+use super::acl_log::Denial;
+use super::client::{Client, ClientInfo};
 use super::credentials::DEFAULT_USER;
-use super::messages::{Kind, Subscriber};
+use super::pubsub::{Kind, Subscriber};
+use super::reply_queue::ReplyOptions;
 use super::scope::Scope;
 use super::server::Server;
-use super::slots::Manner;
 use super::subscription::Subscription;
 
-/// What a client may say of itself in each field of CLIENT LIST.
-const SHOWN_BYTES: usize = 1024;
+/// Maximum length of each client-supplied field in CLIENT LIST.
+const MAX_SHOWN_BYTES: usize = 1024;
 
-/// One client.
+/// The session state of one client.
 pub(crate) struct Session {
     pub(crate) server: Arc<Server>,
     pub(crate) client: Arc<Client>,
-    /// Where its next request works.
+    /// The scope of the next request.
     scope: Arc<Scope>,
     protocol: Protocol,
     is_authenticated: bool,
-    /// What its user may do; none: everything.
+    /// The user's ACL rules. `None` allows everything.
     rules: Option<Arc<Rules>>,
     /// CLIENT REPLY OFF.
     is_silent: bool,
     /// CLIENT REPLY SKIP: the next reply is not sent.
     skips_next: bool,
-    /// CLIENT REPLY, just called, says whether its own reply is sent.
+    /// Whether the reply to the current command is suppressed, if that command decided it.
     own_silence: Option<bool>,
-    /// What it listens to, if anything.
+    /// The client's Pub/Sub subscriptions, if any.
     subscription: Option<Box<Subscription>>,
-    /// It ended itself, by QUIT or CLIENT KILL.
+    /// The client closed its own connection with QUIT or CLIENT KILL.
     is_over: bool,
 }
 
@@ -60,18 +60,18 @@ impl Session {
         }
     }
 
-    /// Whether the connection ends once its replies have left.
+    /// Returns whether the connection closes once its replies have been sent.
     pub(crate) fn is_over(&self) -> bool {
         self.is_over
     }
 
-    /// Where its next request works.
+    /// Returns the scope of the next request.
     pub(crate) fn scope(&self) -> &Arc<Scope> {
         &self.scope
     }
 
-    /// Looks whether its keyspace has changed.
-    pub(crate) fn look_at_keyspaces(&mut self) {
+    /// Updates the scope if the keyspace table has changed.
+    pub(crate) fn refresh_scope(&mut self) {
         if let Some(scope) = self.scope.renewed() {
             self.scope = scope;
         }
@@ -82,19 +82,19 @@ impl Session {
         let server = self.server.clone();
         let user = self.client.shown.lock().user.clone();
         let name = server.config.database(index, &user);
-        let reply = self.go_to(name.ok_or(CommandError::DbIndex)?);
+        let reply = self.switch_keyspace(name.ok_or(CommandError::DbIndex)?);
         if reply == Reply::OK {
             self.client.shown.lock().database = index;
         }
         Ok(reply)
     }
 
-    /// RKV.USE, and SELECT once its number is a name.
-    pub(crate) fn go_to(&mut self, keyspace: &str) -> Reply {
+    /// Switches to the named keyspace, for RKV.USE and SELECT.
+    pub(crate) fn switch_keyspace(&mut self, keyspace: &str) -> Reply {
         if let Some(rules) = &self.rules
             && let Err(denied) = rules.check_keyspace(keyspace)
         {
-            self.log_refusal(&denied, false);
+            self.log_denial(&denied, false);
             return denied.reply();
         }
         match Scope::of(&self.server, keyspace) {
@@ -106,36 +106,36 @@ impl Session {
         }
     }
 
-    /// What its user may do; none: everything.
+    /// Returns the user's ACL rules. `None` allows everything.
     #[inline]
     pub(crate) fn rules(&self) -> Option<&Arc<Rules>> {
         self.rules.as_ref()
     }
 
-    /// For ACL LOG.
-    pub(crate) fn log_refusal(&self, denied: &Denied, is_in_multi: bool) {
+    /// Records a denial in ACL LOG.
+    pub(crate) fn log_denial(&self, denied: &Denied, is_in_multi: bool) {
         let (reason, object) = denied.logged();
         let user = self.client.shown.lock().user.clone();
         self.log(reason, object, user, is_in_multi);
     }
 
     fn log(&self, reason: &'static str, object: Bytes, user: String, is_in_multi: bool) {
-        let refused = Refused {
+        let denial = Denial {
             reason,
             is_in_multi,
             object,
             user,
         };
         let client = self.client.line(self.server.local);
-        self.server.acl_log.add(refused, client);
+        self.server.acl_log.add(denial, client);
     }
 
-    /// Whether it may ask for anything.
+    /// Returns whether the client has authenticated or does not need to.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.is_authenticated
     }
 
-    /// What it may send.
+    /// Returns the limits on the client's requests.
     pub(crate) fn limits(&self) -> Limits {
         if self.is_authenticated {
             self.server.limits()
@@ -144,19 +144,19 @@ impl Session {
         }
     }
 
-    /// In which manner the reply to the next request is sent; one that is skipped is skipped now.
-    pub(crate) fn next_manner(&mut self) -> Manner {
-        let manner = self.manner();
+    /// Returns the reply options for the next request, and consumes a pending CLIENT REPLY SKIP.
+    pub(crate) fn next_reply_options(&mut self) -> ReplyOptions {
+        let reply_options = self.reply_options();
         self.skips_next = false;
-        manner
+        reply_options
     }
 
-    /// What [`Session::next_manner`] will return.
-    pub(crate) fn manner(&self) -> Manner {
-        Manner {
+    /// Returns the same as [`Session::next_reply_options`] without consuming a skip.
+    pub(crate) fn reply_options(&self) -> ReplyOptions {
+        ReplyOptions {
             protocol: self.protocol,
             is_silent: self.is_silent || self.skips_next,
-            lands: false,
+            awaits_flush: false,
         }
     }
 
@@ -170,43 +170,47 @@ impl Session {
         self.own_silence = Some(mode != ReplyMode::On);
     }
 
-    /// Whether the reply to the command in hand is sent, where that command has decided it.
+    /// Returns whether the reply to the current command is suppressed, if that command decided it.
     pub(crate) fn take_own_silence(&mut self) -> Option<bool> {
         self.own_silence.take()
     }
 
-    /// The protocol that the next reply is sent in.
+    /// Returns the protocol of the next reply.
     pub(crate) fn protocol(&self) -> Protocol {
         self.protocol
     }
 
-    /// HELLO chose another.
+    /// Switches the protocol, for HELLO.
     pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client.shown.lock().protocol = protocol;
     }
 
-    /// The connection ends once its replies have left.
+    /// Closes the connection once its replies have been sent.
     pub(crate) fn end(&mut self) {
         self.is_over = true;
     }
 
-    /// A client that fails to prove itself anew stays who it was.
-    pub(crate) fn prove(&mut self, credentials: &Credentials) -> Result<(), CommandError> {
-        let user = self.server.config.prove(credentials).inspect_err(|_| {
-            let tried = self.server.config.loggable_user(credentials);
-            let object = Bytes::from_static(b"AUTH");
-            self.log("auth", object, tried, false);
-        })?;
+    /// Authenticates the client. On failure, it keeps its current user.
+    pub(crate) fn authenticate(&mut self, credentials: &Credentials) -> Result<(), CommandError> {
+        let user = self
+            .server
+            .config
+            .authenticate(credentials)
+            .inspect_err(|_| {
+                let tried = self.server.config.loggable_user(credentials);
+                let object = Bytes::from_static(b"AUTH");
+                self.log("auth", object, tried, false);
+            })?;
         self.is_authenticated = true;
         self.rules = self.server.config.rules_of(&user);
         let mut shown = self.client.shown.lock();
-        // Who goes on as somebody else begins anew only where one of them has a keyspace of his own.
+        // Changing users resets the keyspace only if their home keyspaces differ.
         let config = &self.server.config;
         let [before, now] = [&shown.user, &user].map(|it| config.database(0, it));
-        let goes_to = now.filter(|_| before != now).map(str::to_owned);
+        let new_keyspace = now.filter(|_| before != now).map(str::to_owned);
         shown.user = user;
-        if let Some(keyspace) = goes_to {
+        if let Some(keyspace) = new_keyspace {
             shown.database = 0;
             drop(shown);
             self.scope = Scope::new(&self.server, &keyspace);
@@ -215,7 +219,7 @@ impl Session {
         Ok(())
     }
 
-    /// SUBSCRIBE and its kin
+    /// SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE.
     pub(crate) fn subscribe(&mut self, kind: Kind, names: &[Bytes]) -> Reply {
         // Confirmations are push messages, which CLIENT REPLY does not suppress.
         self.own_silence = Some(false);
@@ -224,7 +228,7 @@ impl Session {
         subscription.add(kind, names, self.protocol)
     }
 
-    /// UNSUBSCRIBE and its kin
+    /// UNSUBSCRIBE, PUNSUBSCRIBE and SUNSUBSCRIBE.
     pub(crate) fn unsubscribe(&mut self, kind: Kind, names: &[Bytes]) -> Reply {
         // Confirmations are push messages, which CLIENT REPLY does not suppress.
         self.own_silence = Some(false);
@@ -235,13 +239,14 @@ impl Session {
         reply
     }
 
-    /// Where the messages come in that it listens to.
+    /// Returns the client's message queue, if it is subscribed.
     pub(crate) fn subscriber(&self) -> Option<&Subscriber> {
         self.subscription.as_ref().map(|it| it.subscriber())
     }
 
-    /// Whether it can tell messages from replies only by asking for nothing else.
-    pub(crate) fn only_listens(&self) -> bool {
+    /// Returns whether the client is in RESP2 subscriber mode. It cannot distinguish messages from
+    /// replies, so most commands are rejected.
+    pub(crate) fn is_subscriber_mode(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscription.is_some()
     }
 
@@ -261,13 +266,19 @@ impl Session {
         shown.database = 0;
         shown.protocol = Protocol::Resp2;
         shown.is_never_evicted = false;
-        shown.touches_nothing = false;
+        shown.is_no_touch = false;
     }
 
-    /// Keeps what a client says of itself for CLIENT LIST, so far as it is no burden.
-    pub(crate) fn show(&self, text: &Bytes, field: impl FnOnce(&mut Shown) -> &mut Bytes) -> Reply {
-        if text.len() > SHOWN_BYTES {
-            return Reply::error(format!("ERR this has at most {SHOWN_BYTES} bytes"));
+    /// Stores a client-supplied field for CLIENT LIST. Returns an error reply if it is too long.
+    pub(crate) fn show(
+        &self,
+        text: &Bytes,
+        field: impl FnOnce(&mut ClientInfo) -> &mut Bytes,
+    ) -> Reply {
+        if text.len() > MAX_SHOWN_BYTES {
+            return Reply::error(format!(
+                "ERR the value must not exceed {MAX_SHOWN_BYTES} bytes"
+            ));
         }
         *field(&mut self.client.shown.lock()) = detach(text);
         Reply::OK

@@ -1,7 +1,8 @@
 //! CONFIG GET and CONFIG SET.
 //!
-//! Tools ask for some of Redis' settings before they begin; these are answered with what holds here. Only the slow log's and keyspace events
-//! can be changed while the node runs. rkv's own configuration is read at the start and shown by `rkv config show`.
+//! Tools query some Redis settings at startup, and get the values that apply to rkv. Only the slow
+//! log and keyspace event settings can be changed at run time. rkv's own configuration is read at
+//! startup and shown by `rkv config show`.
 
 use bytes::Bytes;
 use rkv_resp::Reply;
@@ -11,22 +12,22 @@ use rkv_types::EventClasses;
 use super::server::Server;
 use super::slow_log;
 
-/// So much of a name that a client sent is shown to it again.
-const SHOWN_BYTES: usize = 128;
+/// Maximum length of a parameter name that is echoed in an error.
+const MAX_SHOWN_BYTES: usize = 128;
 
 const SLOWER_THAN: &str = "slowlog-log-slower-than";
 const EVENTS: &str = "notify-keyspace-events";
-const MOST_ENTRIES: &str = "slowlog-max-len";
+const MAX_ENTRIES: &str = "slowlog-max-len";
 
 /// CONFIG GET
 pub(crate) fn get(server: &Server, patterns: &[Bytes]) -> Reply {
-    let is_asked = |name: &str| {
+    let is_requested = |name: &str| {
         let mut patterns = patterns.iter();
         patterns.any(|pattern| matches_ignoring_case(pattern, name.as_bytes()))
     };
     let all = all(server).into_iter();
     Reply::Map(
-        all.filter(|(name, _)| is_asked(name))
+        all.filter(|(name, _)| is_requested(name))
             .map(|(name, value)| (Reply::bulk(name), Reply::bulk(value)))
             .collect(),
     )
@@ -48,7 +49,7 @@ fn all(server: &Server) -> [(&'static str, String); 16] {
         ("requirepass", String::new()),
         ("save", String::new()),
         (SLOWER_THAN, server.slow_log.slower_than_us().to_string()),
-        (MOST_ENTRIES, server.slow_log.most().to_string()),
+        (MAX_ENTRIES, server.slow_log.max_len().to_string()),
         (
             "tcp-keepalive",
             super::listener::KEEPALIVE.as_secs().to_string(),
@@ -58,7 +59,7 @@ fn all(server: &Server) -> [(&'static str, String); 16] {
     ]
 }
 
-/// CONFIG SET: all of the settings, or none and why not.
+/// CONFIG SET. Applies all settings, or none if one is invalid.
 pub(crate) fn set(server: &Server, settings: &[(Bytes, Bytes)]) -> Reply {
     let mut changes = Vec::with_capacity(settings.len());
     for (at, (name, value)) in settings.iter().enumerate() {
@@ -76,7 +77,7 @@ pub(crate) fn set(server: &Server, settings: &[(Bytes, Bytes)]) -> Reply {
     for change in changes {
         match change {
             Change::SlowerThan(us) => server.slow_log.set_slower_than_us(us),
-            Change::MostEntries(most) => server.slow_log.set_most(most),
+            Change::MaxEntries(max) => server.slow_log.set_max_len(max),
             Change::Events(classes) => server.set_event_classes(classes),
             Change::None => {}
         }
@@ -84,24 +85,24 @@ pub(crate) fn set(server: &Server, settings: &[(Bytes, Bytes)]) -> Reply {
     Reply::OK
 }
 
-/// What CONFIG SET can do.
+/// A validated change.
 enum Change {
     SlowerThan(i64),
-    MostEntries(usize),
+    MaxEntries(usize),
     Events(EventClasses),
-    /// What is asked for holds already.
+    /// The parameter already has the requested value.
     None,
 }
 
 fn change(server: &Server, name: &str, value: &[u8]) -> Result<Change, Reply> {
-    let number = |most: i64, least: i64| {
+    let number = |max: i64, min: i64| {
         let text = std::str::from_utf8(value).ok();
         let number = text.and_then(|text| text.parse::<i64>().ok());
         match number {
-            Some(number) if (least..=most).contains(&number) => Ok(number),
+            Some(number) if (min..=max).contains(&number) => Ok(number),
             Some(_) => Err(failed(
                 name,
-                &format!("argument must be between {least} and {most} inclusive"),
+                &format!("argument must be between {min} and {max} inclusive"),
             )),
             None => Err(failed(name, "argument couldn't be parsed into an integer")),
         }
@@ -109,9 +110,9 @@ fn change(server: &Server, name: &str, value: &[u8]) -> Result<Change, Reply> {
     if name.eq_ignore_ascii_case(SLOWER_THAN) {
         return number(i64::MAX, -1).map(Change::SlowerThan);
     }
-    if name.eq_ignore_ascii_case(MOST_ENTRIES) {
-        let most = number(slow_log::MOST_ENTRIES as i64, 0)?;
-        return Ok(Change::MostEntries(usize::try_from(most).unwrap_or(0)));
+    if name.eq_ignore_ascii_case(MAX_ENTRIES) {
+        let max = number(slow_log::MAX_ENTRIES as i64, 0)?;
+        return Ok(Change::MaxEntries(usize::try_from(max).unwrap_or(0)));
     }
     if name.eq_ignore_ascii_case(EVENTS) {
         return match EventClasses::parse(value) {
@@ -144,7 +145,7 @@ fn failed(name: &str, why: &str) -> Reply {
 }
 
 fn shown(name: &[u8]) -> String {
-    String::from_utf8_lossy(&name[..name.len().min(SHOWN_BYTES)]).into_owned()
+    String::from_utf8_lossy(&name[..name.len().min(MAX_SHOWN_BYTES)]).into_owned()
 }
 
 /// CONFIG REWRITE

@@ -1,7 +1,8 @@
 //! SLOWLOG.
 //!
-//! A command is slow when its reply took longer than `slowlog-log-slower-than`, replicas included. Entries are shortened as
-//! in Redis, and `slowlog-max-len` says how many are kept. Passwords are redacted.
+//! A command is slow if its reply takes at least `slowlog-log-slower-than`, including the wait for
+//! replicas. Entries are truncated as in Redis, and `slowlog-max-len` limits their number.
+//! Passwords are redacted.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -15,24 +16,24 @@ use rkv_resp::frame::detach;
 
 use super::redact::redact;
 
-/// Commands that take so long are slow, until CONFIG SET says otherwise: Redis' own default.
+/// The default of `slowlog-log-slower-than`, as in Redis.
 const SLOWER_THAN_US: i64 = 10_000;
-/// How many are kept, until CONFIG SET says otherwise: Redis' own default.
-const ENTRIES: usize = 128;
-/// How many may be asked to be kept at most.
-pub(crate) const MOST_ENTRIES: usize = 10_000;
-/// Of one command so many arguments are kept, the last of which may say how many there were more.
-pub(crate) const ARGS: usize = 32;
-/// So many bytes of each.
-const ARG_BYTES: usize = 128;
+/// The default of `slowlog-max-len`, as in Redis.
+const DEFAULT_ENTRIES: usize = 128;
+/// Upper bound on `slowlog-max-len`.
+pub(crate) const MAX_ENTRIES: usize = 10_000;
+/// Maximum number of arguments per entry. The last may state how many were omitted.
+pub(crate) const MAX_ARGS: usize = 32;
+/// Maximum stored length of an argument.
+const MAX_ARG_BYTES: usize = 128;
 
-/// The latest slow commands.
+/// The most recent slow commands.
 pub(crate) struct SlowLog {
-    /// Below 0: none is slow.
+    /// A negative value disables the log.
     slower_than_us: AtomicI64,
-    most: AtomicUsize,
+    max_len: AtomicUsize,
     next_id: AtomicU64,
-    /// The latest first.
+    /// Newest first.
     entries: Mutex<VecDeque<Entry>>,
 }
 
@@ -49,7 +50,7 @@ impl Default for SlowLog {
     fn default() -> SlowLog {
         SlowLog {
             slower_than_us: AtomicI64::new(SLOWER_THAN_US),
-            most: AtomicUsize::new(ENTRIES),
+            max_len: AtomicUsize::new(DEFAULT_ENTRIES),
             next_id: AtomicU64::new(0),
             entries: Mutex::default(),
         }
@@ -57,12 +58,13 @@ impl Default for SlowLog {
 }
 
 impl SlowLog {
-    /// Whether commands are looked at: what a command was is to be remembered until its reply is there.
+    /// Returns whether the log is enabled. If so, callers must keep a command's arguments until its
+    /// reply is ready.
     pub(crate) fn is_on(&self) -> bool {
         self.slower_than_us() >= 0
     }
 
-    /// Whether a command that took so long is slow.
+    /// Returns whether a latency of `us` microseconds counts as slow.
     pub(crate) fn is_slow(&self, us: u64) -> bool {
         u64::try_from(self.slower_than_us()).is_ok_and(|limit| us >= limit)
     }
@@ -72,23 +74,24 @@ impl SlowLog {
         self.slower_than_us.load(Ordering::Relaxed)
     }
 
-    /// CONFIG SET slowlog-log-slower-than; below 0 none is slow.
+    /// CONFIG SET slowlog-log-slower-than. A negative value disables the log.
     pub(crate) fn set_slower_than_us(&self, us: i64) {
         self.slower_than_us.store(us, Ordering::Relaxed);
     }
 
     /// `slowlog-max-len`
-    pub(crate) fn most(&self) -> usize {
-        self.most.load(Ordering::Relaxed)
+    pub(crate) fn max_len(&self) -> usize {
+        self.max_len.load(Ordering::Relaxed)
     }
 
     /// CONFIG SET slowlog-max-len
-    pub(crate) fn set_most(&self, most: usize) {
-        self.most.store(most.min(MOST_ENTRIES), Ordering::Relaxed);
-        self.entries.lock().truncate(self.most());
+    pub(crate) fn set_max_len(&self, max_len: usize) {
+        self.max_len
+            .store(max_len.min(MAX_ENTRIES), Ordering::Relaxed);
+        self.entries.lock().truncate(self.max_len());
     }
 
-    /// Keeps a slow command: its first arguments, of `count`.
+    /// Logs a slow command, given the first `args` out of `count`.
     pub(crate) fn add(&self, us: u64, args: &[Bytes], count: usize, addr: SocketAddr, name: Bytes) {
         let since = SystemTime::now().duration_since(UNIX_EPOCH);
         let entry = Entry {
@@ -101,7 +104,7 @@ impl SlowLog {
         };
         let mut entries = self.entries.lock();
         entries.push_front(entry);
-        entries.truncate(self.most());
+        entries.truncate(self.max_len());
     }
 
     /// SLOWLOG GET
@@ -136,9 +139,14 @@ impl Entry {
     }
 }
 
-/// Arguments as Redis keeps them; copies, so that no receive buffer stays for them.
+/// Truncates the arguments as Redis does. Copies them so that they do not retain the receive
+/// buffer.
 fn bounded(args: &[Bytes], count: usize) -> Vec<Bytes> {
-    let shown = if count > ARGS { ARGS - 1 } else { count };
+    let shown = if count > MAX_ARGS {
+        MAX_ARGS - 1
+    } else {
+        count
+    };
     let mut kept: Vec<Bytes> = args.iter().take(shown).map(bounded_arg).collect();
     redact(&mut kept);
     if count > kept.len() {
@@ -149,10 +157,10 @@ fn bounded(args: &[Bytes], count: usize) -> Vec<Bytes> {
 }
 
 fn bounded_arg(arg: &Bytes) -> Bytes {
-    match arg.len().checked_sub(ARG_BYTES) {
+    match arg.len().checked_sub(MAX_ARG_BYTES) {
         None | Some(0) => detach(arg),
         Some(more) => {
-            let mut shown = arg[..ARG_BYTES].to_vec();
+            let mut shown = arg[..MAX_ARG_BYTES].to_vec();
             shown.extend_from_slice(format!("... ({more} more bytes)").as_bytes());
             shown.into()
         }
@@ -164,14 +172,13 @@ mod tests {
     use super::*;
 
     fn add(log: &SlowLog, args: &[Bytes]) {
-        let kept = &args[..args.len().min(ARGS)];
+        let kept = &args[..args.len().min(MAX_ARGS)];
         let addr = SocketAddr::from(([1, 2, 3, 4], 5));
         log.add(7, kept, args.len(), addr, Bytes::new());
     }
 
     #[test]
-    fn what_is_kept_is_bounded_as_redis_bounds_it() {
-        // Lost without it: one MGET of a million keys, or one large value, would stay in memory for its slowness.
+    fn arguments_are_truncated_as_in_redis() {
         let log = SlowLog::default();
         let word = |n: usize| Bytes::from(vec![b'x'; n]);
         add(&log, &vec![word(1); 40]);
@@ -194,12 +201,11 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_stay() {
-        // Lost without it: the log grows for ever, or keeps what is old and drops what is new.
+    fn newest_entries_are_kept() {
         let log = SlowLog::default();
         (0..200).for_each(|_| add(&log, &[Bytes::from_static(b"get")]));
-        assert_eq!(log.len(), ENTRIES);
-        log.set_most(2);
+        assert_eq!(log.len(), DEFAULT_ENTRIES);
+        log.set_max_len(2);
         let ids: Vec<Reply> = match log.get(Some(10)) {
             Reply::Array(entries) => entries
                 .into_iter()
@@ -216,8 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_a_time_and_below_0_there_is_none() {
-        // Lost without it: `slowlog-log-slower-than -1` would log every command, and 0 none.
+    fn zero_threshold_logs_everything_and_negative_nothing() {
         let log = SlowLog::default();
         assert!(!log.is_slow(9_999) && log.is_slow(10_000));
         log.set_slower_than_us(0);

@@ -1,6 +1,6 @@
-//! What a connection does with its socket, plain or over TLS.
+//! The socket interface of a connection, in plaintext or over TLS.
 //!
-//! A connection is compiled once for each, so that TLS costs a plain one nothing.
+//! Connection code is monomorphised for each, so plaintext connections pay nothing for TLS support.
 
 use std::io::{self, IoSlice};
 use std::pin::pin;
@@ -10,11 +10,12 @@ use bytes::BytesMut;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use super::secure;
+use super::tls;
 
 /// The socket of a connection.
 pub(crate) trait Socket: Sized + Send {
-    /// Reads once something is there, and only then makes room for it. 0: the client sends no more.
+    /// Reads into `input`, reserving `room` bytes only once the socket is readable. Returns 0 at
+    /// end of input.
     fn poll_receive(
         &mut self,
         cx: &mut Context<'_>,
@@ -22,17 +23,17 @@ pub(crate) trait Socket: Sized + Send {
         room: usize,
     ) -> Poll<io::Result<usize>>;
 
-    /// Writes what the socket takes at once. After [`io::ErrorKind::WouldBlock`] the same bytes are to be given again, with
-    /// more behind them or not.
+    /// Writes without blocking. After [`io::ErrorKind::WouldBlock`], the caller must pass the same
+    /// bytes again, optionally followed by more.
     fn send(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize>;
 
-    /// Says that nothing more will be written.
-    fn say_goodbye(&mut self) {}
+    /// Signals the end of output.
+    fn close_notify(&mut self) {}
 
-    /// The socket below.
+    /// Returns the underlying TCP stream.
     fn tcp(&mut self) -> &mut TcpStream;
 
-    /// Lets go of this thread.
+    /// Detaches the socket from the current runtime.
     fn park(self) -> io::Result<Parked>;
 }
 
@@ -46,10 +47,11 @@ impl Socket for TcpStream {
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_read_ready(cx))?;
         input.reserve(room);
-        // Not `try_read`: this one knows that a socket which gave less than there was room for is empty, and does not ask again.
+        // Unlike `try_read`, `read_buf` treats a short read as an empty socket, which saves a
+        // system call.
         let read = pin!(self.read_buf(input)).poll(cx);
         if read.is_pending() && input.is_empty() {
-            // The system thought that there was something, and was wrong.
+            // The readiness was spurious, so free the buffer.
             *input = BytesMut::new();
         }
         read
@@ -72,10 +74,10 @@ impl Socket for TcpStream {
     }
 }
 
-/// A socket on its way to other threads.
+/// A socket that is migrating to another runtime.
 pub(crate) enum Parked {
-    /// As it is.
+    /// A plaintext socket.
     Plain(std::net::TcpStream),
-    /// With its keys.
-    Secure(Box<secure::Parked>),
+    /// A socket with its TLS session.
+    TlsSocket(Box<tls::Parked>),
 }

@@ -1,6 +1,6 @@
-//! Counts what the listener does.
+//! Statistics of the listener.
 //!
-//! Each connection counts for itself and adds all of a turn at once, so shared counters are touched once a turn.
+//! Each connection counts locally and updates the shared counters once per turn.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,13 +8,13 @@ use parking_lot::Mutex;
 use rkv_kv::PerThread;
 use rkv_resp::{Label, Name};
 
-use super::command_stats::{Called, CommandStats};
+use super::command_stats::{CommandStats, TurnCommandStats};
 
-/// Figures since the start. CONFIG RESETSTAT only changes what INFO shows: totals that sank would be taken for a restart by
-/// whoever reads them as `/metrics`.
+/// Counters since startup. CONFIG RESETSTAT affects only INFO, because a `/metrics` scraper would
+/// interpret a decreasing total as a restart.
 #[derive(Debug, Default)]
 pub(crate) struct Stats {
-    /// Connected now.
+    /// Open connections.
     pub(crate) open: AtomicU64,
     pub(crate) connections: AtomicU64,
     pub(crate) rejected: AtomicU64,
@@ -48,13 +48,13 @@ impl Counters {
     }
 }
 
-/// What all connections did together.
+/// Totals over all connections.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) connections: u64,
     pub(crate) rejected: u64,
     pub(crate) commands: u64,
-    /// Those answered with an error.
+    /// Error replies.
     pub(crate) errors: u64,
     pub(crate) hits: u64,
     pub(crate) misses: u64,
@@ -62,19 +62,19 @@ pub(crate) struct Totals {
     pub(crate) output_bytes: u64,
 }
 
-/// What a connection has counted and not told yet: one tells all that it did in a turn at once.
+/// A connection's counts in the current turn, not yet added to the totals.
 #[derive(Debug, Default)]
-pub(crate) struct Counted {
+pub(crate) struct TurnStats {
     pub(crate) commands: u64,
     pub(crate) errors: u64,
     pub(crate) hits: u64,
     pub(crate) misses: u64,
     pub(crate) input_bytes: u64,
     pub(crate) output_bytes: u64,
-    pub(crate) called: Called,
+    pub(crate) called: TurnCommandStats,
 }
 
-impl Counted {
+impl TurnStats {
     /// Counts a hit or a miss if `reply` is the encoded reply of a strong keyspace to a GET.
     pub(crate) fn note_lookup(&mut self, label: Label, reply: &[u8]) {
         if label == Name::GET.into() {
@@ -94,12 +94,12 @@ struct Rate {
     per_s: u64,
 }
 
-/// A rate is that over at least this time.
+/// Minimum interval over which a rate is measured.
 const RATE_OVER_MS: u64 = 1_000;
 
 impl Stats {
-    /// Takes over what a connection has counted.
-    pub(crate) fn add(&self, counted: &mut Counted) {
+    /// Drains a connection's counts into the totals.
+    pub(crate) fn add(&self, counted: &mut TurnStats) {
         self.by_command.add(&mut counted.called);
         let counters = self.traffic.mine().all();
         let counted = [
@@ -117,7 +117,7 @@ impl Stats {
         }
     }
 
-    /// Since the start.
+    /// Returns the totals since startup.
     pub(crate) fn totals(&self) -> Totals {
         let mut sums = [0; 6];
         for counters in self.traffic.all() {
@@ -138,7 +138,7 @@ impl Stats {
         }
     }
 
-    /// Since CONFIG RESETSTAT.
+    /// Returns the totals since the last CONFIG RESETSTAT.
     pub(crate) fn totals_since_reset(&self) -> Totals {
         let before = *self.reset_at.lock();
         let now = self.totals();
@@ -154,7 +154,8 @@ impl Stats {
         }
     }
 
-    /// Commands a second since somebody last asked, a second ago or more.
+    /// Returns the commands per second since the previous sample. Samples are at least a second
+    /// apart.
     pub(crate) fn commands_per_s(&self, now_ms: u64) -> u64 {
         let commands = self.totals().commands;
         let mut rate = self.rate.lock();

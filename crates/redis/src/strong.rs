@@ -1,11 +1,13 @@
-//! Commands of connections that have chosen a strong keyspace: `SELECT 1`.
+//! Sends commands to strong keyspaces, which a client selects with `SELECT 1`, for example.
 //!
-//! What a client has sent is asked together, and what comes meanwhile is the next request: so the commands of one connection
-//! take effect in their order, however many are in its pipeline. MULTI is one request in any case. Commands about the
-//! connection and the node are answered as everywhere.
+//! The commands that a client has pipelined are sent as one request, and those that arrive
+//! meanwhile form the next. The commands of a connection therefore take effect in order at any
+//! pipeline depth. A transaction is never split across requests. Commands about the connection and
+//! the node are handled as on any other keyspace.
 //!
-//! Where a keyspace may have several shards, the keys of one request share a slot. What is asked together then goes to each shard by
-//! itself, and a command about all keys waits for all before it.
+//! If a keyspace may have several shards, the keys of each client request must share a hash slot.
+//! Pipelined commands are then split by shard, and a keyspace-wide command waits for all earlier
+//! ones.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -22,62 +24,63 @@ use rkv_resp::reply::write_length;
 use rkv_resp::{Protocol, Reply};
 use rkv_types::command::waits_ms;
 
-use super::bundle::{Row, Together, UnderWay};
-use super::inbox::{Answer, Promise, Ticket};
+use super::bundle::{Batchable, InFlight, PipelineBatch};
+use super::inbox::{Answer, ReplyHandle, Ticket};
+use super::reply_queue::ReplyOptions;
 use super::server::Server;
-use super::slots::Manner;
 
-/// Marks the tickets of such requests, which stand in no lane.
+/// The `part` of the ticket for a strong request, which bypasses per-key ordering.
 pub(crate) const PART: u32 = u32::MAX;
-/// The same of a bundle, whose commands have one answer.
+/// The `part` of the ticket for a batch, which has one result for all its commands.
 pub(crate) const BUNDLE: u32 = u32::MAX - 1;
-/// So much is asked together; a single command may be larger.
-const MOST_BYTES: usize = 1 << 20;
-/// The same where no disk is waited for: more would save nothing, and of large buffers that are needed for a moment the allocator keeps
-/// some.
-const MOST_BYTES_IN_MEMORY: usize = 8 << 10;
-/// So many commands.
-const MOST_COMMANDS: usize = 256;
-/// So long a request may take at least: elections on a busy machine take seconds, and most applications would rather wait.
-const PATIENCE_MS: u64 = 10_000;
-/// Nobody gets this text. See [`is_unanswered`].
+/// Maximum size of the commands that are sent together. A single command may be larger.
+const MAX_BYTES: usize = 1 << 20;
+/// The same limit for the memory backend. Without disk latency, larger batches gain nothing, and
+/// the allocator retains part of large short-lived buffers.
+const MAX_BYTES_IN_MEMORY: usize = 8 << 10;
+/// Maximum number of commands that are sent together.
+const MAX_COMMANDS: usize = 256;
+/// Minimum request timeout. Elections take seconds on a busy host, and most applications prefer
+/// waiting to failing.
+const MIN_TIMEOUT_MS: u64 = 10_000;
+/// Marks an unknown outcome, and is never sent to a client. See [`is_unanswered`].
 pub(crate) const UNANSWERED: &str =
-    "UNKNOWN no answer came in time; the command may have been applied";
+    "UNKNOWN the request timed out; the command may have been applied";
 
-/// What one request of a client asks.
+/// One client request for a strong keyspace.
 #[derive(Debug)]
-pub(crate) struct Asked {
+pub(crate) struct StrongRequest {
     pub(crate) keyspace: Arc<str>,
     pub(crate) protocol: Protocol,
-    /// What its scripts may do; none: everything.
+    /// The ACL rules for its scripts. `None` allows everything.
     pub(crate) rules: Option<Arc<Rules>>,
     pub(crate) commands: Vec<Vec<Bytes>>,
-    pub(crate) form: Form,
-    /// It goes to all shards of a keyspace that may have several.
+    pub(crate) form: RequestKind,
+    /// Whether it goes to all shards of a keyspace that may have several.
     pub(crate) spans: bool,
 }
 
-/// What the replies to its commands become.
+/// The kind of a request, which determines how its reply is built.
 #[derive(Debug)]
-pub(crate) enum Form {
-    /// One command: its reply.
+pub(crate) enum RequestKind {
+    /// A single command, answered with its own reply.
     Command,
-    /// Those of a MULTI: an array.
+    /// A transaction, answered with an array.
     Transaction {
-        /// What it relies on.
+        /// The watches that it depends on.
         watches: Option<Arc<Watches>>,
-        /// So many of its commands are conditions.
+        /// The number of leading commands that check watched keys.
         conditions: usize,
     },
-    /// A WATCH: kept there for EXEC.
+    /// A WATCH. Its result is stored for EXEC.
     Watch(Arc<Watches>),
 }
 
-/// What a client watches on one keyspace.
+/// A client's watches on one keyspace.
 #[derive(Debug)]
 pub(crate) struct Watches {
     pub(crate) keyspace: Arc<str>,
-    /// What each WATCH was answered, and its keys.
+    /// The token and the keys of each WATCH.
     seen: Mutex<Vec<(Bytes, Vec<Bytes>)>>,
 }
 
@@ -94,7 +97,7 @@ impl Watches {
                 let begin = begin.map_or(reply.len(), |at| at + 1);
                 (reply.slice(begin..reply.len() - 2), Reply::OK)
             }
-            // A transaction behind it is not to take effect.
+            // The WATCH failed. An empty token makes the next transaction abort.
             _ => (Bytes::new(), command_reply(reply.clone())),
         };
         let keys = keys.iter().map(detach).collect();
@@ -107,17 +110,17 @@ fn command_reply(reply: Bytes) -> Reply {
     if reply.first() != Some(&b'-') {
         return Reply::Written(reply);
     }
-    // Errors are counted by their texts.
+    // Decode errors so that they can be counted by their code.
     let text = String::from_utf8_lossy(&reply[1..]);
     Reply::error(text.trim_end().to_owned())
 }
 
-impl Asked {
+impl StrongRequest {
     fn bytes(&self) -> usize {
         self.commands.iter().flatten().map(Bytes::len).sum()
     }
 
-    /// Its commands, scripts with what they may do.
+    /// Returns the commands, with the user's rules attached to scripts.
     fn to_send(&self) -> Cow<'_, [Vec<Bytes>]> {
         let Some(rules) = &self.rules else {
             return Cow::Borrowed(&self.commands);
@@ -127,31 +130,32 @@ impl Asked {
         Cow::Owned(limited.collect())
     }
 
-    /// Whether nothing may be asked together with it that comes before it.
+    /// Returns whether the request must not be combined with earlier ones.
     fn is_first(&self) -> bool {
         match &self.form {
-            Form::Command => self.is_alone(),
-            Form::Transaction { watches, .. } => watches.is_some(),
-            Form::Watch(_) => true,
+            RequestKind::Command => self.is_alone(),
+            RequestKind::Transaction { watches, .. } => watches.is_some(),
+            RequestKind::Watch(_) => true,
         }
     }
 
-    /// Whether nothing may be asked together with it.
+    /// Returns whether the request must not be combined with any other.
     fn is_alone(&self) -> bool {
         self.spans || self.waits_ms().is_some()
     }
 
-    /// How long it waits if there is nothing to take.
+    /// Returns the timeout of a blocking command, or `None` if the request does not block.
     pub(crate) fn waits_ms(&self) -> Option<u64> {
         match self.form {
-            Form::Command => waits_ms(&self.commands[0]),
+            RequestKind::Command => waits_ms(&self.commands[0]),
             _ => None,
         }
     }
 
-    /// What it relies on is known once all before it is answered.
+    /// Turns the watches of a transaction into conditions. Call this once all earlier requests have
+    /// completed.
     fn prepare(&mut self) {
-        if let Form::Transaction {
+        if let RequestKind::Transaction {
             watches,
             conditions,
         } = &mut self.form
@@ -164,16 +168,16 @@ impl Asked {
         }
     }
 
-    /// Its part of the replies.
+    /// Consumes this request's share of `replies` and builds the client's reply.
     fn reply(&self, replies: &mut impl Iterator<Item = Bytes>) -> Reply {
         let mut own = replies.take(self.commands.len());
         let conditions = match &self.form {
-            Form::Command => return command_reply(own.next().unwrap_or_default()),
-            Form::Watch(watches) => {
+            RequestKind::Command => return command_reply(own.next().unwrap_or_default()),
+            RequestKind::Watch(watches) => {
                 let reply = own.next().unwrap_or_default();
                 return watches.answered(&reply, &self.commands[0][1..]);
             }
-            Form::Transaction { conditions, .. } => *conditions,
+            RequestKind::Transaction { conditions, .. } => *conditions,
         };
         let held = own.by_ref().take(conditions).filter(|it| it == "+OK\r\n");
         if held.count() < conditions {
@@ -187,144 +191,151 @@ impl Asked {
     }
 }
 
-/// Requests of one connection that wait for those before them.
+/// A connection's strong requests, which wait for the earlier ones to complete.
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     waiting: VecDeque<Waiting>,
-    /// How many are under way.
-    under_way: usize,
-    /// Of those, a bundle.
-    bundled: Option<UnderWay>,
-    /// Bundled commands that wait.
-    unasked: usize,
+    /// The number of requests in flight.
+    in_flight: usize,
+    /// The batch in flight, if any.
+    bundled: Option<InFlight>,
+    /// The number of batched commands that have not been sent.
+    unsent: usize,
 }
 
 #[derive(Debug)]
 enum Waiting {
-    Asked(Ticket, Asked),
-    Together(Together),
+    StrongRequest(Ticket, StrongRequest),
+    PipelineBatch(PipelineBatch),
 }
 
-/// What begins.
+/// The requests to send next.
 pub(crate) enum Next {
-    Asked(Vec<(Ticket, Asked)>),
+    StrongRequest(Vec<(Ticket, StrongRequest)>),
     Bundle(Arc<str>, Parcel),
 }
 
 impl Queue {
-    pub(crate) fn push(&mut self, ticket: Ticket, asked: Asked) {
-        self.waiting.push_back(Waiting::Asked(ticket, asked));
+    pub(crate) fn push(&mut self, ticket: Ticket, client_request: StrongRequest) {
+        self.waiting
+            .push_back(Waiting::StrongRequest(ticket, client_request));
     }
 
-    /// Adds a command to the bundle of this slot, if that takes it.
+    /// Appends a command to the last batch if it has the same reply queue entry and enough
+    /// capacity. Returns whether it did.
     pub(crate) fn joins(
         &mut self,
-        (keyspace, slot, manner): (&Arc<str>, u64, Manner),
-        row: Row,
+        (keyspace, slot, reply_options): (&Arc<str>, u64, ReplyOptions),
+        row: Batchable,
         args: &[&[u8]],
-        most_bytes: usize,
+        max_bytes: usize,
     ) -> bool {
-        let Some(Waiting::Together(last)) = self.waiting.back_mut() else {
+        let Some(Waiting::PipelineBatch(last)) = self.waiting.back_mut() else {
             return false;
         };
         let bytes = last.bytes() + args.iter().map(|arg| arg.len()).sum::<usize>();
-        let joins = (last.slot, last.manner) == (slot, manner)
+        let joins = (last.slot, last.reply_options) == (slot, reply_options)
             && last.keyspace == *keyspace
-            && last.len() < MOST_COMMANDS
-            && bytes <= most_bytes;
+            && last.len() < MAX_COMMANDS
+            && bytes <= max_bytes;
         if joins {
             last.add(row, args);
-            self.unasked += 1;
+            self.unsent += 1;
         }
         joins
     }
 
-    /// A bundle behind all others.
-    pub(crate) fn push_bundle(&mut self, together: Together) {
-        self.unasked += together.len();
-        self.waiting.push_back(Waiting::Together(together));
+    /// Appends a batch to the queue.
+    pub(crate) fn push_bundle(&mut self, batch: PipelineBatch) {
+        self.unsent += batch.len();
+        self.waiting.push_back(Waiting::PipelineBatch(batch));
     }
 
-    /// Bundled commands that nobody was asked for yet.
-    pub(crate) fn unasked(&self) -> usize {
-        self.unasked
+    /// Returns the number of batched commands that have not been sent.
+    pub(crate) fn unsent(&self) -> usize {
+        self.unsent
     }
 
     pub(crate) fn ended(&mut self) {
-        self.under_way -= 1;
+        self.in_flight -= 1;
     }
 
-    /// The bundle under way has ended.
-    pub(crate) fn take_bundled(&mut self) -> Option<UnderWay> {
+    /// Completes and returns the batch in flight.
+    pub(crate) fn take_bundled(&mut self) -> Option<InFlight> {
         self.ended();
         self.bundled.take()
     }
 
-    /// They were refused together, and nothing of them was carried out.
-    pub(crate) fn ask_in_parts(&mut self, refused: UnderWay) {
+    /// Requeues a rejected batch in two halves. None of its commands was executed.
+    pub(crate) fn retry_in_halves(&mut self, refused: InFlight) {
         for half in refused.halves().into_iter().rev() {
-            self.unasked += half.len();
-            self.waiting.push_front(Waiting::Together(half));
+            self.unsent += half.len();
+            self.waiting.push_front(Waiting::PipelineBatch(half));
         }
     }
 
-    /// Whether all is answered.
+    /// Returns whether no request is queued or in flight.
     pub(crate) fn is_empty(&self) -> bool {
-        self.under_way == 0 && self.waiting.is_empty()
+        self.in_flight == 0 && self.waiting.is_empty()
     }
 
-    /// Those that begin now, together.
+    /// Dequeues the requests to send together. `None` if the queue is empty or some are in flight.
     pub(crate) fn next(&mut self, is_in_memory: bool) -> Option<Next> {
-        if self.under_way > 0 {
+        if self.in_flight > 0 {
             return None;
         }
         let first = match self.waiting.pop_front()? {
-            Waiting::Asked(ticket, asked) => (ticket, asked),
-            Waiting::Together(together) => {
-                self.unasked -= together.len();
-                self.under_way = 1;
-                let UnderWay { of, parcel } = self.bundled.insert(together.begin());
+            Waiting::StrongRequest(ticket, client_request) => (ticket, client_request),
+            Waiting::PipelineBatch(batch) => {
+                self.unsent -= batch.len();
+                self.in_flight = 1;
+                let InFlight { of, parcel } = self.bundled.insert(batch.begin());
                 return Some(Next::Bundle(of.keyspace.clone(), parcel.clone()));
             }
         };
         let (mut bytes, mut commands) = (first.1.bytes(), first.1.commands.len());
         let is_alone = first.1.is_alone();
         let mut all = vec![first];
-        let fits = |asked: &Asked, first: &Asked| {
-            let is_like_first =
-                (&asked.keyspace, asked.protocol) == (&first.keyspace, first.protocol);
-            is_like_first && !asked.is_first()
+        let fits = |client_request: &StrongRequest, first: &StrongRequest| {
+            let is_like_first = (&client_request.keyspace, client_request.protocol)
+                == (&first.keyspace, first.protocol);
+            is_like_first && !client_request.is_first()
         };
-        while let Some(Waiting::Asked(_, asked)) = self.waiting.front()
+        while let Some(Waiting::StrongRequest(_, client_request)) = self.waiting.front()
             && !is_alone
-            && fits(asked, &all[0].1)
+            && fits(client_request, &all[0].1)
         {
-            bytes += asked.bytes();
-            commands += asked.commands.len();
-            if bytes > most_bytes(is_in_memory) || commands > MOST_COMMANDS {
+            bytes += client_request.bytes();
+            commands += client_request.commands.len();
+            if bytes > max_bytes(is_in_memory) || commands > MAX_COMMANDS {
                 break;
             }
-            if let Some(Waiting::Asked(ticket, asked)) = self.waiting.pop_front() {
-                all.push((ticket, asked));
+            if let Some(Waiting::StrongRequest(ticket, client_request)) = self.waiting.pop_front() {
+                all.push((ticket, client_request));
             }
         }
-        self.under_way = all.len();
-        Some(Next::Asked(all))
+        self.in_flight = all.len();
+        Some(Next::StrongRequest(all))
     }
 }
 
-/// How many bytes are asked together.
-pub(crate) fn most_bytes(is_in_memory: bool) -> usize {
+/// Returns the maximum size of the commands that are sent together.
+pub(crate) fn max_bytes(is_in_memory: bool) -> usize {
     match is_in_memory {
-        true => MOST_BYTES_IN_MEMORY,
-        false => MOST_BYTES,
+        true => MAX_BYTES_IN_MEMORY,
+        false => MAX_BYTES,
     }
 }
 
-/// Asks the keyspace for a bundle, and keeps the promise.
-pub(crate) fn begin_bundle(server: &Arc<Server>, keyspace: &str, parcel: Parcel, promise: Promise) {
+/// Sends a batch to the keyspace and completes the handle with the result.
+pub(crate) fn begin_bundle(
+    server: &Arc<Server>,
+    keyspace: &str,
+    parcel: Parcel,
+    handle: ReplyHandle,
+) {
     let Some(strong) = &server.config.strong else {
-        return promise.reply(Reply::error(text_of(&not_served())));
+        return handle.reply(Reply::error(text_of(&not_served())));
     };
     let commands = parcel.commands;
     let publisher = parcel.is_long().then(|| server.clone());
@@ -334,26 +345,28 @@ pub(crate) fn begin_bundle(server: &Arc<Server>, keyspace: &str, parcel: Parcel,
                 server.publish(message.is_sharded, &[message.channel, message.text], drop);
             }
         }
-        promise.keep(Answer::Bundle(result));
+        handle.complete(Answer::Bundle(result));
     });
 }
 
 fn not_served() -> Failure {
-    Failure::Refused("ERR strong keyspaces are not served here".to_owned())
+    Failure::Refused("ERR strong keyspaces are not available on this node".to_owned())
 }
 
 fn until_ms(server: &Server) -> u64 {
     let engine = &server.engine;
     let timeout_ms = engine.default_keyspace().defaults.timeout_ms;
-    engine.now_ms() + timeout_ms.max(PATIENCE_MS)
+    engine.now_ms() + timeout_ms.max(MIN_TIMEOUT_MS)
 }
 
-/// Requests with their promises.
-type All = Vec<(Promise, Asked)>;
+/// Requests with their reply handles.
+type All = Vec<(ReplyHandle, StrongRequest)>;
 
-/// Asks the keyspace, and keeps the promises. Returns the request's id if it waits for something to take: then it stands alone.
+/// Sends requests to their keyspace and completes their handles. Returns the request ID for a
+/// blocking command, which is always sent alone.
 pub(crate) fn begin(server: &Arc<Server>, mut all: All) -> Option<AskId> {
-    all.iter_mut().for_each(|(_, asked)| asked.prepare());
+    all.iter_mut()
+        .for_each(|(_, client_request)| client_request.prepare());
     if server.has_shards(&all.first()?.1.keyspace) {
         refuse_crossing(&mut all);
     }
@@ -362,7 +375,7 @@ pub(crate) fn begin(server: &Arc<Server>, mut all: All) -> Option<AskId> {
     if missing.is_empty() {
         return ask_all(server, all, until_ms);
     }
-    // Another node may have been told them.
+    // Another node may have the missing scripts.
     let then = {
         let server = server.clone();
         Box::new(move || {
@@ -374,15 +387,17 @@ pub(crate) fn begin(server: &Arc<Server>, mut all: All) -> Option<AskId> {
     None
 }
 
-/// Those whose keys do not share a slot are not asked for.
+/// Rejects and removes the requests with keys in different hash slots.
 fn refuse_crossing(all: &mut All) {
-    let crosses = |(_, asked): &mut (Promise, Asked)| crosses_slots(&asked.commands);
-    for (promise, _) in all.extract_if(.., crosses) {
-        promise.reply(Reply::error(CROSSES_SLOTS));
+    let crosses = |(_, client_request): &mut (ReplyHandle, StrongRequest)| {
+        crosses_slots(&client_request.commands)
+    };
+    for (handle, _) in all.extract_if(.., crosses) {
+        handle.reply(Reply::error(CROSSES_SLOTS));
     }
 }
 
-/// Asks each shard for its part.
+/// Splits the requests by shard and sends them.
 fn ask_all(server: &Arc<Server>, all: All, until_ms: u64) -> Option<AskId> {
     let keyspace = all.first()?.1.keyspace.clone();
     let firsts = server.shards_of(&keyspace);
@@ -390,12 +405,15 @@ fn ask_all(server: &Arc<Server>, all: All, until_ms: u64) -> Option<AskId> {
         return ask(server, all, Vec::new(), until_ms);
     }
     let mut parts: BTreeMap<usize, All> = BTreeMap::new();
-    for (promise, asked) in all {
-        let slot = slot_of(&asked.commands).unwrap_or(0);
+    for (handle, client_request) in all {
+        let slot = slot_of(&client_request.commands).unwrap_or(0);
         let shard = firsts.partition_point(|first| *first <= slot);
-        parts.entry(shard).or_default().push((promise, asked));
+        parts
+            .entry(shard)
+            .or_default()
+            .push((handle, client_request));
     }
-    // Who waits stands alone.
+    // A blocking command is sent alone, so there is at most one ID.
     let mut waits = None;
     for part in parts.into_values() {
         waits = ask(server, part, Vec::new(), until_ms).or(waits);
@@ -403,10 +421,13 @@ fn ask_all(server: &Arc<Server>, all: All, until_ms: u64) -> Option<AskId> {
     waits
 }
 
-/// Puts the text of each script in the place of its digest, and keeps the others'. Returns the digests that are not known here.
+/// Replaces script digests with their sources, and caches the scripts sent by EVAL. Returns the
+/// digests that this node does not know.
 fn name_scripts(server: &Server, all: &mut All) -> Vec<Bytes> {
     let mut missing = Vec::new();
-    let commands = all.iter_mut().flat_map(|(_, asked)| &mut asked.commands);
+    let commands = all
+        .iter_mut()
+        .flat_map(|(_, client_request)| &mut client_request.commands);
     for args in commands {
         let name = match &args[..] {
             [name, _, _, ..] if matches!(name.first(), Some(b'e' | b'E')) => {
@@ -431,7 +452,8 @@ fn name_scripts(server: &Server, all: &mut All) -> Vec<Bytes> {
     missing
 }
 
-/// Asks for `all` together, and then for `rest`. What is refused together is asked in parts, as nothing of it was carried out.
+/// Sends `all` as one request, followed by `rest`. A rejected request is retried in halves, which
+/// is safe because none of it was executed.
 fn ask(server: &Arc<Server>, mut all: All, mut rest: All, until_ms: u64) -> Option<AskId> {
     let Some(strong) = server.config.strong.clone() else {
         answer(server, all, Err(not_served()));
@@ -440,7 +462,10 @@ fn ask(server: &Arc<Server>, mut all: All, mut rest: All, until_ms: u64) -> Opti
     let (_, first) = all.first()?;
     let (keyspace, protocol) = (first.keyspace.clone(), first.protocol);
     let waits_ms = first.waits_ms();
-    let commands: Vec<_> = all.iter().map(|(_, asked)| asked.to_send()).collect();
+    let commands: Vec<_> = all
+        .iter()
+        .map(|(_, client_request)| client_request.to_send())
+        .collect();
     let request = Parcel::of(protocol, waits_ms, commands.iter().flat_map(|it| it.iter()));
     let until_ms = until_ms.saturating_add(waits_ms.unwrap_or(0));
     let server = server.clone();
@@ -464,32 +489,36 @@ fn answer(server: &Server, all: All, result: Result<Bytes, Failure>) {
         Ok(replies) => Replies::decode(replies).unwrap_or_default(),
         Err(failure) => {
             let text = text_of(&failure);
-            return all.into_iter().for_each(|(promise, _)| {
-                promise.reply(Reply::error(text.clone()));
+            return all.into_iter().for_each(|(handle, _)| {
+                handle.reply(Reply::error(text.clone()));
             });
         }
     };
-    let commands = all.iter().map(|(_, asked)| asked.commands.len()).sum();
+    let commands = all
+        .iter()
+        .map(|(_, client_request)| client_request.commands.len())
+        .sum();
     let published = replies.take_published(commands);
     let answering = Arc::new(Answering {
         replies: Mutex::new(replies.0),
         all,
     });
     for message in published {
-        // A script has gone on before anybody could hear it.
+        // A message from a script has no reply to update: the script finished before delivery.
         let reply = message.command.map(|at| (at, answering.clone()));
-        let then = move |heard: u64| {
+        let then = move |receivers: u64| {
             if let Some((at, answering)) = reply
                 && let Some(reply) = answering.replies.lock().get_mut(at)
             {
-                *reply = format!(":{heard}\r\n").into();
+                *reply = format!(":{receivers}\r\n").into();
             }
         };
         server.publish(message.is_sharded, &[message.channel, message.text], then);
     }
 }
 
-/// Replies that leave when this is dropped: once it is known how many have heard what was published.
+/// Sends the replies when dropped, which happens once the receivers of all published messages have
+/// been counted.
 struct Answering {
     replies: Mutex<Vec<Bytes>>,
     all: All,
@@ -498,23 +527,24 @@ struct Answering {
 impl Drop for Answering {
     fn drop(&mut self) {
         let mut replies = std::mem::take(self.replies.get_mut()).into_iter();
-        for (promise, asked) in self.all.drain(..) {
-            promise.reply(asked.reply(&mut replies));
+        for (handle, client_request) in self.all.drain(..) {
+            handle.reply(client_request.reply(&mut replies));
         }
     }
 }
 
-/// Whether a command was sent, and it is not known what came of it. With Redis that happens only where a connection breaks, and its
-/// clients are ready for that alone: the worker of Celery, say, ends at any error. So the connection is to end.
+/// Returns whether `reply` marks a command with an unknown outcome, in which case the connection
+/// must close. In Redis an outcome is unknown only if the connection breaks, and clients handle
+/// only that case: a Celery worker, for example, exits on any error reply.
 pub(crate) fn is_unanswered(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text == UNANSWERED)
 }
 
-/// What a client is told of it.
+/// Returns the error text for a failure.
 pub(crate) fn text_of(failure: &Failure) -> String {
     match failure {
         Failure::NoLeader => {
-            // Clients know that code of Redis: it serves soon, and they may try again.
+            // Redis clients treat LOADING as temporary and may retry.
             "LOADING no majority of the keyspace's replicas was reached in time; nothing was applied"
         }
         Failure::Unknown => UNANSWERED,

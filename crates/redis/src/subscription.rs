@@ -1,4 +1,4 @@
-//! What one connection listens to.
+//! The Pub/Sub subscriptions of one connection.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use rkv_resp::reply::{write_bulk, write_length};
 use rkv_resp::{Protocol, Reply};
 
 use super::client::Client;
-use super::messages::{Kind, Subscriber, write_push};
+use super::pubsub::{Kind, Subscriber, write_push};
 use super::server::Server;
 
-/// What a connection listens to. Dropped, it listens to nothing.
+/// A connection's subscriptions. Dropping it unsubscribes from all of them.
 pub(crate) struct Subscription {
     server: Arc<Server>,
     client: Arc<Client>,
     subscriber: Arc<Subscriber>,
-    /// By their kinds.
+    /// Channel names and patterns, indexed by [`Kind`].
     names: [BTreeSet<Bytes>; 3],
 }
 
@@ -31,17 +31,17 @@ impl Subscription {
         }
     }
 
-    /// Where its messages come in.
+    /// Returns the connection's message queue.
     pub(crate) fn subscriber(&self) -> &Subscriber {
         &self.subscriber
     }
 
-    /// Whether it listens to nothing.
+    /// Returns whether no subscription is left.
     pub(crate) fn is_over(&self) -> bool {
         self.names.iter().all(BTreeSet::is_empty)
     }
 
-    /// What the replies count: channels and patterns, or those of SSUBSCRIBE.
+    /// Returns the count for a confirmation: channels plus patterns, or sharded channels.
     fn count(&self, kind: Kind) -> usize {
         let [channels, patterns, sharded] = self.names.each_ref().map(BTreeSet::len);
         match kind {
@@ -50,7 +50,7 @@ impl Subscription {
         }
     }
 
-    /// SUBSCRIBE and its kin: a reply for each name.
+    /// Subscribes to `names` and returns one confirmation for each.
     pub(crate) fn add(&mut self, kind: Kind, names: &[Bytes], protocol: Protocol) -> Reply {
         let mut out = BytesMut::new();
         for name in names {
@@ -59,13 +59,13 @@ impl Subscription {
                 let messages = &self.server.messages;
                 messages.subscribe(kind, &name, &self.subscriber);
             }
-            self.tell(kind, false, Some(&name), protocol, &mut out);
+            self.confirm(kind, false, Some(&name), protocol, &mut out);
         }
         self.show();
         Reply::Written(out.freeze())
     }
 
-    /// UNSUBSCRIBE and its kin, of all where none is named.
+    /// Unsubscribes from `names`, or from all of this kind if `names` is empty.
     pub(crate) fn remove(&mut self, kind: Kind, names: &[Bytes], protocol: Protocol) -> Reply {
         let mut out = BytesMut::new();
         let names = match names {
@@ -77,16 +77,16 @@ impl Subscription {
                 let messages = &self.server.messages;
                 messages.unsubscribe(kind, name, &self.subscriber);
             }
-            self.tell(kind, true, Some(name), protocol, &mut out);
+            self.confirm(kind, true, Some(name), protocol, &mut out);
         }
         if names.is_empty() {
-            self.tell(kind, true, None, protocol, &mut out);
+            self.confirm(kind, true, None, protocol, &mut out);
         }
         self.show();
         Reply::Written(out.freeze())
     }
 
-    fn tell(
+    fn confirm(
         &self,
         kind: Kind,
         is_over: bool,
@@ -112,7 +112,7 @@ impl Subscription {
     }
 
     fn show(&self) {
-        self.client.shown.lock().listens = self.names.each_ref().map(BTreeSet::len);
+        self.client.shown.lock().subscriptions = self.names.each_ref().map(BTreeSet::len);
     }
 }
 
@@ -124,6 +124,6 @@ impl Drop for Subscription {
                 messages.unsubscribe(kind, name, &self.subscriber);
             }
         }
-        self.client.shown.lock().listens = [0; 3];
+        self.client.shown.lock().subscriptions = [0; 3];
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of the Redis listener over a loopback socket.
 //!
-//! They use a real engine of one node: in memory, where answers are there at once, and on a disk, where they come later and
-//! from another thread.
+//! They run a real single-node store, either in memory, where operations complete inline, or on
+//! disk, where they complete later on another thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,20 +26,20 @@ use tokio::task::JoinHandle;
 
 use super::{RedisConfig, Threads, serve};
 
+mod acl;
 mod collections;
 mod counters;
-mod habits;
 mod isolation;
 mod keyspaces;
+mod migration;
 mod prefetch;
-mod rights;
 mod secrets;
-mod secure;
 mod siblings;
 mod slow;
+mod tls;
 mod transactions;
 
-/// A world with nobody else in it.
+/// An environment without other nodes.
 struct Alone {
     started: Instant,
 }
@@ -66,7 +66,7 @@ impl Surroundings for Alone {
     fn warn(&self, _: String) {}
 }
 
-/// A cluster of one node, n1, with 8 partitions.
+/// Starts a cluster of one node, n1, with 8 partitions.
 pub(crate) fn engine(store: Arc<dyn Store>, bounds: Bounds) -> Arc<Engine> {
     let world = Arc::new(Alone {
         started: Instant::now(),
@@ -80,7 +80,7 @@ pub(crate) fn engine(store: Arc<dyn Store>, bounds: Bounds) -> Arc<Engine> {
     };
     let q = PartitionCount::new(8).unwrap();
     let mut ring = Ring::found(ClusterId(1), "test", q, 3, "n1".into(), member);
-    // Nobody is there who could choose a ring that allows them later.
+    // Set up the keyspaces now, because no claimant runs that could change the ring later.
     let (settings, name) = (
         keyspace::Settings::of(&[("collections", "true")]),
         "orders".to_owned(),
@@ -136,12 +136,12 @@ pub(crate) fn engine(store: Arc<dyn Store>, bounds: Bounds) -> Arc<Engine> {
     )
 }
 
-/// A server, and what ends with it.
+/// A running server and its resources.
 struct Running {
     addr: std::net::SocketAddr,
     stop: watch::Sender<bool>,
     served: JoinHandle<()>,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 async fn start(kind: BackendKind, config: RedisConfig, bounds: Bounds) -> Running {
@@ -149,15 +149,15 @@ async fn start(kind: BackendKind, config: RedisConfig, bounds: Bounds) -> Runnin
     start_on(vec![here], kind, config, bounds).await
 }
 
-/// The same, and what pipelines runs on other threads.
+/// Starts a server that runs pipelining clients on the given runtimes.
 async fn start_on(
     pipelines: Vec<Handle>,
     kind: BackendKind,
     config: RedisConfig,
     bounds: Bounds,
 ) -> Running {
-    let folder = tempfile::tempdir().unwrap();
-    let opened = rkv_storage::open(kind, folder.path()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let opened = rkv_storage::open(kind, dir.path()).unwrap();
     let interval = Duration::from_millis(20);
     let store = rkv_storage::start(
         opened.backend,
@@ -179,7 +179,7 @@ async fn start_on(
         addr,
         stop,
         served,
-        _folder: folder,
+        _dir: dir,
     }
 }
 
@@ -225,7 +225,7 @@ impl Client {
         }
     }
 
-    /// Sends a pipeline and returns its replies as text, one a line.
+    /// Sends a pipeline and returns one formatted reply per line.
     async fn say(&mut self, lines: &str) -> Vec<String> {
         self.send(lines).await;
         let mut replies = Vec::new();
@@ -236,7 +236,7 @@ impl Client {
     }
 }
 
-/// As a person reads it.
+/// Formats a reply as readable text.
 fn shown(reply: &Reply) -> String {
     let all = |items: &[Reply]| items.iter().map(shown).collect::<Vec<_>>().join(" ");
     match reply {
@@ -259,8 +259,7 @@ fn shown(reply: &Reply) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_pipeline_is_answered_in_order_on_every_backend() {
-    // Lost without it: the plainest promise, that commands take effect and are answered in the order in which they came.
+async fn pipeline_is_answered_in_order_on_every_backend() {
     for kind in [BackendKind::Memory, BackendKind::Fjall, BackendKind::Sled] {
         for hello in ["HELLO 2", "HELLO 3"] {
             let running = start(kind, RedisConfig::default(), Bounds::default()).await;
@@ -286,7 +285,7 @@ async fn a_pipeline_is_answered_in_order_on_every_backend() {
                 expected,
                 "{kind} {hello}"
             );
-            // Many more than may be under way at once, each key written and read in turn.
+            // Far more requests than may be in flight, alternating writes and reads of each key.
             let (mut lines, mut expected) = (String::new(), Vec::new());
             for round in 0..300 {
                 for key in 0..10 {
@@ -306,8 +305,8 @@ async fn a_pipeline_is_answered_in_order_on_every_backend() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_and_deadlines_as_redis_has_them() {
-    // Lost without it: clients' plainest calls beyond GET and SET. The replies are those of redis-server 7.0.15.
+async fn key_and_expiry_commands_match_redis() {
+    // The expected replies are those of redis-server 7.0.15.
     let table = [
         ("MSET a 1 b 22 a 3", "+OK"),
         ("MGET a b c a", "['3' '22' nil '3']"),
@@ -397,7 +396,7 @@ async fn keys_and_deadlines_as_redis_has_them() {
             let lines = table.map(|(line, _)| line).join("\n");
             let replies = client.say(&lines).await;
             for ((line, expected), reply) in table.iter().zip(replies) {
-                // A disk may take some of these seconds.
+                // A slow disk may use up a few seconds of the TTL.
                 let left = |text: &str| text.parse::<i64>().ok().filter(|left| *left > 5);
                 let is_less = left(expected)
                     .zip(left(&reply))
@@ -414,8 +413,7 @@ async fn keys_and_deadlines_as_redis_has_them() {
 }
 
 #[tokio::test]
-async fn many_keys_in_one_request() {
-    // Lost without it: a large MGET holds its connection up for ever, or takes the node's memory.
+async fn large_multi_key_requests_complete_within_limits() {
     let running = memory().await;
     let mut client = running.client().await;
     let keys: Vec<String> = (0..3_000).map(|key| format!("k{key}")).collect();
@@ -426,15 +424,15 @@ async fn many_keys_in_one_request() {
     assert_eq!(client.say(&lines).await, expected);
     let value = "v".repeat(60_000);
     assert_eq!(client.say(&format!("SET big {value}")).await, ["+OK"]);
-    let told =
-        "-BUSY these values are more than this connection may hold: ask for fewer keys at a time";
+    let received =
+        "-BUSY the reply exceeds the connection's buffer limit: request fewer keys at a time";
     let lines = format!(
         "MGET{}\nMGET{}\nPING",
         " big".repeat(600),
         " big".repeat(500)
     );
     let replies = client.say(&lines).await;
-    assert_eq!((&*replies[0], &*replies[2]), (told, "+PONG"));
+    assert_eq!((&*replies[0], &*replies[2]), (received, "+PONG"));
     assert_eq!(replies[1].len(), 500 * (60_000 + 3) + 1);
     let long = "k".repeat(70_000);
     let mut out = BytesMut::new();
@@ -451,13 +449,12 @@ async fn many_keys_in_one_request() {
     assert_eq!(
         client.say("GET a").await,
         ["'1'"],
-        "each key is written by itself"
+        "each key is written separately"
     );
 }
 
 #[tokio::test]
-async fn commands_that_do_not_merge_are_refused_with_the_remedy() {
-    // Lost without it: a client takes a refusal for a typing error, or cluster clients find in COMMAND what is not served.
+async fn unmergeable_commands_are_rejected_with_a_remedy() {
     let running = memory().await;
     let mut client = running.client().await;
     let lines = "SETNX a 1\nGETDEL a\nINCR a\nINCRBYFLOAT a 1\nWATCH a\nEVAL x 0\nLPUSH a 1\nXADD a * b 1\nRENAME a b";
@@ -473,8 +470,7 @@ async fn commands_that_do_not_merge_are_refused_with_the_remedy() {
 }
 
 #[tokio::test]
-async fn own_commands_reply_as_promised() {
-    // Lost without it: scripts read these replies by their shape.
+async fn rkv_commands_have_documented_reply_format() {
     for hello in ["HELLO 2", "HELLO 3"] {
         let running = memory().await;
         let mut client = running.client().await;
@@ -516,8 +512,7 @@ async fn own_commands_reply_as_promised() {
 }
 
 #[tokio::test]
-async fn keys_are_counted_and_named() {
-    // Lost without it: tools that ask how much there is, and commands about all keys that overtake those before them.
+async fn keyspace_wide_commands_count_and_list_keys() {
     let running = memory().await;
     let mut client = running.client().await;
     let lines = "DBSIZE
@@ -556,10 +551,10 @@ async fn keys_are_counted_and_named() {
         "-ERR wrong number of arguments for 'dbsize' command",
     ];
     assert_eq!(replies, expected);
-    // Counts are kept for a moment.
-    let patience = Instant::now() + Duration::from_secs(20);
+    // Key counts are cached briefly.
+    let deadline = Instant::now() + Duration::from_secs(20);
     while client.say("DBSIZE").await != ["2"] {
-        assert!(Instant::now() < patience, "two keys are not counted");
+        assert!(Instant::now() < deadline, "two keys are not counted");
     }
     for _ in 0..20 {
         let key = client.say("RANDOMKEY").await.remove(0);
@@ -567,7 +562,7 @@ async fn keys_are_counted_and_named() {
     }
     let info = client.say("INFO keyspace").await.remove(0);
     assert!(info.contains("db0:keys=2,expires=0\r"), "{info}");
-    // A deadline is counted from the write that sets it to the one that takes it away.
+    // A key counts in `expires` from the write that sets its TTL to the one that removes it.
     for (line, expires) in [
         ("EXPIRE {t}a 1000", "expires=1\r"),
         ("SET {t}b 1 EX 1000", "expires=2\r"),
@@ -575,16 +570,15 @@ async fn keys_are_counted_and_named() {
         ("SET {t}b 2", "expires=0\r"),
     ] {
         client.say(line).await;
-        let patience = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(20);
         while !client.say("INFO keyspace").await[0].contains(expires) {
-            assert!(Instant::now() < patience, "{line}: not {expires}");
+            assert!(Instant::now() < deadline, "{line}: not {expires}");
         }
     }
 }
 
 #[tokio::test]
-async fn options_that_need_agreement_are_refused() {
-    // Lost without it: locks by SET NX that two clients hold at once.
+async fn conditional_set_is_rejected_on_eventual_keyspace() {
     let running = memory().await;
     let replies = running
         .client()
@@ -599,8 +593,7 @@ async fn options_that_need_agreement_are_refused() {
 }
 
 #[tokio::test]
-async fn nothing_is_answered_before_the_password() {
-    // Lost without it: everybody who reaches the port reads and writes everything.
+async fn commands_require_authentication() {
     let config = RedisConfig {
         password: Some("secret".to_owned()),
         users: BTreeMap::from([("ann".to_owned(), "hers".into())]),
@@ -635,24 +628,23 @@ async fn nothing_is_answered_before_the_password() {
         "{}",
         about[1]
     );
-    // What a client that has proved nothing may send is little.
-    let mut stranger = running.client().await;
-    stranger
+    // Unauthenticated clients have small request limits.
+    let mut raw_client = running.client().await;
+    raw_client
         .stream
         .write_all(b"*1\r\n$16385\r\n")
         .await
         .unwrap();
-    let reply = stranger.reply().await.as_ref().map(shown);
+    let reply = raw_client.reply().await.as_ref().map(shown);
     assert_eq!(
         reply.as_deref(),
         Some("-ERR Protocol error: invalid bulk length")
     );
-    assert_eq!(stranger.reply().await, None, "and it ends");
+    assert_eq!(raw_client.reply().await, None, "the connection is closed");
 }
 
 #[tokio::test]
-async fn a_session_is_what_its_client_made_it() {
-    // Lost without it: client libraries that set up their connections on the first request would not get to a second.
+async fn connection_setup_commands_work() {
     let config = RedisConfig {
         databases: vec!["default".to_owned(), "other".to_owned()],
         ..RedisConfig::default()
@@ -728,8 +720,7 @@ async fn a_session_is_what_its_client_made_it() {
 }
 
 #[tokio::test]
-async fn a_connection_that_is_killed_ends() {
-    // Lost without it: an operator who ends a client's connection would go on being asked by it.
+async fn client_kill_closes_matching_connections() {
     let running = memory().await;
     let mut me = running.client().await;
     let mut other = running.client().await;
@@ -748,20 +739,19 @@ async fn a_connection_that_is_killed_ends() {
         "1",
     ];
     assert_eq!(me.say(lines).await, expected);
-    assert_eq!(other.reply().await, None, "it is ended");
+    assert_eq!(other.reply().await, None, "the connection is closed");
     let addr = me.stream.local_addr().unwrap();
     let mut third = running.client().await;
     let killed = third.say(&format!("CLIENT KILL {addr}")).await;
     assert_eq!(killed, ["+OK"]);
     assert_eq!(me.reply().await, None, "by its address");
-    // Whoever ends itself is told so first.
+    // A client that kills itself receives the reply first.
     assert_eq!(third.say("CLIENT KILL SKIPME no").await, ["1"]);
     assert_eq!(third.reply().await, None);
 }
 
 #[tokio::test]
-async fn slow_commands_are_logged_and_all_are_counted() {
-    // Lost without it: nobody finds out which command takes the time, or the log shows passwords.
+async fn slow_log_and_command_stats_record_commands() {
     let running = memory().await;
     let mut client = running.client().await;
     let lines = "CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3
@@ -789,8 +779,7 @@ async fn slow_commands_are_logged_and_all_are_counted() {
 }
 
 #[tokio::test]
-async fn a_reset_of_the_counters_that_info_shows_leaves_those_of_metrics() {
-    // Lost without it: Prometheus takes totals that sink for a restart, and adds up what never was.
+async fn config_resetstat_does_not_reset_metrics() {
     let config = RedisConfig::default();
     let figures = config.figures.clone();
     let running = start(BackendKind::Memory, config, Bounds::default()).await;
@@ -812,8 +801,7 @@ async fn a_reset_of_the_counters_that_info_shows_leaves_those_of_metrics() {
 }
 
 #[tokio::test]
-async fn wait_tells_how_many_others_hold_the_last_write() {
-    // Lost without it: WAIT 1 on a single node would promise a second copy, or never return.
+async fn wait_returns_zero_on_a_single_node() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         let running = start(kind, RedisConfig::default(), Bounds::default()).await;
         let mut client = running.client().await;
@@ -830,8 +818,7 @@ async fn wait_tells_how_many_others_hold_the_last_write() {
 }
 
 #[tokio::test]
-async fn a_key_and_the_ring_are_told() {
-    // Lost without it: tools that look at one key, and clients that ask for the ring of a single node, would find nothing.
+async fn object_and_cluster_commands_work_on_a_single_node() {
     let running = memory().await;
     let mut client = running.client().await;
     let lines = "SET a 12
@@ -853,23 +840,22 @@ async fn a_key_and_the_ring_are_told() {
     let id = client.say("CLUSTER MYID").await.remove(0);
     let id = id.trim_matches('\'').to_owned();
     assert_eq!(id.len(), 40);
-    let told = client
+    let received = client
         .say(&format!(
             "CLUSTER SLOTS\nCLUSTER NODES\nCLUSTER INFO\nCLUSTER REPLICAS {id}\nCLUSTER REPLICAS x"
         ))
         .await;
     let port = running.addr.port();
     let first = format!("[[0 2047 ['127.0.0.1' {port} '{id}' []]] [2048 4095 ");
-    assert!(told[0].starts_with(&first), "{}", told[0]);
+    assert!(received[0].starts_with(&first), "{}", received[0]);
     let line = format!("'{id} 127.0.0.1:{port}@0 myself,master - 0 0 1 connected 0-16383\n'");
-    assert_eq!(told[1], line);
-    assert!(told[2].contains("cluster_state:ok"), "{}", told[2]);
-    assert_eq!(told[3..], ["[]", "-ERR Unknown node x"]);
+    assert_eq!(received[1], line);
+    assert!(received[2].contains("cluster_state:ok"), "{}", received[2]);
+    assert_eq!(received[3..], ["[]", "-ERR Unknown node x"]);
 }
 
 #[tokio::test]
-async fn replies_are_sent_in_the_manner_of_their_time() {
-    // Lost without it: a reply in the protocol of a later HELLO, or one that CLIENT REPLY had taken away.
+async fn reply_mode_is_fixed_when_the_request_is_read() {
     let config = RedisConfig::default();
     let running = start(BackendKind::Fjall, config, Bounds::default()).await;
     let mut client = running.client().await;
@@ -887,8 +873,7 @@ async fn replies_are_sent_in_the_manner_of_their_time() {
 }
 
 #[tokio::test]
-async fn values_are_bounded_and_large_ones_pass() {
-    // Lost without it: a value that is a little too large costs the connection, or one that is not is damaged.
+async fn value_size_limit_is_enforced_without_disconnecting() {
     let bounds = Bounds {
         key_bytes: 100,
         value_bytes: 3 << 20,
@@ -906,7 +891,7 @@ async fn values_are_bounded_and_large_ones_pass() {
     assert_eq!(set(&mut client, 3 << 20).await, "+OK");
     let refused = "-ERR a value has at most 3145728 bytes (limits.value_bytes), not 3145729";
     assert_eq!(set(&mut client, (3 << 20) + 1).await, refused);
-    // Many at once, more than the connection may hold of replies.
+    // More reply data than the connection may buffer.
     let replies = client.say(&["GET big"; 40].join("\n")).await;
     assert!(replies.iter().all(|reply| reply.len() == (3 << 20) + 2));
     let long = "k".repeat(101);
@@ -915,7 +900,7 @@ async fn values_are_bounded_and_large_ones_pass() {
         client.say(&format!("GET {long}\nDEL {long}")).await,
         [refused, refused]
     );
-    // Dropped as it comes, and nothing of its transaction is carried out.
+    // An oversized value is discarded as it arrives, and aborts its transaction.
     assert_eq!(client.say("MULTI\nSET a 1").await, ["+OK", "+QUEUED"]);
     let refused = "-ERR a value has at most 3145728 bytes (limits.value_bytes), not 33554433";
     assert_eq!(set(&mut client, 32 << 20 | 1).await, refused);
@@ -925,15 +910,14 @@ async fn values_are_bounded_and_large_ones_pass() {
 }
 
 #[tokio::test]
-async fn a_client_that_does_not_read_stops_only_itself() {
-    // Lost without it: one stuck client takes the node's memory, or its other clients' time.
+async fn client_that_does_not_read_blocks_only_itself() {
     let running = memory().await;
     let mut stuck = running.client().await;
     let value = "v".repeat(60_000);
     assert_eq!(stuck.say(&format!("SET a {value}")).await, ["+OK"]);
     let many = "GET a\r\n".repeat(1_000);
     let mut sent = 0;
-    // Until the server reads no more.
+    // Write until the server stops reading.
     loop {
         let write = stuck.stream.write_all(many.as_bytes());
         if tokio::time::timeout(Duration::from_millis(500), write)
@@ -943,7 +927,7 @@ async fn a_client_that_does_not_read_stops_only_itself() {
             break;
         }
         sent += 1;
-        assert!(sent < 10_000, "the server takes requests without end");
+        assert!(sent < 10_000, "the server never stops reading");
     }
     let mut other = running.client().await;
     assert_eq!(other.say("PING").await, ["+PONG"]);
@@ -954,13 +938,12 @@ async fn a_client_that_does_not_read_stops_only_itself() {
     let out: usize = out.unwrap().parse().unwrap();
     assert!(
         out < 64 << 20,
-        "{out} bytes were written to who does not read"
+        "{out} bytes were written to a client that does not read"
     );
 }
 
 #[tokio::test]
-async fn connections_are_bounded() {
-    // Lost without it: whoever opens connections takes the node down.
+async fn connection_limit_is_enforced() {
     let config = RedisConfig {
         connections: 1,
         ..RedisConfig::default()
@@ -969,12 +952,15 @@ async fn connections_are_bounded() {
     let mut first = running.client().await;
     assert_eq!(first.say("PING").await, ["+PONG"]);
     let mut second = running.client().await;
-    let told = second.reply().await.as_ref().map(shown);
-    assert_eq!(told.as_deref(), Some("-ERR max number of clients reached"));
+    let received = second.reply().await.as_ref().map(shown);
+    assert_eq!(
+        received.as_deref(),
+        Some("-ERR max number of clients reached")
+    );
     assert_eq!(second.reply().await, None);
     assert_eq!(first.say("QUIT").await, ["+OK"]);
     assert_eq!(first.reply().await, None);
-    // Its place is free once its end was seen.
+    // A new connection is accepted once the server has noticed the close.
     loop {
         let mut third = running.client().await;
         third.send("PING").await;
@@ -985,8 +971,7 @@ async fn connections_are_bounded() {
 }
 
 #[tokio::test]
-async fn what_was_sent_before_the_end_is_answered() {
-    // Lost without it: `printf ... | nc` loses its replies, and a stop of the node those of requests under way.
+async fn half_close_and_shutdown_lose_no_replies() {
     let running = start(
         BackendKind::Fjall,
         RedisConfig::default(),
@@ -1009,12 +994,11 @@ async fn what_was_sent_before_the_end_is_answered() {
 }
 
 #[tokio::test]
-async fn any_bytes_end_at_most_their_own_connection() {
-    // Lost without it: a scanner that says anything takes the listener down.
+async fn random_bytes_affect_only_their_own_connection() {
     let running = memory().await;
     let mut seed = 1u64;
     for length in [1, 7, 100, 5_000] {
-        let mut stranger = running.client().await;
+        let mut raw_client = running.client().await;
         let bytes: Vec<u8> = std::iter::repeat_with(|| {
             seed = seed
                 .wrapping_mul(6364136223846793005)
@@ -1023,11 +1007,11 @@ async fn any_bytes_end_at_most_their_own_connection() {
         })
         .take(length)
         .collect();
-        // The server may end the connection before it has read all.
-        let _ = stranger.stream.write_all(&bytes).await;
-        let _ = stranger.stream.shutdown().await;
+        // The server may close the connection before it has read everything.
+        let _ = raw_client.stream.write_all(&bytes).await;
+        let _ = raw_client.stream.shutdown().await;
         let mut rest = Vec::new();
-        let _ = stranger.stream.read_to_end(&mut rest).await;
+        let _ = raw_client.stream.read_to_end(&mut rest).await;
     }
     assert_eq!(running.client().await.say("PING").await, ["+PONG"]);
 }

@@ -1,9 +1,9 @@
-//! Chooses the threads that a connection runs on.
+//! Chooses the runtime that a connection runs on.
 //!
-//! A client that sends one request at a time costs mostly system calls: more threads than needed would wake each other up
-//! and take the machine from clients and peers. A client that pipelines brings work with each read, and all cores serve it,
-//! each a share of the connections. So a connection begins on the node's own threads, and moves when its client is seen to
-//! pipeline.
+//! A client that sends one request at a time costs mostly system calls. Extra threads would only
+//! wake each other and take CPU time from clients and peers. A pipelining client brings much work
+//! per read, so those connections are spread over all cores. A connection therefore starts on the
+//! node's main runtime and migrates once its client pipelines.
 
 use std::io;
 
@@ -14,108 +14,112 @@ use tokio::task::JoinSet;
 use super::connection::Connection;
 use super::socket::Parked;
 
-/// From so many requests that come together, in sixteenths of one and on average, a connection pipelines.
-const PIPELINES: u32 = 4 * 16;
-/// Up to so many it does so no more.
-const CALLS: u32 = 2 * 16;
-/// What counts of one turn at most: one large pipeline is no habit.
-const MOST: u32 = 32 * 16;
-/// One turn counts as one part in so many.
-const MEMORY: u32 = 16;
+/// A connection counts as pipelined once its moving average of requests per turn reaches this
+/// value. Fixed point, in units of 1/16.
+const PIPELINED_MIN_DEPTH: u32 = 4 * 16;
+/// A connection stops counting as pipelined once the average falls to this value.
+const UNPIPELINED_MAX_DEPTH: u32 = 2 * 16;
+/// Cap on one turn's sample, so that a single large pipeline does not cause a migration.
+const MAX_SAMPLE: u32 = 32 * 16;
+/// Each turn contributes the reciprocal of this value to the moving average.
+const SMOOTHING: u32 = 16;
 
-/// How a client sends its requests.
+/// The traffic pattern of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Habit {
-    /// One at a time, or a few.
+pub(crate) enum TrafficPattern {
+    /// One or a few requests at a time.
     #[default]
     Calls,
-    /// Many together.
+    /// Many requests at a time.
     Pipelines,
 }
 
-/// What a connection has shown of its habit.
+/// Detects the traffic pattern of a connection.
 #[derive(Debug, Default)]
-pub(crate) struct Habits {
-    /// How many requests came together of late, in sixteenths.
+pub(crate) struct PatternDetector {
+    /// The moving average of requests per turn, in units of 1/16.
     depth: u32,
-    now: Habit,
+    now: TrafficPattern,
 }
 
-impl Habits {
-    /// So many requests came together.
-    pub(crate) fn came(&mut self, requests: u64) {
+impl PatternDetector {
+    /// Records the number of requests in a turn.
+    pub(crate) fn record(&mut self, requests: u64) {
         if requests == 0 {
             return;
         }
-        let requests = u32::try_from(requests).unwrap_or(MOST);
-        let depth = requests.saturating_mul(16).min(MOST);
-        self.depth = (self.depth * (MEMORY - 1) + depth) / MEMORY;
+        let requests = u32::try_from(requests).unwrap_or(MAX_SAMPLE);
+        let depth = requests.saturating_mul(16).min(MAX_SAMPLE);
+        self.depth = (self.depth * (SMOOTHING - 1) + depth) / SMOOTHING;
         self.now = match self.now {
-            Habit::Calls if self.depth >= PIPELINES => Habit::Pipelines,
-            Habit::Pipelines if self.depth <= CALLS => Habit::Calls,
+            TrafficPattern::Calls if self.depth >= PIPELINED_MIN_DEPTH => TrafficPattern::Pipelines,
+            TrafficPattern::Pipelines if self.depth <= UNPIPELINED_MAX_DEPTH => {
+                TrafficPattern::Calls
+            }
             same => same,
         };
     }
 
-    pub(crate) fn now(&self) -> Habit {
+    pub(crate) fn now(&self) -> TrafficPattern {
         self.now
     }
 }
 
-/// Threads for each habit.
+/// The runtimes that connections run on, by traffic pattern.
 #[derive(Debug, Clone)]
 pub struct Threads {
-    /// The node's own: its links and its other doors run there too.
+    /// The node's main runtime, for clients that do not pipeline. Peer connections and the other
+    /// listeners run there too.
     pub calls: Handle,
-    /// Those for pipelines, each with connections of its own.
+    /// The runtimes for pipelining clients. Each serves its own set of connections.
     pub pipelines: Vec<Handle>,
 }
 
-/// A connection on its way to other threads.
-pub(crate) struct Moving {
+/// A connection that is migrating to another runtime.
+pub(crate) struct Migration {
     pub(crate) connection: Connection,
     pub(crate) stream: Parked,
 }
 
 impl Threads {
-    /// Goes on with a connection where it belongs.
-    pub(crate) fn take_in(
+    /// Resumes a connection on the runtime for its traffic pattern.
+    pub(crate) fn resume(
         &self,
-        moving: Box<Moving>,
-        connections: &mut JoinSet<Option<Box<Moving>>>,
+        migration: Box<Migration>,
+        connections: &mut JoinSet<Option<Box<Migration>>>,
     ) {
-        let threads = match moving.connection.habit() {
-            Habit::Calls => &self.calls,
-            Habit::Pipelines => self.least_taken(),
+        let threads = match migration.connection.traffic_pattern() {
+            TrafficPattern::Calls => &self.calls,
+            TrafficPattern::Pipelines => self.least_loaded(),
         };
-        connections.spawn_on(go_on(moving), threads);
+        connections.spawn_on(run_migrated(migration), threads);
     }
 
-    /// The thread for pipelines that has the fewest connections.
-    fn least_taken(&self) -> &Handle {
+    /// Returns the pipeline runtime with the fewest connections.
+    fn least_loaded(&self) -> &Handle {
         let connections = |thread: &&Handle| thread.metrics().num_alive_tasks();
-        let least_taken = self.pipelines.iter().min_by_key(connections);
-        least_taken.unwrap_or(&self.calls)
+        let least_loaded = self.pipelines.iter().min_by_key(connections);
+        least_loaded.unwrap_or(&self.calls)
     }
 }
 
-async fn go_on(moving: Box<Moving>) -> Option<Box<Moving>> {
-    let Moving { connection, stream } = *moving;
+async fn run_migrated(migration: Box<Migration>) -> Option<Box<Migration>> {
+    let Migration { connection, stream } = *migration;
     match stream {
         Parked::Plain(stream) => match TcpStream::from_std(stream) {
             Ok(stream) => connection.run(stream).await,
             Err(error) => lost(&error),
         },
-        Parked::Secure(stream) => match stream.unpark() {
+        Parked::TlsSocket(stream) => match stream.unpark() {
             Ok(stream) => connection.run(stream).await,
             Err(error) => lost(&error),
         },
     }
 }
 
-/// It could not be moved.
-pub(crate) fn lost(error: &io::Error) -> Option<Box<Moving>> {
-    tracing::warn!(target: "rkv_node::redis::threads", "a redis connection was lost on its way to other threads: {error}");
+/// Logs a failed migration.
+pub(crate) fn lost(error: &io::Error) -> Option<Box<Migration>> {
+    tracing::warn!(target: "rkv_node::redis::threads", "closed a Redis connection that failed to migrate to another runtime: {error}");
     None
 }
 
@@ -123,33 +127,43 @@ pub(crate) fn lost(error: &io::Error) -> Option<Box<Moving>> {
 mod tests {
     use super::*;
 
-    /// Lost without it: clients that greet with a few requests count as pipelining, or one that is in between moves to
-    /// and fro.
     #[test]
-    fn a_habit_is_what_was_done_for_a_while() {
-        let mut habits = Habits::default();
-        habits.came(8);
+    fn pattern_changes_only_after_sustained_traffic() {
+        let mut pattern_detector = PatternDetector::default();
+        pattern_detector.record(8);
         for _ in 0..100 {
-            habits.came(1);
+            pattern_detector.record(1);
         }
-        habits.came(1_000);
-        assert_eq!(habits.now(), Habit::Calls, "once is no habit");
+        pattern_detector.record(1_000);
+        assert_eq!(
+            pattern_detector.now(),
+            TrafficPattern::Calls,
+            "one burst changes nothing"
+        );
         for _ in 0..10 {
-            habits.came(16);
+            pattern_detector.record(16);
         }
-        assert_eq!(habits.now(), Habit::Pipelines);
+        assert_eq!(pattern_detector.now(), TrafficPattern::Pipelines);
         for _ in 0..100 {
-            habits.came(3);
-            habits.came(0);
+            pattern_detector.record(3);
+            pattern_detector.record(0);
         }
-        assert_eq!(habits.now(), Habit::Pipelines, "in between is as before");
+        assert_eq!(
+            pattern_detector.now(),
+            TrafficPattern::Pipelines,
+            "an intermediate depth changes nothing"
+        );
         for _ in 0..100 {
-            habits.came(1);
+            pattern_detector.record(1);
         }
-        assert_eq!(habits.now(), Habit::Calls);
+        assert_eq!(pattern_detector.now(), TrafficPattern::Calls);
         for _ in 0..100 {
-            habits.came(3);
+            pattern_detector.record(3);
         }
-        assert_eq!(habits.now(), Habit::Calls, "in between is as before");
+        assert_eq!(
+            pattern_detector.now(),
+            TrafficPattern::Calls,
+            "an intermediate depth changes nothing"
+        );
     }
 }

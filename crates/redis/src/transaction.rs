@@ -1,7 +1,8 @@
-//! Holds the commands of one connection between MULTI and EXEC, and while EXEC carries them out.
+//! Holds a connection's commands from MULTI until EXEC has started them.
 //!
-//! A transaction is carried out whole or not at all as far as its commands go: one that would be refused is refused when it
-//! is queued, and then nothing is carried out. What a quorum makes of each command is that command's own reply.
+//! Either all commands are executed or none: a command that would be rejected fails when it is
+//! queued, which aborts the transaction. Each executed command still succeeds or fails with its own
+//! quorum, and has its own reply.
 
 use std::collections::VecDeque;
 
@@ -11,10 +12,10 @@ use rkv_resp::{Args, CommandError, Name, Request};
 
 use super::server::RedisConfig;
 
-/// The commands of a transaction may take so much.
-pub(crate) const MOST_BYTES: usize = 64 << 20;
-/// What a command takes besides its arguments, about.
-const EACH_BYTES: usize = size_of::<(Name, Request)>() + 64;
+/// Maximum total size of the commands in a transaction.
+pub(crate) const MAX_BYTES: usize = 64 << 20;
+/// Approximate overhead per command.
+const OVERHEAD_BYTES: usize = size_of::<(Name, Request)>() + 64;
 
 /// One transaction.
 #[derive(Debug, Default)]
@@ -27,38 +28,38 @@ pub(crate) struct Transaction {
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     #[default]
-    Queues,
-    /// A command was refused: EXEC carries out nothing.
+    Queuing,
+    /// A command was rejected, so EXEC will abort.
     Failed,
     /// EXEC was read.
-    CarriesOut {
-        /// CLIENT REPLY OFF, or SKIP before EXEC: its reply is not sent, and so none of the commands'.
+    Executing {
+        /// CLIENT REPLY OFF or SKIP suppresses the reply to EXEC, including those of its commands.
         is_silent: bool,
     },
 }
 
 impl Transaction {
-    /// How many commands wait.
+    /// Returns the number of queued commands.
     pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }
 
-    /// What they take.
+    /// Returns the approximate size of the queued commands in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether EXEC is to carry out nothing.
+    /// Returns whether EXEC will abort.
     pub(crate) fn has_failed(&self) -> bool {
         self.stage == Stage::Failed
     }
 
-    /// Whether EXEC was read, and commands are still to begin.
-    pub(crate) fn is_under_way(&self) -> bool {
-        matches!(self.stage, Stage::CarriesOut { .. })
+    /// Returns whether EXEC has been read.
+    pub(crate) fn is_executing(&self) -> bool {
+        matches!(self.stage, Stage::Executing { .. })
     }
 
-    /// A command was refused.
+    /// Marks the transaction as failed and drops its commands.
     pub(crate) fn fail(&mut self) {
         *self = Transaction {
             stage: Stage::Failed,
@@ -66,30 +67,31 @@ impl Transaction {
         };
     }
 
-    /// Queues a command. Its arguments are copied: slices would keep whole receive buffers until EXEC.
+    /// Queues a command. Copies the arguments, because slices would retain whole receive buffers
+    /// until EXEC.
     pub(crate) fn push(&mut self, name: Name, request: &Request) -> Result<(), CommandError> {
         if self.has_failed() {
             return Ok(());
         }
         let bytes = request.args.iter().map(Bytes::len).sum::<usize>()
             + request.args.len() * size_of::<Bytes>()
-            + EACH_BYTES;
-        if self.bytes + bytes > MOST_BYTES {
-            return Err(CommandError::LargeTransaction(MOST_BYTES));
+            + OVERHEAD_BYTES;
+        if self.bytes + bytes > MAX_BYTES {
+            return Err(CommandError::LargeTransaction(MAX_BYTES));
         }
         self.bytes += bytes;
         self.queue.push_back((name, copied(request)));
         Ok(())
     }
 
-    /// EXEC: from here on [`Transaction::next`] gives the commands.
-    pub(crate) fn carry_out(&mut self, is_silent: bool) {
-        self.stage = Stage::CarriesOut { is_silent };
+    /// Starts execution, after which [`Transaction::next`] returns the commands.
+    pub(crate) fn start_execution(&mut self, is_silent: bool) {
+        self.stage = Stage::Executing { is_silent };
     }
 
-    /// The command that begins next, and whether its reply is not sent.
+    /// Returns the next command to execute, and whether its reply is suppressed.
     pub(crate) fn next(&mut self) -> Option<(Name, Request, bool)> {
-        let Stage::CarriesOut { is_silent } = self.stage else {
+        let Stage::Executing { is_silent } = self.stage else {
             return None;
         };
         let (name, request) = self.queue.pop_front()?;
@@ -132,7 +134,7 @@ pub(crate) fn may_select(
     }
 }
 
-/// The same request in one allocation of its own.
+/// Copies a request into a single new allocation.
 fn copied(request: &Request) -> Request {
     let mut all = BytesMut::with_capacity(request.args.iter().map(Bytes::len).sum());
     request
@@ -160,15 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn commands_come_back_in_order_after_exec_only() {
-        // Lost without it: a command takes effect before EXEC, or another than the one that was queued.
+    fn commands_are_returned_in_order_only_after_exec() {
         let mut transaction = Transaction::default();
         let requests = [request(&["SET", "a", ""]), request(&["GET", "a"])];
         transaction.push(Name::SET, &requests[0]).unwrap();
         transaction.push(Name::GET, &requests[1]).unwrap();
         assert_eq!(transaction.next(), None);
         assert!(transaction.bytes() > 6 && transaction.len() == 2);
-        transaction.carry_out(false);
+        transaction.start_execution(false);
         let [set, get] = requests;
         assert_eq!(transaction.next(), Some((Name::SET, set, false)));
         assert_eq!(transaction.next(), Some((Name::GET, get, false)));
@@ -199,8 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_failed_keeps_nothing() {
-        // Lost without it: a refused transaction grows on, or is carried out in part.
+    fn failed_transaction_keeps_no_commands() {
         let mut transaction = Transaction::default();
         let get = request(&["GET", "a"]);
         transaction.push(Name::GET, &get).unwrap();

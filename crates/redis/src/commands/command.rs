@@ -25,11 +25,11 @@ pub(super) const COMMANDS: Family = &[
     ("command|list", Function::Session(list)),
     (
         "command|getkeys",
-        Function::Session(|_, args| get_keys(&asked(args), false)),
+        Function::Session(|_, args| get_keys(&inspected_request(args), false)),
     ),
     (
         "command|getkeysandflags",
-        Function::Session(|_, args| get_keys(&asked(args), true)),
+        Function::Session(|_, args| get_keys(&inspected_request(args), true)),
     ),
     ("command|help", Function::Session(help)),
 ];
@@ -38,8 +38,8 @@ fn list(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     Ok(describe::list(&ListFilter::parse(args.from(2))?))
 }
 
-/// The command that is asked about, and its arguments.
-fn asked(args: &mut Arguments) -> Request {
+/// Returns the command to inspect, with its arguments.
+fn inspected_request(args: &mut Arguments) -> Request {
     Request { args: args.rest(2) }
 }
 

@@ -12,7 +12,7 @@ use rkv_resp::kill::Kill;
 use rkv_resp::node::{on_or_off, unknown_user};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::client::{Client, Shown};
+use super::super::client::{Client, ClientInfo};
 use super::super::credentials::DEFAULT_USER;
 use super::super::info::REDIS_VERSION;
 use super::super::server::Server;
@@ -26,10 +26,14 @@ pub(super) const COMMANDS: Family = &[
         Function::Session(|_, args| Ok(Reply::Bulk(args.take(1)?))),
     ),
     ("quit", Function::Session(quit)),
-    ("hello", Function::Session(greet)),
+    ("hello", Function::Session(hello_command)),
     (
         "auth",
-        Function::Session(|session, args| session.prove(&auth(args.from(1))?).map(|()| Reply::OK)),
+        Function::Session(|session, args| {
+            session
+                .authenticate(&auth(args.from(1))?)
+                .map(|()| Reply::OK)
+        }),
     ),
     (
         "select",
@@ -61,9 +65,7 @@ pub(super) const COMMANDS: Family = &[
     ),
     (
         "client|no-touch",
-        Function::Session(|session, args| {
-            set_flag(session, args, |shown| &mut shown.touches_nothing)
-        }),
+        Function::Session(|session, args| set_flag(session, args, |shown| &mut shown.is_no_touch)),
     ),
     ("client|help", Function::Session(help)),
 ];
@@ -82,10 +84,10 @@ fn quit(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError>
 }
 
 /// HELLO
-fn greet(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
+fn hello_command(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     let hello = hello(args.from(1))?;
     if let Some(credentials) = &hello.credentials {
-        session.prove(credentials)?;
+        session.authenticate(credentials)?;
     }
     if !session.is_authenticated() {
         return Err(CommandError::HelloNoAuth);
@@ -121,7 +123,7 @@ fn name(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError>
     })
 }
 
-/// An empty name takes it away.
+/// An empty name clears the current one.
 fn set_name(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     let name = args.take(2)?;
     client_name(&name)?;
@@ -145,14 +147,14 @@ fn reply(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandEr
 fn set_flag(
     session: &mut Session,
     args: &mut Arguments,
-    flag: fn(&mut Shown) -> &mut bool,
+    flag: fn(&mut ClientInfo) -> &mut bool,
 ) -> Result<Reply, CommandError> {
     let is_on = on_or_off(&args.take(2)?)?;
     *flag(&mut session.client.shown.lock()) = is_on;
     Ok(Reply::OK)
 }
 
-/// Who asks is told before it is ended.
+/// A client that kills itself receives the reply before its connection closes.
 fn kill(session: &mut Session, kill: &Kill) -> Result<Reply, CommandError> {
     if let Some(user) = &kill.user
         && !is_user(&session.server, user)
@@ -164,7 +166,7 @@ fn kill(session: &mut Session, kill: &Kill) -> Result<Reply, CommandError> {
     clients.retain(|client| session.may_see_client(client));
     for client in clients {
         let is_me = client.id == session.client.id;
-        if !is_meant(kill, &client, session.server.local) || (is_me && kill.skips_me) {
+        if !matches_kill(kill, &client, session.server.local) || (is_me && kill.skips_me) {
             continue;
         }
         killed += 1;
@@ -186,8 +188,8 @@ fn is_user(server: &Server, name: &[u8]) -> bool {
     name == DEFAULT_USER.as_bytes() || names.any(|known| known.as_bytes() == name)
 }
 
-/// Whether a connection is one that CLIENT KILL is to end.
-fn is_meant(kill: &Kill, client: &Client, local: SocketAddr) -> bool {
+/// Returns whether `client` matches the filters of CLIENT KILL.
+fn matches_kill(kill: &Kill, client: &Client, local: SocketAddr) -> bool {
     let is = |wanted: &Option<Bytes>, has: &str| {
         let wanted = wanted.as_ref();
         wanted.is_none_or(|wanted| wanted == has.as_bytes())

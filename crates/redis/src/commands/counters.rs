@@ -1,13 +1,13 @@
-//! INCR, DECR, INCRBY and DECRBY, where a keyspace lets numbers merge.
+//! INCR, DECR, INCRBY and DECRBY on keyspaces with CRDT counters.
 
 use rkv_kv::parts::Added;
 use rkv_kv::{KvError, Strings};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::lanes::Access;
-use super::super::operation::Ask;
+use super::super::key_order::Access;
+use super::super::operation::KeyOp;
 use super::super::scope::Scope;
-use super::{Family, Function, WRONG_TYPE, Work, failed, takes_more_than_values};
+use super::{Family, Function, WRONG_TYPE, Work, failed, reject_if_siblings};
 
 pub(super) const COMMANDS: Family = &[
     (
@@ -38,7 +38,7 @@ fn add(
     args: &mut Arguments,
     by: fn(&Arguments) -> Result<i64, CommandError>,
 ) -> Result<Work, CommandError> {
-    takes_more_than_values(server, args)?;
+    reject_if_siblings(server, args)?;
     if server.keyspace.strings != Strings::Counted {
         return Err(CommandError::NotCounted {
             what: args.name().spec().text.to_ascii_uppercase(),
@@ -46,9 +46,9 @@ fn add(
         });
     }
     let by = by(args)?;
-    let ask = Ask::run(Access::Write, move |server, key, promise| {
+    let ask = KeyOp::run(Access::Write, move |server, key, handle| {
         let done = Box::new(move |added: Result<Added, KvError>| {
-            promise.reply(match added {
+            handle.reply(match added {
                 Ok(Added::Number(number)) => Reply::Integer(number),
                 Ok(Added::OtherType) => Reply::error(WRONG_TYPE),
                 Ok(Added::NoNumber) => CommandError::NotInteger.into(),

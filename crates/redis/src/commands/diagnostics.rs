@@ -1,7 +1,7 @@
 //! OBJECT, MEMORY, SLOWLOG and LATENCY.
 //!
-//! OBJECT and MEMORY USAGE read the key as GET does, and describe the value; how a storage engine lays it out is another
-//! matter.
+//! OBJECT and MEMORY USAGE read the key as GET does. They describe the value, not its layout in the
+//! storage engine.
 
 use bytes::Bytes;
 use rkv_kv::KvError;
@@ -9,11 +9,11 @@ use rkv_kv::parts::{Held, Wanted, What};
 use rkv_quorum::Object;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
-use super::super::lanes::Access;
-use super::super::operation::Ask;
+use super::super::key_order::Access;
+use super::super::operation::KeyOp;
 use super::super::scope::Scope;
 use super::super::session::Session;
-use super::{Family, Found, Function, Work, collections, count, failed, help, look};
+use super::{Family, Found, Function, Work, collections, count, failed, help, read_any};
 
 /// More elements than Redis keeps in a compact encoding.
 const SAMPLED_ELEMENTS: u32 = 1_000;
@@ -60,12 +60,12 @@ pub(super) const COMMANDS: Family = &[
     ("latency|help", Function::Session(help)),
 ];
 
-const DOCTOR: &str = "INFO memory tells what this node takes, and 'rkv status' what each member holds: the allocator keeps no \
-                      statistics to look into.\n";
+const DOCTOR: &str = "See INFO memory for this node's memory use and 'rkv status' for the data on each \
+     member. The allocator keeps no statistics to analyse.\n";
 
 /// Replies with `answer` if the key exists, whatever its type, and with null otherwise.
 fn about(args: &mut Arguments, answer: fn(&Found) -> Reply) -> Result<Work, CommandError> {
-    Ok(look(args.take(2)?, move |found| match found.what {
+    Ok(read_any(args.take(2)?, move |found| match found.what {
         What::Nothing => Reply::Null,
         What::String | What::Collection(_) => answer(&found),
     }))
@@ -104,7 +104,7 @@ fn memory_usage(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
 /// Reads a key and, if it is a collection, its first [`SAMPLED_ELEMENTS`] elements. Replies with
 /// `answer` if the key exists, and with null otherwise.
 fn sample(key: Bytes, answer: fn(Bytes, Held) -> Reply) -> Work {
-    let ask = Ask::run(Access::Read, move |scope, key, promise| {
+    let ask = KeyOp::run(Access::Read, move |scope, key, handle| {
         let (of_scope, name) = (scope.clone(), key.clone());
         let reply = move |key, held: Result<Held, KvError>| match held {
             Ok(held) if held.what == What::Nothing => Reply::Null,
@@ -117,7 +117,7 @@ fn sample(key: Bytes, answer: fn(Bytes, Held) -> Reply) -> Work {
                 ..
             }) = held
             else {
-                return promise.reply(reply(name, held));
+                return handle.reply(reply(name, held));
             };
             let page = Wanted::Page {
                 of,
@@ -125,7 +125,7 @@ fn sample(key: Bytes, answer: fn(Bytes, Held) -> Reply) -> Work {
                 most: SAMPLED_ELEMENTS,
             };
             let key = name.clone();
-            let done = Box::new(move |held| promise.reply(reply(key, held)));
+            let done = Box::new(move |held| handle.reply(reply(key, held)));
             of_scope.engine.parts(&of_scope.keyspace, &name, page, done);
         });
         scope.engine.parts(&scope.keyspace, &key, Wanted::Any, done);

@@ -1,7 +1,8 @@
-//! EXPIRE, TTL, PERSIST and their kin, and what GETEX does to a deadline.
+//! EXPIRE, TTL, PERSIST and related commands, and the expiry options of GETEX.
 //!
-//! The version is read and only the deadline is written ([`rkv_kv::deadline`]). The reply is 1 when a live value was read,
-//! the condition held, and w replicas have stored the deadline. What is left is judged by this node's clock.
+//! These commands read the version and write only the expiry time ([`rkv_kv::deadline`]). The reply
+//! is 1 if a live value was read, the condition held, and W replicas stored the expiry time. The
+//! remaining TTL is computed with this node's clock.
 
 use std::sync::Arc;
 
@@ -13,11 +14,11 @@ use rkv_quorum::policy::{GetOptions, PutOptions};
 use rkv_resp::expire::{At, ExpireIf, GetEx, Unit, condition};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::inbox::{Answer, Promise};
-use super::super::lanes::Access;
-use super::super::operation::{Ask, value_of};
+use super::super::inbox::{Answer, ReplyHandle};
+use super::super::key_order::Access;
+use super::super::operation::{KeyOp, value_of};
 use super::super::scope::Scope;
-use super::{Family, Found, Function, WRONG_TYPE, Work, failed, look};
+use super::{Family, Found, Function, WRONG_TYPE, Work, failed, read_any};
 
 pub(super) const COMMANDS: Family = &[
     (
@@ -62,9 +63,9 @@ pub(super) const COMMANDS: Family = &[
     ),
 ];
 
-/// What the TTL family says of a key that is not there, and of one that does not end.
+/// The replies of the TTL commands for a missing key and for a key without expiry.
 const NO_KEY: i64 = -2;
-const NO_END: i64 = -1;
+const NO_EXPIRY: i64 = -1;
 
 const PERSIST: Ending = Ending {
     at_ms: None,
@@ -102,27 +103,27 @@ fn ending(at: At, condition: ExpireIf, wall_ms: u64) -> Ending {
     }
 }
 
-/// EXPIRE and PERSIST: whether the deadline was changed.
-fn end(ending: Ending) -> Ask {
+/// EXPIRE and PERSIST. Replies whether the expiry time was changed.
+fn end(ending: Ending) -> KeyOp {
     write(ending, |ended| {
         Answer::Reply(Reply::Integer(ended.put.is_some().into()))
     })
 }
 
-/// GETEX at the time `wall_ms`. A time that is none is an error only where the key is there.
-pub(super) fn getex(change: GetEx, wall_ms: u64) -> Ask {
+/// GETEX at time `wall_ms`. An invalid expiry time is an error only if the key exists.
+pub(super) fn getex(change: GetEx, wall_ms: u64) -> KeyOp {
     let ending = match change {
-        GetEx::Read => return Ask::Get,
+        GetEx::Read => return KeyOp::Get,
         GetEx::Persist => PERSIST,
         GetEx::Expire(Ok(at)) => ending(at, ExpireIf::Always, wall_ms),
         GetEx::Expire(Err(error)) => {
-            return Ask::run(Access::Read, |server, key, promise| {
-                refuse_if_there(server, &key, error, promise);
+            return KeyOp::run(Access::Read, |server, key, handle| {
+                fail_if_exists(server, &key, error, handle);
             });
         }
     };
-    Ask::run(Access::Write, move |server, key, promise| {
-        let done = done(promise, |ended| {
+    KeyOp::run(Access::Write, move |server, key, handle| {
+        let done = done(handle, |ended| {
             let is_other = |object: &Object| object.version().collection().is_some();
             match ended.object {
                 Some(object) if is_other(&object) => Answer::Reply(Reply::error(WRONG_TYPE)),
@@ -135,9 +136,9 @@ pub(super) fn getex(change: GetEx, wall_ms: u64) -> Ask {
     })
 }
 
-fn write(ending: Ending, answer: fn(Ended) -> Answer) -> Ask {
-    Ask::run(Access::Write, move |server, key, promise| {
-        let done = done(promise, answer);
+fn write(ending: Ending, answer: fn(Ended) -> Answer) -> KeyOp {
+    KeyOp::run(Access::Write, move |server, key, handle| {
+        let done = done(handle, answer);
         let keyspace = &server.keyspace;
         let options = PutOptions::default();
         server.engine.end(keyspace, &key, ending, &options, done);
@@ -145,21 +146,21 @@ fn write(ending: Ending, answer: fn(Ended) -> Answer) -> Ask {
 }
 
 fn done(
-    promise: Promise,
+    handle: ReplyHandle,
     answer: fn(Ended) -> Answer,
 ) -> Box<dyn FnOnce(Result<Ended, KvError>) + Send> {
     Box::new(move |ended| {
-        promise.keep(match ended {
+        handle.complete(match ended {
             Ok(ended) => answer(ended),
             Err(error) => Answer::Reply(failed(&error)),
         });
     })
 }
 
-fn refuse_if_there(server: &Arc<Scope>, key: &[u8], error: CommandError, promise: Promise) {
+fn fail_if_exists(server: &Arc<Scope>, key: &[u8], error: CommandError, handle: ReplyHandle) {
     let of = server.clone();
     let done = Box::new(move |got| {
-        promise.keep(match value_of(got, of.engine.wall_ms()) {
+        handle.complete(match value_of(got, of.engine.wall_ms()) {
             Ok(None) => Answer::Value(None::<Bytes>),
             Ok(Some(_)) => Answer::Reply(error.into()),
             Err(error) => Answer::Reply(failed(&error)),
@@ -170,24 +171,24 @@ fn refuse_if_there(server: &Arc<Scope>, key: &[u8], error: CommandError, promise
     server.engine.get(keyspace, key, &options, done);
 }
 
-/// The TTL family: what `time` makes of the key's end and of now.
+/// The TTL commands. `time` computes the reply from the expiry time and the current time.
 fn time(args: &mut Arguments, time: fn(u64, u64) -> u64) -> Result<Work, CommandError> {
-    Ok(look(args.take(1)?, move |found| {
+    Ok(read_any(args.take(1)?, move |found| {
         Reply::Integer(time_of(&found, time))
     }))
 }
 
 fn time_of(found: &Found, time: fn(u64, u64) -> u64) -> i64 {
     let object = found.object.as_ref();
-    let is_there = found.what != What::Nothing;
-    match (is_there, object.and_then(|it| it.version().ends_ms())) {
+    let exists = found.what != What::Nothing;
+    match (exists, object.and_then(|it| it.version().ends_ms())) {
         (false, _) => NO_KEY,
-        (true, None) => NO_END,
+        (true, None) => NO_EXPIRY,
         (true, Some(ends_ms)) => i64::try_from(time(ends_ms, found.wall_ms)).unwrap_or(i64::MAX),
     }
 }
 
-/// As Redis: rounded to the nearest.
+/// Converts to seconds, rounding to nearest as Redis does.
 fn seconds(ms: u64) -> u64 {
     ms.saturating_add(500) / 1_000
 }
@@ -199,8 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_are_told_as_redis_tells_them() {
-        // Lost without it: clients that prolong what has less than a second left see 0 too early, or -1 for what is gone.
+    fn ttl_and_expiry_time_are_rounded_as_in_redis() {
         let numbers = |object: Option<&Object>, wall_ms| {
             let is_live = object.is_some_and(|it| it.version().is_live(wall_ms));
             let found = Found {
@@ -216,7 +216,7 @@ mod tests {
         assert_eq!(numbers(Some(&ends), 9_000), [2, 11]);
         assert_eq!(numbers(Some(&ends), 10_001), [0, 11]);
         assert_eq!(numbers(Some(&ends), 10_500), [NO_KEY; 2]);
-        assert_eq!(numbers(Some(&lasts), 9_000), [NO_END; 2]);
+        assert_eq!(numbers(Some(&lasts), 9_000), [NO_EXPIRY; 2]);
         assert_eq!(numbers(None, 9_000), [NO_KEY; 2]);
     }
 }

@@ -1,4 +1,4 @@
-//! ACL, MODULE and FUNCTION: what clients ask about extensions, of which there are none.
+//! ACL, MODULE and FUNCTION. rkv has no modules or functions, but clients query them.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use rkv_resp::acl::{self, Denied, Rules};
 use rkv_resp::node::{self, unknown_category};
 use rkv_resp::{Arguments, CommandError, Reply, Request, integer};
 
-use super::super::connection::rights::check;
+use super::super::connection::acl::check;
 use super::super::session::Session;
 use super::{Family, Function, help};
 
@@ -74,7 +74,7 @@ fn acl_getuser(session: &mut Session, args: &mut Arguments) -> Result<Reply, Com
     Ok(Reply::Map(fields))
 }
 
-/// The categories; or the commands of one.
+/// Lists the categories, or the commands in one category.
 fn acl_cat(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     match args.from(2) {
         [] => Ok(Reply::bulks(acl::categories())),
@@ -88,7 +88,7 @@ fn acl_cat(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError>
     }
 }
 
-/// Judged on the keyspace of whoever asks.
+/// Checks the command against the caller's current keyspace.
 fn acl_dryrun(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     let name = String::from_utf8_lossy(&args.take(2)?).into_owned();
     let Some(account) = session.server.config.account(&name) else {
@@ -108,7 +108,7 @@ fn acl_dryrun(session: &mut Session, args: &mut Arguments) -> Result<Reply, Comm
 }
 
 fn acl_log(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
-    /// As many as Redis tells where nothing is said.
+    /// The default count in Redis.
     const ENTRIES: usize = 10;
     let server = &session.server;
     let count = match args.from(2) {

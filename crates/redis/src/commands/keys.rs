@@ -1,6 +1,8 @@
-//! DEL, EXISTS and TYPE, and commands about all keys: FLUSHALL, FLUSHDB, DBSIZE, RANDOMKEY, SCAN and KEYS.
+//! DEL, EXISTS and TYPE, and the keyspace-wide commands FLUSHALL, FLUSHDB, DBSIZE, RANDOMKEY, SCAN
+//! and KEYS.
 //!
-//! Those about all keys run alone on their connection: after all that was asked before, and before all that comes later.
+//! A keyspace-wide command runs exclusively on its connection: after all earlier requests and
+//! before all later ones.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,12 +17,12 @@ use rkv_resp::scan::{Options, cursor};
 use rkv_resp::{Arguments, CommandError, Reply, glob, node};
 use tokio::sync::oneshot;
 
-use super::super::inbox::Promise;
-use super::super::lanes::Access;
-use super::super::many::Each;
-use super::super::operation::Ask;
+use super::super::inbox::ReplyHandle;
+use super::super::key_order::Access;
+use super::super::multi_key::Each;
+use super::super::operation::KeyOp;
 use super::super::scope::Scope;
-use super::{Family, Function, Work, count, failed, look};
+use super::{Family, Function, Work, count, failed, read_any};
 
 pub(super) const COMMANDS: Family = &[
     (
@@ -42,11 +44,11 @@ pub(super) const COMMANDS: Family = &[
     ("type", Function::Store(type_of)),
     (
         "dbsize",
-        Function::Store(|_, _| Ok(Work::Alone(Ask::run(Access::Read, size)))),
+        Function::Store(|_, _| Ok(Work::Alone(KeyOp::run(Access::Read, size)))),
     ),
     (
         "randomkey",
-        Function::Store(|_, _| Ok(Work::Alone(Ask::run(Access::Read, random_key)))),
+        Function::Store(|_, _| Ok(Work::Alone(KeyOp::run(Access::Read, random_key)))),
     ),
     ("scan", Function::Store(scan)),
     ("keys", Function::Store(keys)),
@@ -55,50 +57,50 @@ pub(super) const COMMANDS: Family = &[
 ];
 
 fn type_of(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
-    Ok(look(args.take(1)?, |found| {
+    Ok(read_any(args.take(1)?, |found| {
         Reply::simple(found.what.as_str())
     }))
 }
 
-/// What is flushed is gone at once, and deleted later.
+/// FLUSHDB. The keys disappear immediately and are purged later.
 fn flush(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     node::flush(args.from(1), CommandError::Syntax)?;
-    Ok(Work::Alone(Ask::run(
+    Ok(Work::Alone(KeyOp::run(
         Access::Write,
-        |server, _, promise| {
+        |server, _, handle| {
             let done = Box::new(move |flushed: Result<u64, KvError>| {
-                promise.reply(flushed.map_or_else(|error| failed(&error), |_| Reply::OK));
+                handle.reply(flushed.map_or_else(|error| failed(&error), |_| Reply::OK));
             });
             server.engine.flush(&server.keyspace, done);
         },
     )))
 }
 
-/// The same of all keyspaces.
+/// FLUSHALL: flushes every keyspace.
 fn flush_all(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     node::flush(args.from(1), CommandError::Syntax)?;
-    Ok(Work::Alone(Ask::run(
+    Ok(Work::Alone(KeyOp::run(
         Access::Write,
-        |server, _, promise| {
+        |server, _, handle| {
             let done = Box::new(move |flushed: Result<(), KvError>| {
-                promise.reply(flushed.map_or_else(|error| failed(&error), |()| Reply::OK));
+                handle.reply(flushed.map_or_else(|error| failed(&error), |()| Reply::OK));
             });
             server.engine.flush_all(done);
         },
     )))
 }
 
-fn size(server: &Arc<Scope>, _: Bytes, promise: Promise) {
+fn size(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
     if let Err(error) = server.engine.check_joined() {
-        return promise.reply(failed(&error));
+        return handle.reply(failed(&error));
     }
-    let done = Box::new(move |keys: u64| promise.reply(count(keys)));
+    let done = Box::new(move |keys: u64| handle.reply(count(keys)));
     server.engine.size(&server.keyspace, done);
 }
 
-fn random_key(server: &Arc<Scope>, _: Bytes, promise: Promise) {
+fn random_key(server: &Arc<Scope>, _: Bytes, handle: ReplyHandle) {
     let done = Box::new(move |key: Result<Option<Bytes>, KvError>| {
-        promise.reply(match key {
+        handle.reply(match key {
             Ok(key) => key.map_or(Reply::Null, Reply::Bulk),
             Err(error) => failed(&error),
         });
@@ -106,33 +108,34 @@ fn random_key(server: &Arc<Scope>, _: Bytes, promise: Promise) {
     server.engine.random_key(&server.keyspace, done);
 }
 
-/// So many keys are looked at by one SCAN at most, however many are wanted, and so long, however few were found.
-const MOST_SCANNED: usize = 5_000;
-const SCANNED_FOR: Duration = Duration::from_millis(100);
+/// Limits on one SCAN call: the number of keys examined, regardless of COUNT, and the duration,
+/// regardless of how few keys matched.
+const MAX_SCAN_KEYS: usize = 5_000;
+const MAX_SCAN_TIME: Duration = Duration::from_millis(100);
 
-/// The next keys from a position on.
+/// Returns up to `most` keys starting at `position`.
 async fn page(server: &Arc<Scope>, position: u64, most: usize) -> Result<Page, KvError> {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |page| {
-        // Its client may be gone.
-        let _ = tell.send(page);
+        // The client may have disconnected.
+        let _ = sender.send(page);
     });
     let most = u32::try_from(most).unwrap_or(u32::MAX);
     server.engine.scan(&server.keyspace, position, most, done);
-    told.await.unwrap_or_else(|_| {
-        let why = "the node stops".to_owned();
+    receiver.await.unwrap_or_else(|_| {
+        let why = "the node is shutting down".to_owned();
         Err(KvError::NotListed { why })
     })
 }
 
-/// What a key is that was listed.
+/// Returns the type of a scanned key.
 async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<What, KvError> {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let (of, name) = (server.clone(), key.clone());
     let done = Box::new(move |got: Result<GetOutcome, KvError>| {
         let done: Box<dyn FnOnce(Result<What, KvError>) + Send> = Box::new(move |what| {
-            // Its client may be gone.
-            let _ = tell.send(what);
+            // The client may have disconnected.
+            let _ = sender.send(what);
         });
         match got {
             Ok(got) => {
@@ -144,7 +147,7 @@ async fn what(server: &Arc<Scope>, key: &Bytes) -> Result<What, KvError> {
     });
     let (engine, options) = (&server.engine, GetOptions::default());
     engine.get(&server.keyspace, key, &options, done);
-    told.await.unwrap_or(Ok(What::Nothing))
+    receiver.await.unwrap_or(Ok(What::Nothing))
 }
 
 fn scan(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
@@ -152,14 +155,14 @@ fn scan(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
         return Ok(Work::Reply(Reply::error("ERR invalid cursor")));
     };
     let options = Options::parse(args.from(2), true)?;
-    let most = options.count.min(MOST_SCANNED);
+    let most = options.count.min(MAX_SCAN_KEYS);
     let pattern = options.pattern.map(|it| Bytes::copy_from_slice(it));
     let kind = options.kind.map(|it| it.to_ascii_lowercase());
     let walk = async move |server: Arc<Scope>| -> Result<Reply, KvError> {
-        let (until, mut looked, mut found) = (Instant::now() + SCANNED_FOR, 0, Vec::new());
+        let (until, mut examined, mut found) = (Instant::now() + MAX_SCAN_TIME, 0, Vec::new());
         loop {
-            let page = page(&server, position, most - looked).await?;
-            looked += page.keys.len();
+            let page = page(&server, position, most - examined).await?;
+            examined += page.keys.len();
             position = page.next;
             let is_wanted = |key: &Bytes| {
                 let pattern = pattern.as_ref();
@@ -174,13 +177,13 @@ fn scan(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
                     found.push(key);
                 }
             }
-            if position == 0 || looked >= most || Instant::now() >= until {
+            if position == 0 || examined >= most || Instant::now() >= until {
                 let cursor = Reply::bulk(position.to_string());
                 return Ok(Reply::Array(vec![cursor, Reply::bulks(found)]));
             }
         }
     };
-    Ok(walked(walk))
+    Ok(spawn_scan(walk))
 }
 
 fn keys(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
@@ -189,7 +192,7 @@ fn keys(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
         let (mut position, mut bytes, mut found) = (0, 0, Vec::new());
         let most = server.engine.bounds().value_bytes;
         loop {
-            let page = page(&server, position, MOST_SCANNED).await?;
+            let page = page(&server, position, MAX_SCAN_KEYS).await?;
             let wanted = page.keys.into_iter();
             for key in wanted.filter(|key| glob::matches(&pattern, key)) {
                 bytes += key.len() + 16;
@@ -205,18 +208,18 @@ fn keys(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
             }
         }
     };
-    Ok(walked(walk))
+    Ok(spawn_scan(walk))
 }
 
-/// What is answered once all pages of a walk are there.
-fn walked<F>(walk: impl FnOnce(Arc<Scope>) -> F + Send + Sync + 'static) -> Work
+/// Runs a scan in its own task and replies with its result.
+fn spawn_scan<F>(walk: impl FnOnce(Arc<Scope>) -> F + Send + Sync + 'static) -> Work
 where
     F: Future<Output = Result<Reply, KvError>> + Send + 'static,
 {
-    Work::Alone(Ask::run(Access::Read, |server, _, promise| {
+    Work::Alone(KeyOp::run(Access::Read, |server, _, handle| {
         let walk = walk(server.clone());
         tokio::spawn(async move {
-            promise.reply(walk.await.unwrap_or_else(|error| failed(&error)));
+            handle.reply(walk.await.unwrap_or_else(|error| failed(&error)));
         });
     }))
 }

@@ -1,10 +1,12 @@
-//! What each Redis command does, in one file for each family of the table (`crates/resp/src/table`).
+//! The command handlers, in one file for each family of the command table
+//! (`crates/resp/src/table`).
 //!
-//! A command is a row there and a function here, and both are found by its text. The function reads the arguments, with
-//! `rkv_resp`'s readers where they are more than keys and values, and says what is to be done.
+//! A command has a row in that table and a handler here, matched by name. The handler parses the
+//! arguments, using the parsers of `rkv_resp` for anything beyond keys and values, and returns the
+//! [`Work`] to perform.
 //!
-//! Commands of a family that something else evaluates share one function: it gets the command's name and raw arguments
-//! ([`Arguments::all`]), and answers from an operation of its own ([`Ask::run`]).
+//! Commands that another component evaluates share one handler. It takes the command name and raw
+//! arguments ([`Arguments::all`]) and replies from a custom operation ([`KeyOp::run`]).
 
 mod cluster;
 mod collections;
@@ -15,8 +17,8 @@ mod diagnostics;
 mod expiry;
 mod extensions;
 mod keys;
-mod messages;
-mod own;
+mod pubsub;
+mod rkv;
 mod scripts;
 mod server;
 mod strings;
@@ -36,29 +38,30 @@ use rkv_resp::{Args, Arguments, CommandError, Name, Reply, command as table, des
 pub(crate) use self::cluster::Snapshots;
 pub(crate) use self::collections::WRONG_TYPE;
 pub(crate) use self::transactions::Step;
-use super::lanes::Access;
-use super::many::Each;
-use super::operation::Ask;
+use super::key_order::Access;
+use super::multi_key::Each;
+use super::operation::KeyOp;
 use super::scope::Scope;
 use super::session::Session;
 
-/// The function of a command.
+/// The handler of a command.
 #[derive(Clone, Copy)]
 pub(super) enum Function {
-    /// Says what the store is to do, and changes nothing itself: MULTI calls it too, to refuse at once what EXEC would refuse.
+    /// Plans work on the store. It must have no side effects, because it is also called when a
+    /// command is queued in MULTI, to reject early what EXEC would reject.
     Store(fn(&Scope, &mut Arguments) -> Result<Work, CommandError>),
-    /// The same of a command that belongs to no keyspace.
+    /// Like `Store`, for a command that is independent of the keyspace.
     Anywhere(fn(&Scope, &mut Arguments) -> Result<Work, CommandError>),
-    /// Answers at once, and may change what is known of the client.
+    /// Replies immediately, and may change the session.
     Session(Answer),
-    /// MULTI, EXEC and what belongs to them.
+    /// MULTI, EXEC, DISCARD, WATCH or UNWATCH.
     Transaction(Step),
 }
 
-/// Answers a command about the connection or the node.
+/// The handler of a command about the connection or the node.
 pub(super) type Answer = fn(&mut Session, &mut Arguments) -> Result<Reply, CommandError>;
 
-/// The functions of a family, each with the text of its row.
+/// The handlers of a command family, each with its name in the command table.
 type Family = &'static [(&'static str, Function)];
 
 const FAMILIES: &[Family] = &[
@@ -67,7 +70,7 @@ const FAMILIES: &[Family] = &[
     counters::COMMANDS,
     expiry::COMMANDS,
     collections::COMMANDS,
-    own::COMMANDS,
+    rkv::COMMANDS,
     connection::COMMANDS,
     transactions::COMMANDS,
     cluster::COMMANDS,
@@ -76,74 +79,75 @@ const FAMILIES: &[Family] = &[
     diagnostics::COMMANDS,
     extensions::COMMANDS,
     scripts::COMMANDS,
-    messages::COMMANDS,
+    pubsub::COMMANDS,
 ];
 
-/// By name, in the order of the table. Commands that only have subcommands have none.
+/// The handlers in table order. `None` for a command that only has subcommands.
 static FUNCTIONS: LazyLock<Vec<Option<Function>>> = LazyLock::new(|| {
     let all = || FAMILIES.iter().copied().flatten();
     let of = |text| all().find(|(known, _)| *known == text).map(|it| it.1);
     table::all().map(|spec| of(spec.text)).collect()
 });
 
-/// What carries out this command.
+/// Returns the handler of a command. Fails if the command requires a subcommand.
 #[inline]
 pub(super) fn function(name: Name) -> Result<Function, CommandError> {
     let function = FUNCTIONS.get(name.index()).copied().flatten();
     function.ok_or_else(|| CommandError::WrongArity(name.spec().text))
 }
 
-/// What a command wants done.
+/// The work that a command requires.
 pub(super) enum Work {
-    /// Nothing more: this is the reply.
+    /// No work: send this reply.
     Reply(Reply),
     /// An operation on one key.
-    Key(Bytes, Ask),
-    /// The same in another keyspace than the connection's.
-    KeyIn(Arc<Scope>, Bytes, Ask),
-    /// An operation on the key that the connection wrote last; where it wrote none, this is the reply.
-    LastWritten(Ask, Reply),
-    /// The same with each of several keys, one at least.
+    Key(Bytes, KeyOp),
+    /// An operation on one key in a keyspace other than the connection's.
+    KeyIn(Arc<Scope>, Bytes, KeyOp),
+    /// An operation on the key that the connection wrote last, and the reply to send if it has
+    /// written none.
+    LastWritten(KeyOp, Reply),
+    /// The same operation on each of one or more keys.
     Each(Each, Args),
-    /// An operation about all keys: nothing else of the connection is under way beside it.
-    Alone(Ask),
+    /// A keyspace-wide operation, which runs while the connection has nothing else in flight.
+    Alone(KeyOp),
 }
 
-/// What a read found.
+/// The result of a read.
 struct Found {
     object: Option<Object>,
     what: What,
-    /// The time by which it is judged.
+    /// The wall-clock time against which expiry is checked.
     wall_ms: u64,
 }
 
 impl Found {
-    /// The value, if the key is there.
+    /// Returns the value, or `None` if the key does not exist.
     fn value(&self) -> Option<&Bytes> {
         self.object.as_ref()?.read(self.wall_ms)
     }
 }
 
-/// Reads a string, and answers with what `answer` makes of it.
+/// Reads a string key and replies with the result of `answer`.
 fn read(key: Bytes, answer: impl FnOnce(Found) -> Reply + Send + Sync + 'static) -> Work {
-    look(key, |found| match found.what {
+    read_any(key, |found| match found.what {
         What::Collection(_) => Reply::error(WRONG_TYPE),
         What::Nothing | What::String => answer(found),
     })
 }
 
-/// The same of a key of any type.
-fn look(key: Bytes, answer: impl FnOnce(Found) -> Reply + Send + Sync + 'static) -> Work {
-    let ask = Ask::run(Access::Read, move |server: &Arc<Scope>, key, promise| {
+/// Reads a key of any type and replies with the result of `answer`.
+fn read_any(key: Bytes, answer: impl FnOnce(Found) -> Reply + Send + Sync + 'static) -> Work {
+    let ask = KeyOp::run(Access::Read, move |server: &Arc<Scope>, key, handle| {
         let (of, name) = (server.clone(), key.clone());
         let done = Box::new(move |got: Result<GetOutcome, KvError>| {
             let object = match got {
                 Ok(got) => got.object,
-                Err(error) => return promise.reply(failed(&error)),
+                Err(error) => return handle.reply(failed(&error)),
             };
             let (held, wall_ms) = (object.clone(), of.engine.wall_ms());
-            let told = Box::new(move |what: Result<What, KvError>| {
-                promise.reply(match what {
+            let on_type = Box::new(move |what: Result<What, KvError>| {
+                handle.reply(match what {
                     Ok(what) => answer(Found {
                         object,
                         what,
@@ -152,7 +156,7 @@ fn look(key: Bytes, answer: impl FnOnce(Found) -> Reply + Send + Sync + 'static)
                     Err(error) => failed(&error),
                 });
             });
-            of.engine.what(&of.keyspace, &name, held.as_ref(), told);
+            of.engine.what(&of.keyspace, &name, held.as_ref(), on_type);
         });
         let keyspace = &server.keyspace;
         let options = GetOptions::default();
@@ -161,8 +165,8 @@ fn look(key: Bytes, answer: impl FnOnce(Found) -> Reply + Send + Sync + 'static)
     Work::Key(key, ask)
 }
 
-/// An error for what is no plain value, where a keyspace keeps values side by side.
-fn takes_more_than_values(server: &Scope, args: &Arguments) -> Result<(), CommandError> {
+/// Fails if the keyspace keeps siblings, because such a keyspace supports only plain values.
+fn reject_if_siblings(server: &Scope, args: &Arguments) -> Result<(), CommandError> {
     if server.keyspace.strings != Strings::Siblings {
         return Ok(());
     }
@@ -176,12 +180,12 @@ fn failed(error: &KvError) -> Reply {
     Reply::error(error.redis_text())
 }
 
-/// How many there are, as a reply.
+/// Returns a count as an integer reply.
 fn count(number: impl TryInto<i64>) -> Reply {
     Reply::Integer(number.try_into().unwrap_or(i64::MAX))
 }
 
-/// HELP of a command of several.
+/// The HELP subcommand of a container command.
 fn help(_: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     Ok(describe::help(args.name()))
 }
@@ -191,8 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_row_has_a_function_and_each_function_a_row() {
-        // Lost without it: a command that COMMAND lists is refused, or one that was written is never called.
+    fn command_table_and_handlers_match() {
         for spec in table::all() {
             let only_has_subcommands = !spec.subcommands().is_empty() && spec.arity == -2;
             let has_function = function(spec.name).is_ok();

@@ -1,4 +1,4 @@
-//! SCRIPT: what nodes know of scripts. EVAL itself is carried out by strong keyspaces.
+//! SCRIPT: manages the script caches of the nodes. Strong keyspaces execute EVAL itself.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use bytes::Bytes;
 use rkv_messages::redis::RedisMessage;
 use rkv_resp::{Arguments, CommandError, Reply, node};
 
-use super::super::inbox::Promise;
-use super::super::lanes::Access;
-use super::super::operation::Ask;
+use super::super::inbox::ReplyHandle;
+use super::super::key_order::Access;
+use super::super::operation::KeyOp;
 use super::super::peers::Done;
 use super::super::scope::Scope;
 use super::super::session::Session;
@@ -27,27 +27,27 @@ fn load(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     if let Err(text) = rkv_scripts::check(&source) {
         return Ok(Work::Reply(Reply::error(text)));
     }
-    let keep = move |scope: &Arc<Scope>, _, promise: Promise| {
+    let keep = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let Some(digest) = scope.scripts.load(&source) else {
-            return promise.reply(Reply::error(
+            return handle.reply(Reply::error(
                 "OOM the scripts from SCRIPT LOAD would exceed 64 MiB; remove them with SCRIPT FLUSH, or use EVAL",
             ));
         };
-        let done: Done = Box::new(move |_, _| promise.reply(Reply::bulk(digest)));
-        scope.ask_peers(
+        let done: Done = Box::new(move |_, _| handle.reply(Reply::bulk(digest)));
+        scope.query_peers(
             |number| RedisMessage::KeepScript { number },
             &[source],
             done,
         );
     };
-    Ok(Work::Key(Bytes::new(), Ask::run(Access::Read, keep)))
+    Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, keep)))
 }
 
 fn flush(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     node::flush(args.from(2), CommandError::ScriptFlush)?;
     session.server.scripts.flush();
     if let Some(peers) = &session.server.peers {
-        peers.tell(&RedisMessage::FlushScripts, &[]);
+        peers.broadcast(&RedisMessage::FlushScripts, &[]);
     }
     Ok(Reply::OK)
 }
@@ -58,29 +58,29 @@ fn exists(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
         .iter()
         .map(|it| it.to_ascii_lowercase().into())
         .collect();
-    let look = move |scope: &Arc<Scope>, _, promise: Promise| {
+    let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server().clone();
-        let asked = digests.clone();
+        let wanted = digests.clone();
         let then = Box::new(move || {
             let is_known = |digest: &Bytes| server.scripts.find(digest).is_some();
             let known = digests.iter().map(|it| Reply::Integer(is_known(it).into()));
-            promise.reply(Reply::Array(known.collect()));
+            handle.reply(Reply::Array(known.collect()));
         });
-        scope.server().find_scripts(&asked, then);
+        scope.server().find_scripts(&wanted, then);
     };
-    Ok(Work::Key(Bytes::new(), Ask::run(Access::Read, look)))
+    Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))
 }
 
 fn kill(_: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
-    let run = |scope: &Arc<Scope>, _, promise: Promise| {
+    let run = |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let here = u64::from(scope.kill_script());
         let done: Done = Box::new(move |there, _| {
-            promise.reply(match here + there {
+            handle.reply(match here + there {
                 0 => Reply::error("NOTBUSY No scripts in execution right now."),
                 _ => Reply::OK,
             });
         });
-        scope.ask_peers(|number| RedisMessage::KillScript { number }, &[], done);
+        scope.query_peers(|number| RedisMessage::KillScript { number }, &[], done);
     };
-    Ok(Work::Key(Bytes::new(), Ask::run(Access::Read, run)))
+    Ok(Work::Key(Bytes::new(), KeyOp::run(Access::Read, run)))
 }

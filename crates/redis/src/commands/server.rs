@@ -21,7 +21,7 @@ pub(super) const COMMANDS: Family = &[
         Function::Session(|session, args| Ok(settings::get(&session.server, args.from(2)))),
     ),
     ("config|set", Function::Session(config_set)),
-    ("config|resetstat", Function::Session(reset_figures)),
+    ("config|resetstat", Function::Session(reset_stats)),
     (
         "config|rewrite",
         Function::Session(|_, _| Ok(settings::refuse_rewrite())),
@@ -47,7 +47,7 @@ fn config_set(session: &mut Session, args: &mut Arguments) -> Result<Reply, Comm
     Ok(settings::set(&session.server, &pairs))
 }
 
-fn reset_figures(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
+fn reset_stats(session: &mut Session, _: &mut Arguments) -> Result<Reply, CommandError> {
     session.server.stats.reset();
     Ok(Reply::OK)
 }

@@ -7,15 +7,15 @@ use rkv_resp::range::Range;
 use rkv_resp::set::{Expire, SetOptions};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::many::Each;
-use super::super::operation::Ask;
+use super::super::multi_key::Each;
+use super::super::operation::KeyOp;
 use super::super::scope::Scope;
 use super::{Family, Function, Work, count, expiry, read};
 
 pub(super) const COMMANDS: Family = &[
     (
         "get",
-        Function::Store(|_, args| Ok(Work::Key(args.take(1)?, Ask::Get))),
+        Function::Store(|_, args| Ok(Work::Key(args.take(1)?, KeyOp::Get))),
     ),
     ("set", Function::Store(set)),
     (
@@ -43,10 +43,11 @@ fn set(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let options = SetOptions::parse(args.from(3))?;
     options.check_eventual(&server.keyspace.name)?;
     let write = write_of(args.take(2)?, options.expire, engine.wall_ms());
-    Ok(Work::Key(args.take(1)?, Ask::Set(write)))
+    Ok(Work::Key(args.take(1)?, KeyOp::Set(write)))
 }
 
-/// What SET writes at the time `wall_ms`. A deadline may have passed: then the key is gone once this is written.
+/// Returns the write for SET at time `wall_ms`. If the expiry time is in the past, the key expires
+/// as soon as it is written.
 fn write_of(value: Bytes, expire: Expire, wall_ms: u64) -> Write {
     let at_ms = match expire {
         Expire::Keep => return Write::ValueKeepingDeadline { body: value },
@@ -75,7 +76,7 @@ fn set_until(server: &Scope, args: &mut Arguments, in_seconds: bool) -> Result<W
         At::In(ms) | At::Unix(ms) => Expire::In(ms.unsigned_abs()),
     };
     let write = write_of(args.take(3)?, expire, server.engine.wall_ms());
-    Ok(Work::Key(args.take(1)?, Ask::Set(write)))
+    Ok(Work::Key(args.take(1)?, KeyOp::Set(write)))
 }
 
 fn getex(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
@@ -92,7 +93,7 @@ fn getrange(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     }))
 }
 
-/// Bits are counted from the highest of the first byte; those beyond the value are 0.
+/// Bit 0 is the most significant bit of the first byte. Bits beyond the value are 0.
 fn getbit(_: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let offset = args.integer(2).ok().and_then(|at| u32::try_from(at).ok());
     let Some(offset) = offset else {
@@ -119,8 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn set_writes_the_deadline_that_it_was_given() {
-        // Lost without it: a relative deadline is stored as an absolute one, and the key is gone at once or never.
+    fn set_converts_expiry_options_to_absolute_time() {
         let until = |at_ms| Write::Value {
             body: "v".into(),
             at_ms,

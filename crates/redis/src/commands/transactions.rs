@@ -1,4 +1,4 @@
-//! MULTI, EXEC and what belongs to them: `connection/transactions.rs` carries them out.
+//! Declares the transaction commands. `connection/transactions.rs` executes them.
 
 use super::{Family, Function};
 
@@ -10,17 +10,17 @@ pub(super) const COMMANDS: Family = &[
     ("unwatch", Function::Transaction(Step::Unwatch)),
 ];
 
-/// A step of a transaction.
+/// A transaction command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// Begins one.
+    /// Starts a transaction.
     Multi,
-    /// Carries it out.
+    /// Executes the queued commands.
     Exec,
-    /// Gives it up.
+    /// Discards the queued commands.
     Discard,
-    /// Asks that the next one be given up if a key changes.
+    /// Aborts the next transaction if a key changes.
     Watch,
-    /// Takes that back.
+    /// Cancels all watches.
     Unwatch,
 }

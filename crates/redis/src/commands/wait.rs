@@ -1,7 +1,8 @@
-//! WAIT: counts the nodes that hold a connection's last write.
+//! WAIT: counts the nodes that store a connection's last write.
 //!
-//! The owners of the key are asked again and again until enough hold the newest version or the time is over. One of them is
-//! not counted, as Redis does not count the master; fallbacks do not count, since their hints are on their way to an owner.
+//! The owners of the key are polled until enough of them have the newest version or the timeout
+//! expires. One owner is not counted, just as Redis does not count the master. Fallbacks are not
+//! counted, because their hints have yet to reach an owner.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,73 +14,73 @@ use rkv_resp::{Arguments, CommandError, Reply, node};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::super::inbox::Promise;
-use super::super::lanes::Access;
-use super::super::operation::Ask;
+use super::super::inbox::ReplyHandle;
+use super::super::key_order::Access;
+use super::super::operation::KeyOp;
 use super::super::scope::Scope;
 use super::{Work, count, failed};
 
-/// The owners are asked again after so long.
-const ASK_AGAIN: Duration = Duration::from_millis(10);
-/// An owner that says nothing for so long is counted as one that lacks it, this time.
-const ANSWER_WITHIN: Duration = Duration::from_millis(200);
-/// Nobody waits longer, whatever time was given.
-const WAIT_AT_MOST: Duration = Duration::from_secs(60);
+/// The interval between polls of the owners.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// An owner that does not reply within this time counts as lacking the write for that poll.
+const POLL_TIMEOUT: Duration = Duration::from_millis(200);
+/// Upper bound on the client's timeout.
+const MAX_WAIT: Duration = Duration::from_secs(60);
 
 pub(super) fn wait(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let (nodes, timeout_ms) = node::wait(&args.take(1)?, &args.take(2)?)?;
     if server.strong.is_some() {
-        // Whatever was answered is on a majority.
+        // Every acknowledged write is already on a majority.
         let view = server.engine.view();
         let ring = view.ring();
         let replicas = usize::from(ring.replicas).min(ring.members.len());
-        let answer = move |_: &Arc<Scope>, _, promise: Promise| {
-            promise.reply(count(replicas / 2));
+        let answer = move |_: &Arc<Scope>, _, handle: ReplyHandle| {
+            handle.reply(count(replicas / 2));
         };
-        return Ok(Work::Alone(Ask::run(Access::Read, answer)));
+        return Ok(Work::Alone(KeyOp::run(Access::Read, answer)));
     }
-    let ask = Ask::run(Access::Read, move |server, key, promise| {
-        begin(server.clone(), key, nodes, timeout_ms, promise);
+    let ask = KeyOp::run(Access::Read, move |server, key, handle| {
+        begin(server.clone(), key, nodes, timeout_ms, handle);
     });
     Ok(Work::LastWritten(ask, without_a_write(server)))
 }
 
-/// Waits until `nodes` owners besides one hold the newest version of `key`; `timeout_ms` 0: as long as a request may
-/// take.
-fn begin(server: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, promise: Promise) {
+/// Waits until `nodes` + 1 owners have the newest version of `key`. A `timeout_ms` of 0 selects the
+/// keyspace's request timeout.
+fn begin(server: Arc<Scope>, key: Bytes, nodes: i64, timeout_ms: u64, handle: ReplyHandle) {
     let timeout_ms = match timeout_ms {
         0 => server.keyspace.defaults.timeout_ms,
         given => given,
     };
-    let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(WAIT_AT_MOST);
+    let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_WAIT);
     tokio::spawn(async move {
         loop {
             let holding = match ask(&server, &key, deadline).await {
                 Ok(views) => others_holding_the_newest(&views),
-                Err(error) => return promise.reply(failed(&error)),
+                Err(error) => return handle.reply(failed(&error)),
             };
-            if holding >= nodes || Instant::now() + ASK_AGAIN >= deadline {
-                return promise.reply(Reply::Integer(holding));
+            if holding >= nodes || Instant::now() + POLL_INTERVAL >= deadline {
+                return handle.reply(Reply::Integer(holding));
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     });
 }
 
 async fn ask(server: &Scope, key: &[u8], deadline: Instant) -> Result<Vec<ReplicaView>, KvError> {
-    let (tell, told) = oneshot::channel();
+    let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |views| {
-        // Nobody waits for it when the node stops.
-        let _ = tell.send(views);
+        // The receiver is dropped when the node shuts down.
+        let _ = sender.send(views);
     });
-    let left = deadline.duration_since(Instant::now()).min(ANSWER_WITHIN);
+    let left = deadline.duration_since(Instant::now()).min(POLL_TIMEOUT);
     let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX).max(1);
     let keyspace = &server.keyspace;
     server.engine.replicas(keyspace, key, timeout_ms, done);
-    told.await.unwrap_or(Ok(Vec::new()))
+    receiver.await.unwrap_or(Ok(Vec::new()))
 }
 
-/// Nodes besides one that hold the newest version that any holds.
+/// Returns the number of nodes that have the newest version, minus one.
 fn others_holding_the_newest(views: &[ReplicaView]) -> i64 {
     let newest = views.iter().map(|view| view.version.as_str()).max();
     let holders: BTreeSet<&str> = views
@@ -90,7 +91,8 @@ fn others_holding_the_newest(views: &[ReplicaView]) -> i64 {
     i64::try_from(holders.len().saturating_sub(1)).unwrap_or(i64::MAX)
 }
 
-/// What WAIT answers on a connection that wrote nothing: there is nothing that a live owner could lack.
+/// Returns the reply for a connection that has written nothing. Every live owner counts as up to
+/// date.
 fn without_a_write(server: &Scope) -> Reply {
     let view = server.engine.view();
     let most = usize::from(view.ring().replicas).saturating_sub(1);
@@ -105,8 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_node_in_three_places_is_no_replica() {
-        // Lost without it: WAIT 1 on a single node would promise a copy that is not there.
+    fn replicas_on_one_node_count_once() {
         let view = |node: &str, version: &str| ReplicaView {
             node: node.into(),
             partition: Partition(0),

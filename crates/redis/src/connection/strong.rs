@@ -1,4 +1,4 @@
-//! Requests of a client that has chosen a strong keyspace.
+//! Dispatches the requests of a client that has selected a strong keyspace.
 
 use std::sync::Arc;
 
@@ -10,33 +10,34 @@ use rkv_resp::frame::{PEEKED_ARGS, detach};
 use rkv_resp::{Args, CommandError, Label, Name, Reply, Request};
 use smallvec::SmallVec;
 
-use super::super::bundle::{Kind, Row, slices};
+use super::super::bundle::{Batchable, Kind, slices};
 use super::super::commands::{self, Function};
-use super::super::slots::Manner;
-use super::super::strong::{Asked, Form, Watches};
-use super::super::transaction::MOST_BYTES;
+use super::super::reply_queue::ReplyOptions;
+use super::super::strong::{RequestKind, StrongRequest, Watches};
+use super::super::transaction::MAX_BYTES;
 use super::Connection;
 
-/// What stands between MULTI and EXEC.
+/// The commands queued between MULTI and EXEC.
 #[derive(Debug, Default)]
 pub(super) struct Queued {
     commands: Vec<Vec<Bytes>>,
     bytes: usize,
-    /// A command was refused: EXEC carries out nothing.
+    /// A command was rejected, so EXEC will abort.
     has_failed: bool,
 }
 
 impl Connection {
-    /// Bundles the next request straight from the input, if it is short, may be bundled, and nothing keeps this client from it. False:
-    /// nothing was done.
+    /// Fast path: batches the next request directly from the input buffer, if it is short and
+    /// batchable and the session needs no further checks. Returns `false` if it did nothing.
     #[inline]
     pub(super) fn bundle_from_input(&mut self) -> bool {
         let session = &self.session;
         let Some(keyspace) = &session.scope().strong else {
             return false;
         };
-        let is_free =
-            session.is_authenticated() && session.rules().is_none() && !session.only_listens();
+        let is_free = session.is_authenticated()
+            && session.rules().is_none()
+            && !session.is_subscriber_mode();
         if !is_free || self.queued.is_some() || !self.ahead.is_empty() {
             return false;
         }
@@ -49,51 +50,63 @@ impl Connection {
         let bundles = |row| {
             fits && self
                 .pipeline
-                .ask_bundled(session.manner(), keyspace, row, args)
+                .submit_batched(session.reply_options(), keyspace, row, args)
         };
-        if !Row::of(args).is_some_and(bundles) {
+        if !Batchable::of(args).is_some_and(bundles) {
             return false;
         }
-        self.session.next_manner();
+        self.session.next_reply_options();
         self.pipeline.counted.commands += 1;
         self.input.advance(bytes);
         true
     }
 
-    /// The same of a request that was parsed, and that its client's rules allow.
-    fn bundle(&mut self, manner: Manner, keyspace: &Arc<str>, request: &Request) -> bool {
+    /// Batches a parsed request that has passed the ACL check. Returns `false` if it cannot.
+    fn bundle(
+        &mut self,
+        reply_options: ReplyOptions,
+        keyspace: &Arc<str>,
+        request: &Request,
+    ) -> bool {
         let args = slices(&request.args);
-        // A script takes the rules along.
+        // A script must carry the user's rules, which a batch cannot do.
         let is_free =
-            |row: &Row| matches!(row.kind, Kind::Plain(_)) || self.session.rules().is_none();
-        let row = Row::of(&args).filter(is_free);
-        row.is_some_and(|row| self.pipeline.ask_bundled(manner, keyspace, row, &args))
+            |row: &Batchable| matches!(row.kind, Kind::Plain(_)) || self.session.rules().is_none();
+        let row = Batchable::of(&args).filter(is_free);
+        row.is_some_and(|row| {
+            self.pipeline
+                .submit_batched(reply_options, keyspace, row, &args)
+        })
     }
 
-    /// Carries out a request on the keyspace; false: it is about the connection or the node.
+    /// Executes a request on the keyspace. Returns `false` for a command about the connection or
+    /// the node, which the caller must execute.
     pub(super) fn on_strong(
         &mut self,
-        manner: Manner,
+        reply_options: ReplyOptions,
         keyspace: &Arc<str>,
         request: &mut Request,
     ) -> bool {
         let too_large = self.too_large(request);
-        if self.queued.is_none() && too_large.is_none() && self.bundle(manner, keyspace, request) {
+        if self.queued.is_none()
+            && too_large.is_none()
+            && self.bundle(reply_options, keyspace, request)
+        {
             return true;
         }
         let name = request.args.first().into_iter().flatten();
         let name: SmallVec<[u8; 16]> = name.map(u8::to_ascii_lowercase).collect();
         let reply = match &name[..] {
-            _ if too_large.is_some() => too_large.map(|error| self.refused_on_strong(error)),
+            _ if too_large.is_some() => too_large.map(|error| self.fail_strong_transaction(error)),
             b"quit" | b"reset" => {
                 self.queued = None;
                 self.watches = None;
                 return false;
             }
-            b"exec" if request.args.len() == 1 => self.execute_on_strong(manner, keyspace),
+            b"exec" if request.args.len() == 1 => self.execute_on_strong(reply_options, keyspace),
             b"watch" if self.queued.is_none() && request.args.len() > 1 => {
-                let form = Form::Watch(self.watch_on(keyspace));
-                self.ask_strong(manner, keyspace, vec![request.args.to_vec()], form);
+                let form = RequestKind::Watch(self.watch_on(keyspace));
+                self.submit_to_strong(reply_options, keyspace, vec![request.args.to_vec()], form);
                 None
             }
             b"multi" | b"discard" | b"watch" | b"unwatch" => Some(self.step(request)),
@@ -104,24 +117,24 @@ impl Connection {
                 Ok(true) if self.queued.is_some() => Some(self.queue_for_strong(request)),
                 Ok(true) => {
                     let commands = vec![request.args.to_vec()];
-                    self.ask_strong(manner, keyspace, commands, Form::Command);
+                    self.submit_to_strong(reply_options, keyspace, commands, RequestKind::Command);
                     None
                 }
                 Ok(false) => match self.is_elsewhere(request) {
                     Ok(()) => return false,
-                    Err(error) => Some(self.refused_on_strong(error)),
+                    Err(error) => Some(self.fail_strong_transaction(error)),
                 },
-                Err(error) => Some(self.refused_on_strong(error.into())),
+                Err(error) => Some(self.fail_strong_transaction(error.into())),
             },
         };
         if let Some(reply) = reply {
             self.count(request, &reply);
-            self.pipeline.answered(manner, reply);
+            self.pipeline.answered(reply_options, reply);
         }
         true
     }
 
-    /// Counts what is answered here. The commands of a MULTI are counted when they are carried out.
+    /// Counts a command that is answered locally. Queued commands are counted at EXEC.
     fn count(&mut self, request: &Request, reply: &Reply) {
         let is_queued = self
             .queued
@@ -137,7 +150,7 @@ impl Connection {
         }
     }
 
-    /// An error for a value that is longer than values may be.
+    /// Returns an error reply if an argument exceeds the maximum value size.
     fn too_large(&self, request: &Request) -> Option<Reply> {
         let most = self.admitted.server.engine.bounds().value_bytes;
         let length = request.args.iter().map(Bytes::len).max()?;
@@ -145,37 +158,40 @@ impl Connection {
         (length > most).then(error)
     }
 
-    /// Whether it publishes, and writes before it are under way: who hears it is to find these.
+    /// Returns whether the request publishes while earlier requests are in flight. Subscribers must
+    /// see the earlier writes when they receive the message.
     fn keeps_order(&self, request: &Request) -> bool {
         let publishes = |name: &Bytes| {
             name.eq_ignore_ascii_case(b"publish") || name.eq_ignore_ascii_case(b"spublish")
         };
-        self.pipeline.asks_together() && request.args.first().is_some_and(publishes)
+        self.pipeline.has_strong_requests() && request.args.first().is_some_and(publishes)
     }
 
-    fn ask_strong(
+    fn submit_to_strong(
         &mut self,
-        manner: Manner,
+        reply_options: ReplyOptions,
         keyspace: &Arc<str>,
         commands: Vec<Vec<Bytes>>,
-        form: Form,
+        form: RequestKind,
     ) {
         let is_about_all = |commands: &[Vec<Bytes>]| match commands {
             [only] => rkv_groups::is_about_all(only),
             _ => false,
         };
-        let asked = Asked {
+        let strong_request = StrongRequest {
             spans: is_about_all(&commands) && self.admitted.server.has_shards(keyspace),
             keyspace: keyspace.clone(),
-            protocol: manner.protocol,
+            protocol: reply_options.protocol,
             rules: self.session.rules().cloned(),
             commands,
             form,
         };
-        let args: Args = match &asked.form {
-            Form::Command | Form::Watch(_) => asked.commands[0].iter().cloned().collect(),
-            Form::Transaction { .. } => {
-                for args in &asked.commands {
+        let args: Args = match &strong_request.form {
+            RequestKind::Command | RequestKind::Watch(_) => {
+                strong_request.commands[0].iter().cloned().collect()
+            }
+            RequestKind::Transaction { .. } => {
+                for args in &strong_request.commands {
                     if let Some(label) = Label::of(args) {
                         self.pipeline.counted.called.called(label, 0, false);
                     }
@@ -183,14 +199,15 @@ impl Connection {
                 [Bytes::from_static(b"exec")].into_iter().collect()
             }
         };
-        match asked.waits_ms() {
+        match strong_request.waits_ms() {
             None => self.pipeline.note_strong(args),
             Some(_) => self.pipeline.note_waiting(Label::of(&args)),
         }
-        self.pipeline.ask_together(manner, asked);
+        self.pipeline.submit_strong(reply_options, strong_request);
     }
 
-    /// What the client watches there. A transaction on another keyspace cannot rely on it.
+    /// Returns the client's watches on `keyspace`. A watch on another keyspace cannot be honoured
+    /// and aborts the next transaction.
     fn watch_on(&mut self, keyspace: &Arc<str>) -> Arc<Watches> {
         let watches = self.watches.take();
         if watches.as_ref().is_some_and(|it| it.keyspace != *keyspace) {
@@ -202,33 +219,36 @@ impl Connection {
         here
     }
 
-    /// Whether the command is about the connection or the node.
+    /// Checks that the command is about the connection or the node, and is not inside MULTI.
     fn is_elsewhere(&self, request: &Request) -> Result<(), Reply> {
         let spec = find(request)?;
         if self.queued.is_some() {
-            let text = format!("ERR {} is not served in a MULTI here", spec.text);
+            let text = format!(
+                "ERR {} is not allowed inside MULTI on a strong keyspace",
+                spec.text
+            );
             return Err(Reply::error(text));
         }
         match commands::function(spec.name) {
             Ok(Function::Store(_)) if spec.name != Name::WAIT => Err(Reply::error(format!(
-                "ERR {} is not served on a strong keyspace",
+                "ERR {} is not supported on a strong keyspace",
                 spec.text.to_ascii_uppercase()
             ))),
             _ => Ok(()),
         }
     }
 
-    pub(super) fn refused_on_strong(&mut self, reply: Reply) -> Reply {
+    pub(super) fn fail_strong_transaction(&mut self, reply: Reply) -> Reply {
         if let Some(queued) = &mut self.queued {
             queued.has_failed = true;
         }
         reply
     }
 
-    /// MULTI and its kin.
+    /// MULTI, DISCARD, WATCH and UNWATCH.
     fn step(&mut self, request: &Request) -> Reply {
         if let Err(error) = find(request) {
-            return self.refused_on_strong(error.into());
+            return self.fail_strong_transaction(error.into());
         }
         let is_open = self.queued.is_some();
         let name = request.args[0].to_ascii_lowercase();
@@ -265,15 +285,19 @@ impl Connection {
         };
         let args: Vec<Bytes> = request.args.iter().map(detach).collect();
         queued.bytes += args.iter().map(|arg| arg.len() + 64).sum::<usize>();
-        if queued.bytes > MOST_BYTES {
+        if queued.bytes > MAX_BYTES {
             queued.has_failed = true;
-            return CommandError::LargeTransaction(MOST_BYTES).into();
+            return CommandError::LargeTransaction(MAX_BYTES).into();
         }
         queued.commands.push(args);
         Reply::simple("QUEUED")
     }
 
-    fn execute_on_strong(&mut self, manner: Manner, keyspace: &Arc<str>) -> Option<Reply> {
+    fn execute_on_strong(
+        &mut self,
+        reply_options: ReplyOptions,
+        keyspace: &Arc<str>,
+    ) -> Option<Reply> {
         let Some(queued) = self.queued.take() else {
             return Some(CommandError::WithoutMulti("EXEC").into());
         };
@@ -287,11 +311,11 @@ impl Connection {
         } else if queued.commands.is_empty() && watches.is_none() {
             return Some(Reply::EMPTY);
         }
-        let form = Form::Transaction {
+        let form = RequestKind::Transaction {
             watches,
             conditions: 0,
         };
-        self.ask_strong(manner, keyspace, queued.commands, form);
+        self.submit_to_strong(reply_options, keyspace, queued.commands, form);
         None
     }
 }

@@ -1,7 +1,8 @@
-//! Takes requests into a transaction after MULTI, and carries them out at EXEC.
+//! Queues requests after MULTI and executes them at EXEC.
 //!
-//! EXEC's reply is the head of an array, and then the reply of each command in its turn: so a transaction is carried out as
-//! the same commands in a pipeline are, with the same bounds on what is under way and on replies that nobody reads.
+//! The reply to EXEC is an array header followed by the reply of each command. A transaction
+//! therefore runs like the same commands in a pipeline, with the same limits on requests in flight
+//! and on unread replies.
 
 use std::future::poll_fn;
 
@@ -10,32 +11,33 @@ use rkv_resp::{Arguments, CommandError, Name, Reply, Request};
 
 use super::super::commands::{self, Function, Step};
 use super::super::output::Output;
+use super::super::reply_queue::ReplyOptions;
 use super::super::server::FREE_BYTES;
-use super::super::slots::Manner;
 use super::super::transaction::{Transaction, may_select};
-use super::{CLOSE_WITHIN, Connection, Turn};
+use super::{CLOSE_TIMEOUT, Connection, Turn};
 
 const QUEUED: Reply = Reply::Simple(std::borrow::Cow::Borrowed("QUEUED"));
 
 impl Connection {
-    /// Begins the next command of a transaction that is carried out, or takes the next request into one that is not yet.
-    /// False: there is none.
-    pub(super) fn go_on_in_transaction(&mut self) -> bool {
+    /// Starts the next command of an executing transaction, or queues the next request in an open
+    /// one. Returns `false` if there is none.
+    pub(super) fn advance_transaction(&mut self) -> bool {
         let next = self.transaction.as_mut().and_then(|it| it.next());
         if let Some((name, request, is_silent)) = next {
-            // A queued AUTH may have changed the user or the keyspace since this command was queued.
-            let denied = self.refusal_by_rules(&request);
+            // A queued AUTH may have changed the user or the keyspace since this command was
+            // queued.
+            let denied = self.check_acl(&request);
             if self.transaction.as_ref().is_some_and(|it| it.len() == 0) {
                 self.transaction = None;
             }
-            let manner = Manner {
+            let reply_options = ReplyOptions {
                 protocol: self.session.protocol(),
                 is_silent,
-                lands: false,
+                awaits_flush: false,
             };
             match denied {
-                Some(reply) => self.pipeline.answered(manner, reply),
-                None => self.carry_out_named(manner, name, request, None),
+                Some(reply) => self.pipeline.answered(reply_options, reply),
+                None => self.dispatch_named(reply_options, name, request, None),
             }
             return true;
         }
@@ -43,7 +45,7 @@ impl Connection {
             return false;
         }
         match self.next_request() {
-            Ok(Some(known)) => self.take_into_transaction(known.request),
+            Ok(Some(parsed)) => self.take_into_transaction(parsed.request),
             Ok(None) => return false,
             Err(error) => self.refuse_bytes(error),
         }
@@ -52,11 +54,11 @@ impl Connection {
 
     fn take_into_transaction(&mut self, request: Request) {
         self.pipeline.counted.commands += 1;
-        let manner = self.session.next_manner();
+        let reply_options = self.session.next_reply_options();
         if self.session.rules().is_some()
-            && let Some(reply) = self.refusal_by_rules(&request)
+            && let Some(reply) = self.check_acl(&request)
         {
-            return self.pipeline.answered(manner, reply);
+            return self.pipeline.answered(reply_options, reply);
         }
         let queued = match self.named(&request) {
             Ok(
@@ -66,7 +68,7 @@ impl Connection {
                 | Name::WATCH
                 | Name::QUIT
                 | Name::RESET),
-            ) => return self.carry_out_named(manner, name, request, None),
+            ) => return self.dispatch_named(reply_options, name, request, None),
             Ok(name) => self.queue(name, &request),
             Err(error) => Err(error.into()),
         };
@@ -74,7 +76,7 @@ impl Connection {
         if matches!(reply, Reply::Error(_)) {
             self.fail_transaction();
         }
-        self.pipeline.answered(manner, reply);
+        self.pipeline.answered(reply_options, reply);
     }
 
     fn queue(&mut self, name: Name, request: &Request) -> Result<(), Reply> {
@@ -91,15 +93,16 @@ impl Connection {
         let Some(transaction) = &mut self.transaction else {
             return Ok(());
         };
-        if transaction.bytes() > FREE_BYTES && self.admitted.server.is_crowded() {
+        if transaction.bytes() > FREE_BYTES && self.admitted.server.is_over_buffer_budget() {
             return Err(Reply::error(
-                "BUSY the buffers of this node's connections are full; nothing was applied",
+                "BUSY this node's connection buffers are full; nothing was applied",
             ));
         }
         Ok(transaction.push(name, request)?)
     }
 
-    /// An error for what would be refused at EXEC whatever the keys hold. As in Redis, other errors come at EXEC.
+    /// Fails if EXEC would reject the command regardless of the stored data. As in Redis, other
+    /// errors are reported at EXEC.
     fn refusal_of(&self, name: Name, request: Request) -> Result<(), CommandError> {
         if name == Name::CLIENT_REPLY {
             return Err(CommandError::NotInMulti("CLIENT REPLY"));
@@ -116,8 +119,12 @@ impl Connection {
         }
     }
 
-    /// MULTI, EXEC and what belongs to them; an error is the reply.
-    pub(super) fn transact(&mut self, manner: Manner, step: Step) -> Result<(), Reply> {
+    /// Executes a transaction command. Fails with the error reply.
+    pub(super) fn transact(
+        &mut self,
+        reply_options: ReplyOptions,
+        step: Step,
+    ) -> Result<(), Reply> {
         let is_open = self.transaction.is_some();
         match step {
             Step::Multi if is_open => return Err(CommandError::NestedMulti.into()),
@@ -135,13 +142,13 @@ impl Connection {
                 return Err(CommandError::WithoutMulti("DISCARD").into());
             }
             Step::Discard => self.forget_transaction(),
-            Step::Exec => return self.execute(manner),
+            Step::Exec => return self.execute(reply_options),
         }
-        self.pipeline.answered(manner, Reply::OK);
+        self.pipeline.answered(reply_options, Reply::OK);
         Ok(())
     }
 
-    fn execute(&mut self, manner: Manner) -> Result<(), Reply> {
+    fn execute(&mut self, reply_options: ReplyOptions) -> Result<(), Reply> {
         let Some(mut transaction) = self.transaction.take() else {
             return Err(CommandError::WithoutMulti("EXEC").into());
         };
@@ -156,58 +163,60 @@ impl Connection {
         let mut head = bytes::BytesMut::new();
         write_length(b'*', transaction.len(), &mut head);
         self.pipeline
-            .answered(manner, Reply::Written(head.freeze()));
+            .answered(reply_options, Reply::Written(head.freeze()));
         if transaction.len() > 0 {
-            transaction.carry_out(manner.is_silent);
+            transaction.start_execution(reply_options.is_silent);
             self.transaction = Some(transaction);
             self.is_committed = true;
         }
         Ok(())
     }
 
-    /// EXEC is to carry out nothing of what is queued.
+    /// Marks an open transaction as failed, so that EXEC aborts.
     pub(super) fn fail_transaction(&mut self) {
-        let queues = |it: &&mut Box<Transaction>| !it.is_under_way();
+        let queues = |it: &&mut Box<Transaction>| !it.is_executing();
         if let Some(transaction) = self.transaction.as_mut().filter(queues) {
             transaction.fail();
         }
     }
 
-    /// Nothing is queued, and nothing relies on a WATCH.
+    /// Discards the queued commands and all watches.
     pub(super) fn forget_transaction(&mut self) {
         self.transaction = None;
         self.has_refused_watch = false;
         self.watches = None;
     }
 
-    /// After a turn: whether commands of a transaction that is carried out have still to end.
-    pub(super) fn look_at_transaction(&mut self) {
+    /// Clears `is_committed` once all commands of the transaction have completed. Called after each
+    /// turn.
+    pub(super) fn update_transaction_state(&mut self) {
         if self.is_committed && self.pipeline.is_empty() {
             self.is_committed = self
                 .transaction
                 .as_ref()
-                .is_some_and(|it| it.is_under_way());
+                .is_some_and(|it| it.is_executing());
         }
     }
 
-    /// Carries out what is left of a transaction whose client is gone: a part of it would be worse than none.
+    /// Executes the rest of a transaction after its client has disconnected, so that it is not
+    /// applied partially.
     pub(super) async fn finish_transaction(&mut self) {
-        self.look_at_transaction();
+        self.update_transaction_state();
         if !self.is_committed {
             return;
         }
         self.close();
-        let until = tokio::time::Instant::now() + CLOSE_WITHIN;
+        let until = tokio::time::Instant::now() + CLOSE_TIMEOUT;
         while self.is_committed && tokio::time::Instant::now() < until {
             self.output = Output::default();
             let turn = self.turn();
-            self.tell(turn);
+            self.report_turn(turn);
             if turn == Turn::More || !self.pipeline.is_waiting() {
                 tokio::task::yield_now().await;
                 continue;
             }
             let answers = poll_fn(|cx| self.pipeline.inbox().poll(cx));
-            // Too late: the loop ends.
+            // On timeout, the loop condition ends the loop.
             let _ = tokio::time::timeout_at(until, answers).await;
         }
     }

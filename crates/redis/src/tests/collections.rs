@@ -4,10 +4,9 @@ use super::*;
 
 const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// Lost without it: applications that keep sessions in hashes or members in sets get other replies than from Redis. They are those of
-/// redis-server 7.0.15.
+/// The expected replies are those of redis-server 7.0.15.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replies_are_those_of_redis() {
+async fn replies_match_redis() {
     let table = [
         ("HSET h a 1 b 2", ":2"),
         ("HSET h b 3 c 4", ":1"),
@@ -86,15 +85,18 @@ async fn replies_are_those_of_redis() {
         let running = start(kind, RedisConfig::default(), Bounds::default()).await;
         let mut client = running.client().await;
         for (line, expected) in table {
-            let said = client.say(line).await;
-            assert_eq!(said, [expected.trim_start_matches(':')], "{line} on {kind}");
+            let reply = client.say(line).await;
+            assert_eq!(
+                reply,
+                [expected.trim_start_matches(':')],
+                "{line} on {kind}"
+            );
         }
     }
 }
 
-/// Lost without it: who copies the hashes of a keyspace gets its strings too, or nothing.
 #[tokio::test]
-async fn scan_tells_types_apart() {
+async fn scan_filters_by_type() {
     let running = start(
         BackendKind::Memory,
         RedisConfig::default(),
@@ -120,9 +122,8 @@ async fn scan_tells_types_apart() {
     }
 }
 
-/// Lost without it: what cannot merge is done all the same, or refused without a remedy.
 #[tokio::test]
-async fn what_cannot_merge_names_database_1() {
+async fn unmergeable_commands_suggest_database_1() {
     let running = start(
         BackendKind::Memory,
         RedisConfig::default(),
@@ -142,10 +143,10 @@ async fn what_cannot_merge_names_database_1() {
         "LPUSH l a",
         "XADD x * a 1",
     ] {
-        let said = client.say(line).await.remove(0);
+        let reply = client.say(line).await.remove(0);
         assert!(
-            said.starts_with("-ERR ") && said.contains("SELECT 1"),
-            "{line}: {said}"
+            reply.starts_with("-ERR ") && reply.contains("SELECT 1"),
+            "{line}: {reply}"
         );
     }
 }

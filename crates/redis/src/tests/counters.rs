@@ -1,4 +1,4 @@
-//! Tests that numbers of a keyspace that lets them merge answer as Redis does.
+//! Tests that the counters of an eventual keyspace reply as Redis does.
 
 use super::*;
 
@@ -6,9 +6,9 @@ const WRONG_TYPE: &str = "-WRONGTYPE Operation against a key holding the wrong k
 const NO_INTEGER: &str = "-ERR value is not an integer or out of range";
 const OVERFLOW: &str = "-ERR increment or decrement would overflow";
 
-/// Lost without it: limiters and page counters get other replies than from Redis. They are those of redis-server 7.0.15.
+/// The expected replies are those of redis-server 7.0.15.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn replies_are_those_of_redis() {
+async fn replies_match_redis() {
     let table = [
         ("INCR n", "1"),
         ("INCRBY n 41", "42"),
@@ -73,21 +73,20 @@ async fn replies_are_those_of_redis() {
     }
 }
 
-/// Lost without it: counts are lost where nobody chose that, or the error names no way out.
 #[tokio::test]
-async fn elsewhere_the_refusal_names_both_remedies() {
+async fn error_without_counters_names_both_remedies() {
     let running = memory().await;
     let mut client = running.client().await;
     for line in ["INCR n", "DECR n", "INCRBY n 2", "DECRBY n x"] {
-        let said = client.say(line).await.remove(0);
+        let reply = client.say(line).await.remove(0);
         let (name, _) = line.split_once(' ').unwrap();
         assert!(
-            said.starts_with(&format!("-ERR {name} would lose counts")),
-            "{said}"
+            reply.starts_with(&format!("-ERR {name} would lose counts")),
+            "{reply}"
         );
         assert!(
-            said.contains("SELECT 1") && said.contains("counters=true"),
-            "{said}"
+            reply.contains("SELECT 1") && reply.contains("counters=true"),
+            "{reply}"
         );
     }
 }

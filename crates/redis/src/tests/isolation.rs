@@ -3,7 +3,7 @@
 use rkv_resp::acl::Account;
 use rkv_ring::Slot;
 
-use super::rights::account;
+use super::acl::account;
 use super::*;
 
 /// Starts a server whose database 0 holds the key `hidden`, and returns a client of `root`.

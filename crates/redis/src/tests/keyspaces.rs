@@ -1,4 +1,4 @@
-//! Tests that each connection works in the keyspace that it chose.
+//! Tests that each connection uses the keyspace that it selected.
 
 use super::*;
 use rkv_resp::acl::Account;
@@ -10,9 +10,8 @@ fn config() -> RedisConfig {
     }
 }
 
-/// Lost without it: a key of one database is read, counted or deleted in another, above all behind a SELECT in a pipeline.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn databases_are_keyspaces() {
+async fn databases_map_to_separate_keyspaces() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         let running = start(kind, config(), Bounds::default()).await;
         let mut client = running.client().await;
@@ -49,9 +48,8 @@ async fn databases_are_keyspaces() {
     }
 }
 
-/// Lost without it: a user's own keyspace is anybody's, or nobody gets there.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_user_begins_in_its_own_keyspace() {
+async fn user_starts_in_home_keyspace() {
     let ann = Account {
         keyspace: Some("orders".to_owned()),
         ..Account::from("hers")

@@ -2,10 +2,8 @@
 
 use super::*;
 
-/// Lost without it: requests that are known ahead of their turn are begun twice, out of order or never, or an error behind them
-/// takes their replies away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_known_ahead_is_carried_out_in_its_turn() {
+async fn prefetched_requests_execute_once_and_in_order() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         let running = start(kind, RedisConfig::default(), Bounds::default()).await;
         let mut client = running.client().await;
@@ -15,7 +13,7 @@ async fn what_is_known_ahead_is_carried_out_in_its_turn() {
             expected.push(reply.to_owned());
         };
         for round in 0..20 {
-            // Now and then one that is too large to look further than it.
+            // Some values exceed the look-ahead limit.
             let value = "v".repeat(if round % 4 == 0 { 20_000 } else { 3 });
             add(&format!("SET k{round} {value}{round}"), "+OK");
             add(&format!("get k{round}"), &format!("'{value}{round}'"));

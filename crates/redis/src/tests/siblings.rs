@@ -1,10 +1,10 @@
-//! Tests that a keyspace of rule `siblings` keeps what was written side by side, and shows plain clients one value.
+//! Tests that a keyspace with rule `siblings` keeps concurrent writes and shows plain clients one
+//! value.
 
 use super::*;
 
-/// Lost without it: an application that merges carts by itself sees one of two, or plain clients see what they cannot read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn values_side_by_side_are_kept_until_they_are_seen() {
+async fn siblings_are_kept_until_a_context_covers_them() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         let running = start(kind, RedisConfig::default(), Bounds::default()).await;
         let mut client = running.client().await;
@@ -16,7 +16,7 @@ async fn values_side_by_side_are_kept_until_they_are_seen() {
         let (values, rest) = read.split_once("] '").unwrap();
         let (context, _) = rest.split_once('\'').unwrap();
         assert_eq!((values, context.len()), ("[['b' 'a'", 85), "{read}");
-        // Whoever has not seen the third value leaves it.
+        // A write with a context that does not cover the third value keeps that value.
         let lines = format!(
             "RKV.PUT k c\nRKV.PUT k ab CONTEXT {context}\nRKV.GET k\nRKV.GET k KEYSPACE carts"
         );
@@ -31,16 +31,12 @@ async fn values_side_by_side_are_kept_until_they_are_seen() {
         let expected = ["100", "+OK", "-1", "['e' nil]", "1", "nil", "0", "0"];
         assert_eq!(replies[2..], expected, "{kind}");
         let refused = client.say("RKV.PUT k a CONTEXT x").await.remove(0);
-        assert!(
-            refused.starts_with("-ERR this is no context: "),
-            "{refused}"
-        );
+        assert!(refused.starts_with("-ERR invalid context: "), "{refused}");
     }
 }
 
-/// Lost without it: a hash is written where nobody can read it, or refused without a reason.
 #[tokio::test]
-async fn what_is_no_value_is_refused_there() {
+async fn collections_and_counters_are_rejected_with_siblings() {
     let running = memory().await;
     let mut client = running.client().await;
     client.say("RKV.USE carts").await;
@@ -52,12 +48,12 @@ async fn what_is_no_value_is_refused_there() {
         "HSCAN h 0",
         "INCR n",
     ] {
-        let said = client.say(line).await.remove(0);
+        let reply = client.say(line).await.remove(0);
         let (name, _) = line.split_once(' ').unwrap();
         assert!(
-            said.starts_with(&format!("-ERR {name} is refused in keyspace 'carts'")),
-            "{said}"
+            reply.starts_with(&format!("-ERR {name} is refused in keyspace 'carts'")),
+            "{reply}"
         );
-        assert!(said.contains(": use one of rule lww"), "{said}");
+        assert!(reply.contains(": use one of rule lww"), "{reply}");
     }
 }

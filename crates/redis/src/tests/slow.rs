@@ -1,10 +1,10 @@
 //! Tests of slow clients.
 
-use super::super::pace::Patience;
+use super::super::slow_clients::Patience;
 use super::*;
 
 const SHORT: Duration = Duration::from_millis(300);
-/// A machine may be busy; only that it ends matters.
+/// A generous timeout, because the host may be busy and only the close matters.
 const ENDS_WITHIN: Duration = Duration::from_secs(60);
 
 async fn impatient(password: Option<&str>) -> (Running, super::super::RedisFigures) {
@@ -21,15 +21,15 @@ async fn impatient(password: Option<&str>) -> (Running, super::super::RedisFigur
     (running, figures)
 }
 
-/// Reads to the end of the connection, which must come.
+/// Reads until the server closes the connection.
 async fn end(client: &mut Client) {
     let mut rest = Vec::new();
     let read = tokio::time::timeout(ENDS_WITHIN, client.stream.read_to_end(&mut rest));
-    // A reset is an end as well.
-    let _ = read.await.expect("the connection is ended");
+    // A reset also counts as a close.
+    let _ = read.await.expect("the connection is closed");
 }
 
-/// Sends `bytes` and then, as long as it is heard, one byte more now and then.
+/// Sends `bytes`, then one byte at a time until the server closes the connection.
 async fn trickle(client: &mut Client, bytes: &[u8]) {
     client.stream.write_all(bytes).await.unwrap();
     let trickling = async {
@@ -38,12 +38,11 @@ async fn trickle(client: &mut Client, bytes: &[u8]) {
         }
     };
     let ended = tokio::time::timeout(ENDS_WITHIN, trickling).await;
-    ended.expect("the connection is ended");
+    ended.expect("the connection is closed");
 }
 
 #[tokio::test]
-async fn a_request_that_never_comes_whole_ends() {
-    // Lost without it: a byte now and then holds a connection, and what it announced, for ever.
+async fn incomplete_request_times_out() {
     let (running, figures) = impatient(None).await;
     let mut idle = running.client().await;
     for begun in [
@@ -60,14 +59,13 @@ async fn a_request_that_never_comes_whole_ends() {
     assert_eq!(
         idle.say("PING").await,
         ["+PONG"],
-        "who owes nothing may be idle"
+        "an idle client stays connected"
     );
     assert_eq!(figures.read().open, 1);
 }
 
 #[tokio::test]
-async fn before_the_password_there_is_no_time_at_all() {
-    // Lost without it: strangers keep everybody else out by saying nothing.
+async fn unauthenticated_client_times_out_even_if_idle() {
     let (running, figures) = impatient(Some("secret")).await;
     end(&mut running.client().await).await;
     for begun in [&b"*2\r\n$4\r\nAUTH\r\n$1"[..], b"AUTH ", b"PING\r\n"] {
@@ -81,8 +79,7 @@ async fn before_the_password_there_is_no_time_at_all() {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_no_replies_ends() {
-    // Lost without it: clients that ask and never read, or a byte now and then, keep the replies in memory for ever.
+async fn client_that_reads_no_replies_times_out() {
     let (running, figures) = impatient(None).await;
     let mut first = running.client().await;
     let value = "v".repeat(60_000);
@@ -104,7 +101,7 @@ async fn a_client_that_takes_no_replies_ends() {
             }
         };
         let ended = tokio::time::timeout(ENDS_WITHIN, asking).await;
-        ended.expect("the connection is ended");
+        ended.expect("the connection is closed");
     }
     assert_eq!(first.say("PING").await, ["+PONG"]);
     assert_eq!(figures.read().open, 1);

@@ -1,4 +1,4 @@
-//! Tests that a transaction is carried out whole and in order, or not at all.
+//! Tests that a transaction executes completely and in order, or not at all.
 
 use super::*;
 
@@ -8,10 +8,9 @@ async fn on(kind: BackendKind) -> Running {
     start(kind, RedisConfig::default(), Bounds::default()).await
 }
 
-/// Lost without it: clients that send their pipelines in MULTI, as redis-py does, get errors for writes that took effect. The
-/// replies are those of redis-server 7.0.15.
+/// The expected replies are those of redis-server 7.0.15.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_are_carried_out_at_exec_in_their_order() {
+async fn exec_runs_commands_in_order() {
     let table = [
         ("SET m old", "+OK"),
         ("MULTI", "+OK"),
@@ -47,7 +46,7 @@ async fn commands_are_carried_out_at_exec_in_their_order() {
     ];
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         let running = on(kind).await;
-        // Each by itself, then all in one write.
+        // Send the commands one at a time, then as one pipeline.
         let mut client = running.client().await;
         for (line, expected) in table {
             assert_eq!(client.say(line).await, [expected], "{line} on {kind}");
@@ -60,9 +59,8 @@ async fn commands_are_carried_out_at_exec_in_their_order() {
     }
 }
 
-/// Lost without it: half of a transaction takes effect, and its client was told an error.
 #[tokio::test]
-async fn nothing_is_carried_out_of_a_transaction_with_a_refused_command() {
+async fn rejected_command_aborts_transaction() {
     let running = on(BackendKind::Memory).await;
     let mut client = running.client().await;
     for refused in [
@@ -98,9 +96,8 @@ async fn nothing_is_carried_out_of_a_transaction_with_a_refused_command() {
     assert_eq!(client.say(lines).await, expected);
 }
 
-/// Lost without it: a client that does not look at the reply to WATCH overwrites what another has written meanwhile.
 #[tokio::test]
-async fn no_transaction_succeeds_behind_a_watch_that_is_not_kept() {
+async fn rejected_watch_aborts_next_transaction() {
     let running = on(BackendKind::Memory).await;
     let mut client = running.client().await;
     let behind_watch = "-EXECABORT Transaction discarded because this connection asked for a WATCH";
@@ -116,15 +113,13 @@ async fn no_transaction_succeeds_behind_a_watch_that_is_not_kept() {
         assert!(replies[4].starts_with(exec), "{forgets}: {}", replies[4]);
         assert_eq!(
             replies[7], "[+OK]",
-            "{forgets}: the next one relies on none"
+            "{forgets}: the next transaction is unaffected"
         );
     }
 }
 
-/// Lost without it: a long transaction mixes its replies up, overtakes itself, or is cut off where the connection has no more
-/// room.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_long_transaction_keeps_its_order() {
+async fn long_transaction_keeps_its_order() {
     for kind in [BackendKind::Memory, BackendKind::Fjall] {
         let running = on(kind).await;
         let mut client = running.client().await;
@@ -135,7 +130,7 @@ async fn a_long_transaction_keeps_its_order() {
                 expected.extend(["+OK".to_owned(), format!("'{round}'")]);
             }
             if round == 250 {
-                // Alone on its connection, and then several keys at once.
+                // A keyspace-wide command, then a multi-key command.
                 lines += "DBSIZE\nMGET k1 k2\n";
                 expected.extend(["4", "['250' '250']"].map(str::to_owned));
             }
@@ -146,8 +141,8 @@ async fn a_long_transaction_keeps_its_order() {
             panic!("{replies:?}")
         };
         assert_eq!(*exec, format!("[{}]", expected.join(" ")), "{kind}");
-        assert_eq!(last, "'499'", "{kind}: what comes behind comes after");
-        // More than a connection may hold of replies.
+        assert_eq!(last, "'499'", "{kind}: later commands run after EXEC");
+        // More reply data than the connection may buffer.
         let value = "v".repeat(60_000);
         let gets = "GET big\n".repeat(700);
         let lines = format!("SET big {value}\nMULTI\n{gets}EXEC\nPING");
@@ -157,12 +152,11 @@ async fn a_long_transaction_keeps_its_order() {
     }
 }
 
-/// Lost without it: a client that goes away behind its EXEC leaves half of a transaction.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_transaction_ends_although_its_client_is_gone() {
+async fn transaction_completes_after_client_disconnects() {
     let running = on(BackendKind::Fjall).await;
     let mut watcher = running.client().await;
-    // The replies are more than a connection may hold: it stops before the last command.
+    // The replies exceed the output limit, so execution stalls before the last command.
     let value = "v".repeat(60_000);
     assert_eq!(watcher.say(&format!("SET big {value}")).await, ["+OK"]);
     for round in 0..3 {
@@ -179,11 +173,11 @@ async fn a_transaction_ends_although_its_client_is_gone() {
         let all = format!("EXISTS {}", keys.join(" "));
         assert_ne!(watcher.say(&all).await, ["1500"], "the test is too small");
         drop(client);
-        let patience = Instant::now() + Duration::from_secs(20);
+        let deadline = Instant::now() + Duration::from_secs(20);
         while watcher.say(&all).await != ["1500"] {
-            assert!(Instant::now() < patience, "a part is missing");
+            assert!(Instant::now() < deadline, "the transaction is incomplete");
         }
-        // One that was not told to go on leaves nothing.
+        // A transaction without EXEC has no effect.
         let mut client = running.client().await;
         assert_eq!(client.say("MULTI\nSET x 1").await, ["+OK", "+QUEUED"]);
         drop(client);
@@ -195,9 +189,8 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
     bytes.windows(part.len()).any(|window| window == part)
 }
 
-/// Lost without it: whoever queues without end takes the node's memory.
 #[tokio::test]
-async fn what_is_queued_is_bounded_and_shown() {
+async fn queued_commands_are_bounded_and_shown_in_client_list() {
     let running = on(BackendKind::Memory).await;
     let mut client = running.client().await;
     let lines = "MULTI\nSET a 1\nSET b 2";
@@ -221,9 +214,8 @@ async fn what_is_queued_is_bounded_and_shown() {
     assert_eq!(replies[1_201..], [ABORTED, "'1'"]);
 }
 
-/// Lost without it: clients that agree on a protocol or prove themselves inside a transaction lose their place in the stream.
 #[tokio::test]
-async fn a_session_may_change_inside() {
+async fn auth_and_hello_work_inside_transaction() {
     let config = RedisConfig {
         password: Some("secret".to_owned()),
         ..RedisConfig::default()

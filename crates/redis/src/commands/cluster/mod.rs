@@ -1,11 +1,12 @@
-//! Answers CLUSTER.
+//! The CLUSTER command.
 //!
-//! The ring is shown as slots. Any node takes any key, so nothing is ever redirected; cluster clients go straight to the
-//! first live replica. Answers come from a [`Snapshot`] of the view that requests are routed by, made anew when that
-//! changed; the long ones are kept as bytes.
+//! The ring is presented as hash slots. Any node accepts any key, so clients are never redirected;
+//! cluster clients connect directly to the first live replica. Replies are built from a
+//! [`Snapshot`] of the routing view, which is rebuilt when the view changes and caches the long
+//! replies in encoded form.
 
+mod replies;
 mod snapshot;
-mod told;
 
 use std::sync::Arc;
 
@@ -18,8 +19,8 @@ use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_ring::Slot;
 
 use self::snapshot::Snapshot;
-use super::super::lanes::Access;
-use super::super::operation::Ask;
+use super::super::key_order::Access;
+use super::super::operation::KeyOp;
 use super::super::server::Server;
 use super::super::session::Session;
 use super::{Family, Function, Work, count, failed, help};
@@ -42,7 +43,7 @@ pub(super) const COMMANDS: Family = &[
     ),
     (
         "cluster|info",
-        Function::Session(|session, _| Ok(Reply::Verbatim(told::info(&now(session)).into()))),
+        Function::Session(|session, _| Ok(Reply::Verbatim(replies::info(&now(session)).into()))),
     ),
     (
         "cluster|myid",
@@ -58,7 +59,7 @@ pub(super) const COMMANDS: Family = &[
     ),
     (
         "cluster|links",
-        Function::Session(|session, _| Ok(told::links(&now(session)))),
+        Function::Session(|session, _| Ok(replies::links(&now(session)))),
     ),
     (
         "cluster|count-failure-reports",
@@ -91,23 +92,24 @@ pub(super) const COMMANDS: Family = &[
     ("cluster|set-config-epoch", BY_PLAN),
 ];
 
-/// Any node reads and takes any key.
+/// A no-op, because any node reads and writes any key.
 const ACCEPTED: Function = Function::Session(|_, _| Ok(Reply::OK));
-/// An operator's plan does what these do in Redis Cluster.
+/// Rejects a topology command: rkv changes its topology through an operator's plan.
 const BY_PLAN: Function = Function::Store(|_, args| Err(changed_by_plan(args.name())));
 
-/// A node whose connection broke is left out for so long: within this time gossip says whether it is down. Clients ask
-/// again at once when a node dies, and would be sent to it once more.
+/// How long a node is omitted after the connection to it broke. Gossip determines within this time
+/// whether it is down. Clients refresh the topology as soon as a node dies, and would otherwise be
+/// sent back to it.
 const LOST_MS: u64 = 2_000;
 
-/// The snapshot last made.
+/// Caches the most recent snapshot.
 #[derive(Default)]
 pub(crate) struct Snapshots {
     last: ArcSwapOption<Snapshot>,
 }
 
 impl Snapshots {
-    /// That of the view by which requests are routed now.
+    /// Returns the snapshot of the current routing view.
     fn now(&self, server: &Server) -> Arc<Snapshot> {
         let view = server.engine.view();
         let lost = server.engine.lost_lately(LOST_MS);
@@ -141,7 +143,7 @@ fn count_failure_reports(
     Ok(Reply::Integer(i64::from(!node.is_up)))
 }
 
-/// REPLICAS and SLAVES: every node is a master.
+/// REPLICAS and SLAVES. The list is empty because every node is a master.
 fn replicas(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandError> {
     let id = args.take(2)?;
     match now(session).node(&id) {
@@ -150,15 +152,15 @@ fn replicas(session: &mut Session, args: &mut Arguments) -> Result<Reply, Comman
     }
 }
 
-fn keys_in_slot(asked: SlotKeys) -> Work {
-    let (slot, most) = match asked {
+fn keys_in_slot(query: SlotKeys) -> Work {
+    let (slot, most) = match query {
         SlotKeys::Count { slot } => (slot, None),
         SlotKeys::List { most: 0, .. } => return Work::Reply(Reply::EMPTY),
         SlotKeys::List { slot, most } => (slot, Some(most)),
     };
-    Work::Alone(Ask::run(Access::Read, move |server, _, promise| {
+    Work::Alone(KeyOp::run(Access::Read, move |server, _, handle| {
         let done = Box::new(move |found: Result<(u64, Vec<Bytes>), KvError>| {
-            promise.reply(match (found, most) {
+            handle.reply(match (found, most) {
                 (Ok((live, _)), None) => count(live),
                 (Ok((_, keys)), Some(_)) => Reply::bulks(keys),
                 (Err(error), _) => failed(&error),

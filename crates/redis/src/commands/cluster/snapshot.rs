@@ -1,7 +1,8 @@
 //! The ring as cluster clients see it.
 //!
-//! Members with ids and addresses, and each partition's range of slots with its owners in order. It is made once for a
-//! view, and its long answers are encoded once for each protocol.
+//! A snapshot lists the members with their IDs and addresses, and each partition's slot range with
+//! its owners in preference order. It is built once per view, and its long replies are encoded once
+//! per protocol.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,24 +13,24 @@ use rkv_ring::{Addresses, NodeName, Status};
 use rkv_vnode::View;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::told;
+use super::replies;
 
-/// One view, ready to be told.
+/// A routing view in the form that CLUSTER replies need.
 pub(super) struct Snapshot {
     view: Arc<View>,
-    /// Nodes that clients are not sent to although nobody suspects them yet.
+    /// Nodes that are hidden from clients although the failure detector does not suspect them yet.
     lost: Vec<NodeName>,
-    /// All members, by name.
+    /// All members, sorted by name.
     pub(super) nodes: Vec<Node>,
     me: usize,
-    /// One a partition, in the order of slots.
+    /// One range per partition, in slot order.
     pub(super) ranges: Vec<Range>,
-    written: [Written; 3],
+    written: [EncodedReply; 3],
 }
 
-/// A reply's bytes in each protocol, once somebody has asked for them.
+/// A reply, encoded lazily for each protocol.
 #[derive(Default)]
-struct Written {
+struct EncodedReply {
     resp2: OnceLock<Bytes>,
     resp3: OnceLock<Bytes>,
 }
@@ -37,19 +38,20 @@ struct Written {
 /// One member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Node {
-    /// 40 hexadecimal digits: the life of its data folder, and its name. So it outlives restarts, as the data does.
+    /// 40 hexadecimal digits derived from the incarnation of the data directory and the node name.
+    /// Like the data, the ID survives restarts.
     pub(super) id: String,
-    /// Likewise; each node is a shard of its own.
+    /// The shard ID, derived from the same values. Each node is its own shard.
     pub(super) shard: String,
-    /// Where clients reach it.
+    /// The host that clients connect to.
     pub(super) host: String,
     pub(super) port: u16,
-    /// Where other nodes do.
+    /// The port that other nodes connect to.
     pub(super) peer_port: u16,
     pub(super) is_me: bool,
-    /// Nobody suspects it, and the connection to it did not break lately.
+    /// The node is not suspected, and the connection to it has not broken recently.
     pub(super) is_up: bool,
-    /// It asked to join, and nobody committed that yet.
+    /// The node has requested to join, and the join is not committed yet.
     pub(super) is_joining: bool,
 }
 
@@ -58,16 +60,17 @@ pub(super) struct Node {
 pub(super) struct Range {
     pub(super) first: u16,
     pub(super) last: u16,
-    /// Owners that are up, in the row's order, each once; they are numbers in [`Snapshot::nodes`].
+    /// The distinct live owners in preference order, as indexes into [`Snapshot::nodes`].
     pub(super) up: Vec<usize>,
-    /// Those that are not.
+    /// The owners that are down.
     pub(super) down: Vec<usize>,
-    /// Most places of the row are served.
+    /// Whether a majority of the replicas is available.
     pub(super) has_quorum: bool,
 }
 
 impl Snapshot {
-    /// The snapshot of a view; the connections to the `lost` broke lately; `own` is where clients reach this node.
+    /// Builds the snapshot of a view. `lost` lists the nodes with recently broken connections, and
+    /// `own` is this node's client address.
     pub(super) fn of(view: Arc<View>, lost: Vec<NodeName>, own: &str) -> Snapshot {
         let ring = view.ring().clone();
         let members = ring.members.iter();
@@ -79,7 +82,7 @@ impl Snapshot {
             node.is_up &= !lost.contains(name);
         }
         if !nodes.iter().any(|node| node.is_me) {
-            // The cluster let this node go.
+            // This node has been removed from the cluster.
             nodes.push(node(&view, view.me(), 0, &Addresses::default(), own));
         }
         let number = |name: &NodeName| ring.members.keys().position(|known| known == name);
@@ -113,22 +116,22 @@ impl Snapshot {
         }
     }
 
-    /// Whether it was made of this very view, with the same nodes lost.
+    /// Returns whether the snapshot was built from this view and the same lost nodes.
     pub(super) fn is_of(&self, view: &Arc<View>, lost: &[NodeName]) -> bool {
         Arc::ptr_eq(&self.view, view) && self.lost == lost
     }
 
-    /// The number of the ring.
+    /// Returns the ring's epoch.
     pub(super) fn epoch(&self) -> u64 {
         self.view.id().epoch.0
     }
 
-    /// This node.
+    /// Returns this node.
     pub(super) fn me(&self) -> &Node {
         &self.nodes[self.me]
     }
 
-    /// The member of this id.
+    /// Returns the member with this ID.
     pub(super) fn node(&self, id: &[u8]) -> Option<&Node> {
         let mut nodes = self.nodes.iter();
         nodes.find(|node| id.eq_ignore_ascii_case(node.id.as_bytes()))
@@ -136,50 +139,51 @@ impl Snapshot {
 
     /// CLUSTER SLOTS
     pub(super) fn slots(&self, protocol: Protocol) -> Reply {
-        self.written(0, protocol, told::slots)
+        self.written(0, protocol, replies::slots)
     }
 
     /// CLUSTER SHARDS
     pub(super) fn shards(&self, protocol: Protocol) -> Reply {
-        self.written(1, protocol, told::shards)
+        self.written(1, protocol, replies::shards)
     }
 
     /// CLUSTER NODES
     pub(super) fn nodes(&self, protocol: Protocol) -> Reply {
-        self.written(2, protocol, told::nodes)
+        self.written(2, protocol, replies::nodes)
     }
 
-    fn written(&self, which: usize, protocol: Protocol, tell: fn(&Snapshot) -> Reply) -> Reply {
+    fn written(&self, which: usize, protocol: Protocol, build: fn(&Snapshot) -> Reply) -> Reply {
         let written = match protocol {
             Protocol::Resp2 => &self.written[which].resp2,
             Protocol::Resp3 => &self.written[which].resp3,
         };
         let bytes = written.get_or_init(|| {
             let mut out = BytesMut::new();
-            tell(self).write(protocol, &mut out);
+            build(self).write(protocol, &mut out);
             out.freeze()
         });
         Reply::Written(bytes.clone())
     }
 }
 
-fn node(view: &View, name: &NodeName, life: u128, told: &Addresses, own: &str) -> Node {
+fn node(view: &View, name: &NodeName, incarnation: u128, addresses: &Addresses, own: &str) -> Node {
     let is_me = name == view.me();
-    let (host, port) = split(if is_me { own } else { &told.redis });
+    let (host, port) = split(if is_me { own } else { &addresses.redis });
     let short = (xxh3_64(name.as_str().as_bytes()) >> 32) as u32;
     Node {
-        id: format!("{life:032x}{short:08x}"),
-        shard: format!("{:032x}{short:08x}", xxh3_128(&life.to_be_bytes())),
+        id: format!("{incarnation:032x}{short:08x}"),
+        shard: format!("{:032x}{short:08x}", xxh3_128(&incarnation.to_be_bytes())),
         host,
         port,
-        peer_port: split(&told.peer).1,
+        peer_port: split(&addresses.peer).1,
         is_me,
         is_up: view.is_up(name),
         is_joining: false,
     }
 }
 
-/// `host:port` in its parts; what is no address has port 0. An IPv6 host comes without brackets, as Redis tells it.
+/// Splits `host:port`. An invalid address yields port 0. An IPv6 host is returned without brackets,
+/// as in Redis.
 fn split(address: &str) -> (String, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     let host = host.trim_start_matches('[').trim_end_matches(']');

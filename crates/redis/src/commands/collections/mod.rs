@@ -1,7 +1,8 @@
-//! HSET, SADD, ZADD and their kin on eventual keyspaces.
+//! Hash, set and sorted set commands on eventual keyspaces.
 //!
-//! The parts that a command looks at are read, each with a quorum; `state` says what it answers and writes; then each part is written
-//! by itself. One function serves all.
+//! All commands follow the same steps: read the elements that the command needs, each with a
+//! quorum; compute the reply and the changes in `state`; then write each changed element
+//! separately.
 
 mod state;
 
@@ -16,14 +17,14 @@ use rkv_resp::frame::detach;
 use rkv_resp::scan::{Options, cursor};
 use rkv_resp::{Arguments, CommandError, Reply};
 
-use super::super::inbox::Promise;
-use super::super::lanes::Access;
-use super::super::operation::Ask;
+use super::super::inbox::ReplyHandle;
+use super::super::key_order::Access;
+use super::super::operation::KeyOp;
 use super::super::scope::Scope;
-use super::{Family, Function, Work, failed, takes_more_than_values};
+use super::{Family, Function, Work, failed, reject_if_siblings};
 
 pub(crate) use state::WRONG_TYPE;
-use state::{Evaluated, Looks, evaluate, looks, type_of};
+use state::{Evaluated, ReadSet, evaluate, read_set, type_of};
 
 const RUN: Function = Function::Store(run);
 
@@ -71,10 +72,10 @@ pub(super) const COMMANDS: Family = &[
     ("zscan", Function::Store(scan)),
 ];
 
-/// A command that is carried out.
+/// A command in progress.
 struct Command {
     name: &'static str,
-    /// Its name first.
+    /// The arguments, starting with the command name.
     args: Vec<Bytes>,
 }
 
@@ -87,47 +88,47 @@ impl Command {
     }
 
     fn evaluate(&self, scope: &Scope, keys: &[(Bytes, Held)]) -> Evaluated {
-        // Anything, for random picks.
+        // Any value will do as the seed for random selection.
         let seed = scope.engine.clock_reading();
         evaluate(self.name, &self.args, keys, seed)
     }
 }
 
 fn run(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
-    takes_more_than_values(server, args)?;
+    reject_if_siblings(server, args)?;
     let command = Command::of(args);
     let access = match args.name().spec().flags[0] {
         "write" => Access::Write,
         _ => Access::Read,
     };
-    let ask = Ask::run(access, move |scope, key, promise| {
+    let ask = KeyOp::run(access, move |scope, key, handle| {
         let (of, name) = (scope.clone(), key.clone());
-        let looked = looks(command.name, &command.args);
+        let reads = read_set(command.name, &command.args);
         let type_of = type_of(command.name);
-        let told = Box::new(move |held: Result<Held, KvError>| match held {
-            Ok(held) => answer(&of, name, (command, held), promise),
-            Err(error) => promise.reply(failed(&error)),
+        let done = Box::new(move |held: Result<Held, KvError>| match held {
+            Ok(held) => answer(&of, name, (command, held), handle),
+            Err(error) => handle.reply(failed(&error)),
         });
         let (engine, keyspace) = (&scope.engine, &scope.keyspace);
-        match looked {
-            Looks::Named(names) => engine.parts_named(keyspace, &key, (type_of, names), told),
-            Looks::Names => engine.parts(keyspace, &key, Wanted::Names, told),
-            Looks::All => engine.parts(keyspace, &key, Wanted::All, told),
+        match reads {
+            ReadSet::Named(names) => engine.parts_named(keyspace, &key, (type_of, names), done),
+            ReadSet::Names => engine.parts(keyspace, &key, Wanted::Names, done),
+            ReadSet::All => engine.parts(keyspace, &key, Wanted::All, done),
         }
     });
     Ok(Work::Key(args.take(1)?, ask))
 }
 
-/// Writes what a command writes, and answers.
-fn answer(scope: &Arc<Scope>, key: Bytes, (command, held): (Command, Held), promise: Promise) {
+/// Evaluates a command, writes its changes and replies.
+fn answer(scope: &Arc<Scope>, key: Bytes, (command, held): (Command, Held), handle: ReplyHandle) {
     let keys = [(key, held)];
     let Evaluated { reply, change } = command.evaluate(scope, &keys);
     let Some(change) = change else {
-        return promise.reply(reply);
+        return handle.reply(reply);
     };
     let [(key, held)] = keys;
-    let told = Box::new(move |changed: Result<Changed, KvError>| {
-        promise.reply(match changed {
+    let done = Box::new(move |changed: Result<Changed, KvError>| {
+        handle.reply(match changed {
             Ok(Changed::Written { .. }) => reply,
             Ok(Changed::OtherType) => Reply::error(WRONG_TYPE),
             Err(error) => failed(&error),
@@ -135,7 +136,7 @@ fn answer(scope: &Arc<Scope>, key: Bytes, (command, held): (Command, Held), prom
     });
     let (keyspace, options) = (&scope.keyspace, PutOptions::default());
     let engine = &scope.engine;
-    engine.change_parts(keyspace, &key, (change, held), &options, told);
+    engine.change_parts(keyspace, &key, (change, held), &options, done);
 }
 
 /// OBJECT ENCODING of a collection with these elements.
@@ -144,7 +145,7 @@ pub(super) fn encoding(key: Bytes, of: Collection, held: Held) -> Reply {
     evaluate(of.as_str(), &args, &[(key, held)], 0).reply
 }
 
-/// ZADD without options: with them its answer is one that all replicas must agree on.
+/// ZADD. Rejects the options, because their result requires consensus among the replicas.
 fn zadd(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let options = [
         ("NX", "ZADD NX"),
@@ -165,13 +166,13 @@ fn zadd(scope: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     }
 }
 
-/// SINTER, SUNION, SDIFF: all keys are read, each by itself.
+/// SINTER, SUNION and SDIFF. Each key is read separately.
 fn run_on_several(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
-    takes_more_than_values(server, args)?;
+    reject_if_siblings(server, args)?;
     let command = Command::of(args);
-    let ask = Ask::run(Access::Read, move |scope, _, promise| {
+    let ask = KeyOp::run(Access::Read, move |scope, _, handle| {
         let left = command.args[1..].to_vec();
-        read_each(scope.clone(), command, (left, Vec::new()), promise);
+        read_each(scope.clone(), command, (left, Vec::new()), handle);
     });
     Ok(Work::Alone(ask))
 }
@@ -180,35 +181,35 @@ fn read_each(
     scope: Arc<Scope>,
     command: Command,
     (mut left, mut keys): (Vec<Bytes>, Vec<(Bytes, Held)>),
-    promise: Promise,
+    handle: ReplyHandle,
 ) {
     let Some(key) = left.pop() else {
-        return promise.reply(command.evaluate(&scope, &keys).reply);
+        return handle.reply(command.evaluate(&scope, &keys).reply);
     };
     let (of, name) = (scope.clone(), key.clone());
-    let told = Box::new(move |held: Result<Held, KvError>| match held {
+    let done = Box::new(move |held: Result<Held, KvError>| match held {
         Ok(held) => {
             keys.push((name, held));
-            read_each(of, command, (left, keys), promise);
+            read_each(of, command, (left, keys), handle);
         }
-        Err(error) => promise.reply(failed(&error)),
+        Err(error) => handle.reply(failed(&error)),
     });
     let (engine, keyspace) = (&scope.engine, &scope.keyspace);
-    engine.parts(keyspace, &key, Wanted::Names, told);
+    engine.parts(keyspace, &key, Wanted::Names, done);
 }
 
-/// HSCAN, SSCAN and ZSCAN: the cursor is the hash of the next part's name.
+/// HSCAN, SSCAN and ZSCAN. The cursor is the hash of the next element's name.
 fn scan(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
-    takes_more_than_values(server, args)?;
+    reject_if_siblings(server, args)?;
     let command = Command::of(args);
     let Some(from) = cursor(&command.args[2]) else {
         return Ok(Work::Reply(Reply::error("ERR invalid cursor")));
     };
     let most = Options::parse(&command.args[3..], false)?.count;
-    let ask = Ask::run(Access::Read, move |scope, key, promise| {
+    let ask = KeyOp::run(Access::Read, move |scope, key, handle| {
         let (of, name) = (scope.clone(), key.clone());
         let type_of = type_of(command.name);
-        let told = Box::new(move |held: Result<Held, KvError>| {
+        let done = Box::new(move |held: Result<Held, KvError>| {
             let wanted = Wanted::Page {
                 of: type_of,
                 from,
@@ -218,27 +219,26 @@ fn scan(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
                 Ok(held) if held.what == What::Collection(type_of) => {
                     let scope = of.clone();
                     let key = name.clone();
-                    let told =
-                        Box::new(move |held| promise.reply(page(&scope, key, command, held)));
-                    of.engine.parts(&of.keyspace, &name, wanted, told);
+                    let done = Box::new(move |held| handle.reply(page(&scope, key, command, held)));
+                    of.engine.parts(&of.keyspace, &name, wanted, done);
                 }
-                held => promise.reply(page(&of, name, command, held)),
+                held => handle.reply(page(&of, name, command, held)),
             }
         });
         let (engine, keyspace) = (&scope.engine, &scope.keyspace);
-        engine.parts_named(keyspace, &key, (type_of, Vec::new()), told);
+        engine.parts_named(keyspace, &key, (type_of, Vec::new()), done);
     });
     Ok(Work::Key(args.take(1)?, ask))
 }
 
-/// A page as the command tells it of a collection that holds nothing else.
+/// Builds the reply for one page by running the command on a collection that holds only that page.
 fn page(scope: &Scope, key: Bytes, mut command: Command, held: Result<Held, KvError>) -> Reply {
     let mut held = match held {
         Ok(held) => held,
         Err(error) => return failed(&error),
     };
     let next = held.next.take().unwrap_or(0);
-    // All of it, and what is to match.
+    // Scan the whole page, keeping the MATCH option.
     command.args[2] = Bytes::from_static(b"0");
     command.args.push(Bytes::from_static(b"COUNT"));
     command.args.push((held.parts.len() + 1).to_string().into());

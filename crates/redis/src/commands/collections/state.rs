@@ -1,7 +1,8 @@
-//! Evaluates a command on a collection over the parts that a quorum has returned.
+//! Evaluates a collection command on the elements that a quorum read returned.
 //!
-//! The parts are laid out as a keyspace of their own in memory, and `rkv-types` evaluates the command there, as the leader of a strong
-//! keyspace does: so replies and errors are the same on both.
+//! The elements are loaded into a temporary in-memory keyspace, and `rkv-types` evaluates the
+//! command there, as it does on the leader of a strong keyspace. Both kinds of keyspace therefore
+//! give the same replies and errors.
 
 use std::collections::BTreeMap;
 
@@ -12,22 +13,22 @@ use rkv_quorum::object::Collection;
 use rkv_resp::Reply;
 use rkv_types::{Context, Evaluation};
 
-/// The error for a key that is of another type than the command.
+/// The error for a key that holds a different type than the command expects.
 pub(crate) const WRONG_TYPE: &str =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
 
-/// Which parts of its keys a command looks at.
+/// The elements that a command reads.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Looks {
-    /// These.
+pub(super) enum ReadSet {
+    /// The elements with these names.
     Named(Vec<Bytes>),
-    /// All, without their values.
+    /// The names of all elements, without values.
     Names,
-    /// All.
+    /// All elements with their values.
     All,
 }
 
-/// The type that a command is for: its name begins with that.
+/// Returns the collection type of a command, based on the first letter of its name.
 pub(super) fn type_of(name: &str) -> Collection {
     match name.as_bytes()[0] {
         b'h' => Collection::Hash,
@@ -36,29 +37,29 @@ pub(super) fn type_of(name: &str) -> Collection {
     }
 }
 
-/// Which parts a command looks at; its name is the first argument.
-pub(super) fn looks(name: &str, args: &[Bytes]) -> Looks {
+/// Returns the elements that a command reads. `args` starts with the command name.
+pub(super) fn read_set(name: &str, args: &[Bytes]) -> ReadSet {
     let every = |from: usize, step| args.iter().skip(from).step_by(step).cloned().collect();
     match name {
         "hget" | "hexists" | "hstrlen" | "sismember" | "zscore" | "hmget" | "smismember"
-        | "zmscore" | "hdel" | "srem" | "zrem" | "sadd" => Looks::Named(every(2, 1)),
-        "hset" | "hmset" => Looks::Named(every(2, 2)),
-        "zadd" => Looks::Named(every(3, 2)),
-        "hkeys" | "hlen" | "zcard" => Looks::Names,
-        name if type_of(name) == Collection::Set => Looks::Names,
-        _ => Looks::All,
+        | "zmscore" | "hdel" | "srem" | "zrem" | "sadd" => ReadSet::Named(every(2, 1)),
+        "hset" | "hmset" => ReadSet::Named(every(2, 2)),
+        "zadd" => ReadSet::Named(every(3, 2)),
+        "hkeys" | "hlen" | "zcard" => ReadSet::Names,
+        name if type_of(name) == Collection::Set => ReadSet::Names,
+        _ => ReadSet::All,
     }
 }
 
-/// What a command came to.
+/// The result of evaluating a command.
 #[derive(Debug, PartialEq)]
 pub(super) struct Evaluated {
     pub(super) reply: Reply,
-    /// What it writes; none: nothing.
+    /// The elements to write, if any.
     pub(super) change: Option<Change>,
 }
 
-/// Evaluates a command over what its keys hold, as far as it looks at them; `seed` is for random picks.
+/// Evaluates a command on the elements read from its keys. `seed` is used for random selection.
 pub(super) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, Held)], seed: u64) -> Evaluated {
     let of = type_of(name);
     if let ("hlen" | "scard" | "zcard", [(_, held)]) = (name, keys)
@@ -79,11 +80,11 @@ pub(super) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, Held)], seed:
     let mut evaluation = Evaluation::new(&table, context);
     let mut run = |command: &[Bytes]| match evaluation.run(command) {
         Ok(reply) => reply,
-        // Memory can be read.
+        // Not expected: reads from memory do not fail.
         Err(error) => Reply::error(format!("ERR {error}")),
     };
     for (key, held) in keys {
-        laid_out(key, held, of)
+        load_commands(key, held, of)
             .iter()
             .for_each(|command| drop(run(command)));
     }
@@ -101,8 +102,8 @@ pub(super) fn evaluate(name: &str, args: &[Bytes], keys: &[(Bytes, Held)], seed:
     Evaluated { reply, change }
 }
 
-/// Commands that make a keyspace hold what a key does.
-fn laid_out(key: &Bytes, held: &Held, wanted: Collection) -> Vec<Vec<Bytes>> {
+/// Returns the commands that recreate a key in an empty keyspace.
+fn load_commands(key: &Bytes, held: &Held, wanted: Collection) -> Vec<Vec<Bytes>> {
     let of = match held.what {
         What::Nothing => return Vec::new(),
         What::String => return vec![vec!["SET".into(), key.clone(), Bytes::new()]],
@@ -110,7 +111,7 @@ fn laid_out(key: &Bytes, held: &Held, wanted: Collection) -> Vec<Vec<Bytes>> {
     };
     let empty = (Bytes::new(), score_bytes(0.0));
     let is_other = of != wanted;
-    // Of another type it is enough that something is there.
+    // For a collection of another type, one placeholder element is enough.
     let parts = held.parts.iter().filter(|_| !is_other);
     let parts = parts.chain(is_other.then_some(&empty));
     let command = |(name, value): &(Bytes, Bytes)| match of {
@@ -125,10 +126,10 @@ fn laid_out(key: &Bytes, held: &Held, wanted: Collection) -> Vec<Vec<Bytes>> {
     parts.map(command).collect()
 }
 
-/// The parts that a command writes; `score` gives that of a member behind a ZADD.
+/// Returns the elements that a command writes. `score` returns a member's score after ZADD.
 fn written(name: &str, args: &[Bytes], mut score: impl FnMut(&Bytes) -> f64) -> Option<Change> {
     let rest = || args.iter().skip(2);
-    // The last of several values for one field holds.
+    // If a field is given several times, the last value wins.
     let parts: BTreeMap<Bytes, Option<Bytes>> = match name {
         "hset" | "hmset" => {
             let values = args.iter().skip(3).step_by(2).cloned().map(Some);
@@ -160,7 +161,7 @@ mod tests {
             .collect()
     }
 
-    fn told(line: &str, what: What, parts: &[(&str, Bytes)]) -> Evaluated {
+    fn eval(line: &str, what: What, parts: &[(&str, Bytes)]) -> Evaluated {
         let args = words(line);
         let parts = parts.iter();
         let parts =
@@ -175,41 +176,38 @@ mod tests {
     }
 
     #[test]
-    fn a_command_writes_what_it_names_and_counts_what_is_new() {
-        // Lost without it: HSET tells a wrong number, or the first of two values for one field is stored.
+    fn command_writes_named_elements_and_counts_new_ones() {
         let hash = What::Collection(Collection::Hash);
-        let set = told("HSET h a 1 b 2 b 3", hash, &[("a", "0".into())]);
+        let set = eval("HSET h a 1 b 2 b 3", hash, &[("a", "0".into())]);
         assert_eq!(set.reply, Reply::Integer(1));
         let parts = [("a", "1"), ("b", "3")];
         let parts = parts.map(|(name, value)| (Bytes::from(name), Some(Bytes::from(value))));
         assert_eq!(set.change.unwrap().parts, parts);
-        let gone = told("HDEL h a b", hash, &[("a", "0".into())]);
+        let gone = eval("HDEL h a b", hash, &[("a", "0".into())]);
         assert_eq!(
             (gone.reply, gone.change.unwrap().parts.len()),
             (Reply::Integer(1), 2)
         );
-        let odd = told("HSET h a 1 b", hash, &[]);
+        let odd = eval("HSET h a 1 b", hash, &[]);
         assert!(matches!(odd.reply, Reply::Error(_)) && odd.change.is_none());
     }
 
     #[test]
-    fn another_type_is_told_and_nothing_is_written() {
-        // Lost without it: a set is read as an empty hash, and written as one.
+    fn wrong_type_is_rejected_without_writing() {
         for what in [
             What::String,
             What::Collection(Collection::Set),
             What::Collection(Collection::SortedSet),
         ] {
-            let refused = told("HSET h a 1", what, &[]);
+            let refused = eval("HSET h a 1", what, &[]);
             assert_eq!(refused.reply, Reply::error(WRONG_TYPE));
             assert_eq!(refused.change, None);
         }
-        assert_eq!(told("HGET h a", What::Nothing, &[]).reply, Reply::Null);
+        assert_eq!(eval("HGET h a", What::Nothing, &[]).reply, Reply::Null);
     }
 
     #[test]
-    fn scores_are_stored_in_their_order() {
-        // Lost without it: a score comes back as another one.
+    fn score_encoding_round_trips_and_preserves_order() {
         let scores = [
             f64::NEG_INFINITY,
             -2.5,
@@ -230,7 +228,7 @@ mod tests {
         );
         assert_eq!(score_bytes(-0.0), score_bytes(0.0));
         let zset = What::Collection(Collection::SortedSet);
-        let added = told("ZADD z 0.1 a inf b", zset, &[("a", score_bytes(3.0))]);
+        let added = eval("ZADD z 0.1 a inf b", zset, &[("a", score_bytes(3.0))]);
         assert_eq!(added.reply, Reply::Integer(1));
         let parts = added.change.unwrap().parts;
         let expected = [("a", 0.1), ("b", f64::INFINITY)];
@@ -238,7 +236,7 @@ mod tests {
             parts,
             expected.map(|(name, score)| (name.into(), Some(score_bytes(score))))
         );
-        let first = told(
+        let first = eval(
             "ZRANGE z 0 0",
             zset,
             &[("a", score_bytes(3.0)), ("b", score_bytes(-1.0))],

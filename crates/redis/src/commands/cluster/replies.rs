@@ -1,7 +1,7 @@
-//! Composes the replies of CLUSTER from a snapshot.
+//! Builds the replies to CLUSTER from a snapshot.
 //!
-//! Every node is a master here: of the slots in whose rows it is the first that is up. The other owners of a row are shown
-//! as its replicas where the format has a place for them.
+//! Every node is the master of the slots for which it is the first live owner. The other owners are
+//! shown as replicas where the reply format allows it.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,7 +10,8 @@ use rkv_resp::Reply;
 
 use super::snapshot::{Node, Range, Snapshot};
 
-/// CLUSTER SLOTS: one range a partition; owners that are down are left out, and a range that has no other is too.
+/// CLUSTER SLOTS: one range per partition. Omits owners that are down, and ranges without a live
+/// owner.
 pub(super) fn slots(snapshot: &Snapshot) -> Reply {
     let owner = |&number: &usize| {
         let node = &snapshot.nodes[number];
@@ -18,7 +19,7 @@ pub(super) fn slots(snapshot: &Snapshot) -> Reply {
             Reply::bulk(node.host.clone()),
             Reply::Integer(node.port.into()),
             Reply::bulk(node.id.clone()),
-            // Further names of the node: none.
+            // The node has no additional endpoints.
             Reply::Map(Vec::new()),
         ])
     };
@@ -35,7 +36,7 @@ pub(super) fn slots(snapshot: &Snapshot) -> Reply {
     Reply::Array(ranges.collect())
 }
 
-/// CLUSTER SHARDS: the partitions of equal owners together.
+/// CLUSTER SHARDS: groups the partitions that have the same owners.
 pub(super) fn shards(snapshot: &Snapshot) -> Reply {
     let mut shards: BTreeMap<(&[usize], &[usize]), Vec<&Range>> = BTreeMap::new();
     for range in &snapshot.ranges {
@@ -77,7 +78,7 @@ fn shard_member(node: &Node, role: &'static str) -> Reply {
     ])
 }
 
-/// CLUSTER NODES: a line a member, with the slots of which it comes first.
+/// CLUSTER NODES: one line per member, with the slots for which it is the first live owner.
 pub(super) fn nodes(snapshot: &Snapshot) -> Reply {
     let epoch = snapshot.epoch();
     let mut text = String::new();
@@ -119,7 +120,7 @@ pub(super) fn nodes(snapshot: &Snapshot) -> Reply {
     Reply::Verbatim(text.into())
 }
 
-/// Adjacent ranges as one.
+/// Merges adjacent ranges.
 fn merged<'a>(ranges: impl Iterator<Item = &'a Range>) -> Vec<(u16, u16)> {
     let mut merged: Vec<(u16, u16)> = Vec::new();
     for range in ranges {
@@ -131,7 +132,7 @@ fn merged<'a>(ranges: impl Iterator<Item = &'a Range>) -> Vec<(u16, u16)> {
     merged
 }
 
-/// CLUSTER INFO: `fail` only where a slot has no quorum; a node that is down is no failure.
+/// CLUSTER INFO. The state is `fail` only if a slot has no quorum, not whenever a node is down.
 pub(super) fn info(snapshot: &Snapshot) -> String {
     let slots = |is_wanted: fn(&Range) -> bool| -> u32 {
         let ranges = snapshot.ranges.iter().filter(|range| is_wanted(range));
@@ -169,7 +170,7 @@ pub(super) fn info(snapshot: &Snapshot) -> String {
     fields.iter().map(line).collect()
 }
 
-/// CLUSTER LINKS: to and from each other member that is up.
+/// CLUSTER LINKS: an inbound and an outbound link for every other live member.
 pub(super) fn links(snapshot: &Snapshot) -> Reply {
     let others = snapshot
         .nodes
@@ -206,12 +207,12 @@ mod tests {
 
     use super::*;
 
-    /// Three members n1 to n3 and eight partitions; n1 looks, and `up` are those that it does not suspect.
+    /// Returns n1's snapshot of three members and eight partitions. `up` lists the live peers.
     fn snapshot(up: &[&str]) -> Snapshot {
         snapshot_without(up, Vec::new())
     }
 
-    /// The same, and the connections to the `lost` broke.
+    /// Like `snapshot`, with broken connections to the nodes in `lost`.
     fn snapshot_without(up: &[&str], lost: Vec<NodeName>) -> Snapshot {
         let member = |at: u16| Member {
             incarnation: Incarnation(u128::from(at)),
@@ -255,8 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn each_partition_is_a_range_with_its_live_owners() {
-        // Lost without it: cluster clients go to a node that is dead, or to one that has to ask another.
+    fn slots_lists_each_partition_with_its_live_owners() {
         let all = snapshot(&["n2", "n3"]);
         let Reply::Array(ranges) = slots(&all) else {
             panic!("an array")
@@ -292,28 +292,27 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_node_is_shown_and_owns_nothing() {
-        // Lost without it: redis-cli --cluster check finds slots without an owner, or does not show who is gone.
-        let told = text(nodes(&snapshot(&["n2"])));
-        let lines: Vec<&str> = told.lines().collect();
+    fn dead_node_is_listed_without_slots() {
+        let output = text(nodes(&snapshot(&["n2"])));
+        let lines: Vec<&str> = output.lines().collect();
         assert!(
             lines[0]
                 .ends_with("10.0.0.1:6001@8001 myself,master - 0 0 1 connected 0-8191 12288-16383"),
-            "{told}"
+            "{output}"
         );
         assert!(
             lines[1].ends_with("127.0.0.1:6002@8002 master - 0 0 1 connected 8192-12287"),
-            "{told}"
+            "{output}"
         );
         assert!(
             lines[2].ends_with("127.0.0.1:6003@8003 master,fail - 0 0 1 disconnected"),
-            "{told}"
+            "{output}"
         );
     }
 
     #[test]
-    fn the_state_fails_only_without_a_quorum() {
-        // Lost without it: ioredis refuses a cluster of which one node is down, and that serves everything.
+    fn cluster_state_fails_only_without_quorum() {
+        // ioredis rejects a cluster in state `fail`, even if it serves every slot.
         let two = info(&snapshot(&["n2"]));
         assert!(two.starts_with("cluster_state:ok\r\ncluster_slots_assigned:16384\r\n"));
         assert!(two.contains("cluster_size:2\r\n"), "{two}");
@@ -323,31 +322,28 @@ mod tests {
     }
 
     #[test]
-    fn a_node_whose_connection_broke_is_not_recommended() {
-        // Lost without it: a client whose node died asks where to go, and is sent to the same node until gossip knows.
+    fn node_with_broken_connection_is_omitted_from_slots() {
         let lost = snapshot_without(&["n2", "n3"], vec!["n3".into()]);
         assert_eq!(text(slots(&lost)), text(slots(&snapshot(&["n2"]))));
         assert!(info(&lost).starts_with("cluster_state:ok"));
     }
 
     #[test]
-    fn shards_are_rows() {
-        // Lost without it: clients that read CLUSTER SHARDS find a slot twice, or a dead master.
+    fn shards_group_partitions_by_live_owners() {
         let Reply::Array(all) = shards(&snapshot(&["n2"])) else {
             panic!("an array")
         };
-        // n3 first and n1 first are the same while n3 is down
+        // While n3 is down, its partitions have the same owners as those of n1.
         assert_eq!(all.len(), 2);
-        let told = all.into_iter().map(text).collect::<Vec<_>>().join("\n");
+        let output = all.into_iter().map(text).collect::<Vec<_>>().join("\n");
         let slots = "$5 slots *4 :0 :8191 :12288 :16383 ";
-        assert!(told.contains(slots), "{told}");
-        assert_eq!(told.matches("$6 master").count(), 2, "{told}");
-        assert_eq!(told.matches("$4 fail").count(), 2, "{told}");
+        assert!(output.contains(slots), "{output}");
+        assert_eq!(output.matches("$6 master").count(), 2, "{output}");
+        assert_eq!(output.matches("$4 fail").count(), 2, "{output}");
     }
 
     #[test]
-    fn what_is_written_once_is_what_is_told() {
-        // Lost without it: a RESP3 client gets a RESP2 client's bytes.
+    fn replies_are_cached_per_protocol() {
         let snapshot = snapshot(&["n2", "n3"]);
         for protocol in [Protocol::Resp2, Protocol::Resp3, Protocol::Resp2] {
             let mut out = BytesMut::new();

@@ -1,4 +1,4 @@
-//! Tests that users may do what their rules say.
+//! Tests that ACL rules are enforced.
 
 use rkv_resp::acl::User;
 
@@ -39,9 +39,8 @@ const KEY: &str =
 const CHANNEL: &str =
     "-NOPERM this user has no permissions to access one of the channels used as arguments";
 
-/// Lost without it: an application reads or deletes what is another's, by a command that nobody thought of.
 #[tokio::test]
-async fn a_user_does_what_his_rules_say_and_no_more() {
+async fn user_is_limited_to_acl_rules() {
     let running = running().await;
     let mut client = running.client().await;
     for (line, expected) in [
@@ -82,8 +81,8 @@ async fn a_user_does_what_his_rules_say_and_no_more() {
         ),
         ("GET", "-ERR wrong number of arguments for 'get' command"),
     ] {
-        let said = client.say(line).await.remove(0);
-        assert_eq!(said, expected, "{line}");
+        let reply = client.say(line).await.remove(0);
+        assert_eq!(reply, expected, "{line}");
     }
     let aborted = "-EXECABORT Transaction discarded because of previous errors.";
     let multi = client
@@ -94,34 +93,33 @@ async fn a_user_does_what_his_rules_say_and_no_more() {
     assert!(again[1].starts_with(COMMAND), "{again:?}");
 }
 
-/// Lost without it: an operator cannot find out what a user may do, or why his application fails.
 #[tokio::test]
-async fn operators_are_told_of_users_and_refusals() {
+async fn acl_commands_report_users_and_denials() {
     let running = running().await;
     let mut client = running.client().await;
     client
         .say("AUTH ann hers\nGET other\nGET other\nMULTI\nDEL a\nEXEC")
         .await;
-    let told = client
+    let replies = client
         .say("AUTH root all\nACL USERS\nACL LIST\nACL GETUSER ann\nACL GETUSER bob")
         .await;
-    assert_eq!(told[1], "['ann' 'default' 'root']");
+    assert_eq!(replies[1], "['ann' 'default' 'root']");
     assert!(
-        told[2].contains("'user root on ~* &* +@all'"),
+        replies[2].contains("'user root on ~* &* +@all'"),
         "{}",
-        told[2]
+        replies[2]
     );
     assert!(
-        told[2].contains("'user default on nopass resetchannels -@all +ping +auth'"),
+        replies[2].contains("'user default on nopass resetchannels -@all +ping +auth'"),
         "{}",
-        told[2]
+        replies[2]
     );
     assert!(
-        told[3].contains("'keys' '~cache:* %R~shared:*'"),
+        replies[3].contains("'keys' '~cache:* %R~shared:*'"),
         "{}",
-        told[3]
+        replies[3]
     );
-    assert_eq!(told[4], "nil");
+    assert_eq!(replies[4], "nil");
     let log = client.say("ACL LOG").await.remove(0);
     assert_eq!(log.matches("'reason'").count(), 2, "{log}");
     assert!(

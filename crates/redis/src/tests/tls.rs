@@ -1,4 +1,4 @@
-//! Clients that come in over TLS.
+//! Tests of TLS clients.
 
 use rkv_tls::gate::TlsGate;
 use rkv_tls::rustls::pki_types::ServerName;
@@ -9,13 +9,10 @@ use tokio_rustls::client::TlsStream;
 use super::*;
 use crate::made::listener_certificates;
 
-/// A server in `folder`, and a second thread for pipelines.
-async fn secure(folder: &std::path::Path, allows_plaintext: bool, pipelines: Handle) -> Running {
+/// Starts a TLS server with certificates in `dir` and a second runtime for pipelines.
+async fn secure(dir: &std::path::Path, allows_plaintext: bool, pipelines: Handle) -> Running {
     let config = RedisConfig {
-        door: Some(TlsGate::new(
-            listener_certificates(folder),
-            allows_plaintext,
-        )),
+        door: Some(TlsGate::new(listener_certificates(dir), allows_plaintext)),
         ..RedisConfig::default()
     };
     start_on(
@@ -27,10 +24,10 @@ async fn secure(folder: &std::path::Path, allows_plaintext: bool, pipelines: Han
     .await
 }
 
-async fn connect(running: &Running, folder: &std::path::Path) -> TlsStream<TcpStream> {
+async fn connect(running: &Running, dir: &std::path::Path) -> TlsStream<TcpStream> {
     let authorities = Source {
         name: "--cacert",
-        path: folder.join("ca.pem"),
+        path: dir.join("ca.pem"),
     };
     let files = client::Files {
         authorities: Some(authorities),
@@ -42,30 +39,28 @@ async fn connect(running: &Running, folder: &std::path::Path) -> TlsStream<TcpSt
     connector.connect(name, stream).await.unwrap()
 }
 
-/// Sends requests and compares what comes back, word for word.
-async fn say(stream: &mut TlsStream<TcpStream>, said: &[u8], expected: &[u8]) {
-    let mut came = vec![0; expected.len()];
+/// Sends requests and compares the replies byte for byte.
+async fn say(stream: &mut TlsStream<TcpStream>, request: &[u8], expected: &[u8]) {
+    let mut received = vec![0; expected.len()];
     let (mut read, mut write) = tokio::io::split(stream);
-    let both = async { tokio::join!(write.write_all(said), read.read_exact(&mut came)) };
+    let both = async { tokio::join!(write.write_all(request), read.read_exact(&mut received)) };
     let both = tokio::time::timeout(Duration::from_secs(60), both).await;
-    let (written, read) = both.expect("all is answered in time");
+    let (written, read) = both.expect("all replies arrive in time");
     written.unwrap();
     read.unwrap();
-    assert!(came == expected, "{} bytes", expected.len());
+    assert!(received == expected, "{} bytes", expected.len());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_client_over_tls_is_answered_as_any_other() {
-    // Lost without it: requests or replies are damaged, held back or lost where they do not fit a record, or where a connection
-    // goes on on another thread.
-    let folder = tempfile::tempdir().unwrap();
+async fn tls_preserves_data_across_records_and_migration() {
+    let dir = tempfile::tempdir().unwrap();
     let pipelines = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
         .build()
         .unwrap();
-    let running = secure(folder.path(), false, pipelines.handle().clone()).await;
-    let mut client = connect(&running, folder.path()).await;
+    let running = secure(dir.path(), false, pipelines.handle().clone()).await;
+    let mut client = connect(&running, dir.path()).await;
     say(&mut client, b"SET a 1\r\nGET a\r\n", b"+OK\r\n$1\r\n1\r\n").await;
 
     let large = vec![b'x'; 3_000_000];
@@ -81,7 +76,7 @@ async fn a_client_over_tls_is_answered_as_any_other() {
     let got = [length.as_bytes(), &large, b"\r\n"].concat();
     say(&mut client, &b"GET b\r\n".repeat(10), &got.repeat(10)).await;
 
-    // as a habit, so that it moves to the thread for pipelines, and back
+    // Pipeline long enough to migrate to the pipeline runtime, then migrate back.
     for _ in 0..100 {
         say(
             &mut client,
@@ -98,7 +93,7 @@ async fn a_client_over_tls_is_answered_as_any_other() {
     client
         .read_to_end(&mut rest)
         .await
-        .expect("an end in order");
+        .expect("a clean TLS shutdown");
     assert!(rest.is_empty());
 
     running.stop.send_replace(true);
@@ -107,18 +102,17 @@ async fn a_client_over_tls_is_answered_as_any_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_plain_client_of_a_port_for_tls_is_told_so() {
-    // Lost without it: a client that hangs, or changing to TLS means that all clients change at once.
-    let folder = tempfile::tempdir().unwrap();
+async fn plaintext_client_is_rejected_unless_allowed() {
+    let dir = tempfile::tempdir().unwrap();
     for allows_plaintext in [false, true] {
-        let running = secure(folder.path(), allows_plaintext, Handle::current()).await;
+        let running = secure(dir.path(), allows_plaintext, Handle::current()).await;
         let mut plain = running.client().await;
         let mut silent = running.client().await;
         plain.send("SET a 1").await;
         let answer = shown(&plain.reply().await.unwrap());
         if allows_plaintext {
             assert_eq!(answer, "+OK");
-            let mut secure = connect(&running, folder.path()).await;
+            let mut secure = connect(&running, dir.path()).await;
             say(&mut secure, b"GET a\r\n", b"$1\r\n1\r\n").await;
         } else {
             assert!(answer.contains("rediss://"), "{answer}");

@@ -1,6 +1,7 @@
-//! PUBLISH and SUBSCRIBE: which connections of this node listen to which channels, and what they have still to be told.
+//! Pub/Sub state of this node: the subscribers of each channel and their undelivered messages.
 //!
-//! A subscriber that does not take its messages is cut off once too many bytes of them wait, or many for a minute, as in Redis.
+//! As in Redis, a slow subscriber is disconnected when its backlog exceeds a hard limit, or a soft
+//! limit for more than a minute.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,29 +14,30 @@ use rkv_resp::{Protocol, glob};
 
 use super::client::Client;
 
-/// What may wait for a subscriber: Redis's `client-output-buffer-limit pubsub 32mb 8mb 60`.
-const MOST_BYTES: usize = 32 << 20;
-/// What may wait for longer than [`MANY_FOR`].
-const MANY_BYTES: usize = 8 << 20;
-const MANY_FOR: Duration = Duration::from_secs(60);
-/// What a message takes besides its text, about.
-const EACH_BYTES: usize = 128;
+/// Hard limit on a subscriber's backlog, as in Redis's `client-output-buffer-limit pubsub 32mb 8mb
+/// 60`.
+const HARD_LIMIT_BYTES: usize = 32 << 20;
+/// Soft limit on the backlog, which may be exceeded for at most [`SOFT_LIMIT_DURATION`].
+const SOFT_LIMIT_BYTES: usize = 8 << 20;
+const SOFT_LIMIT_DURATION: Duration = Duration::from_secs(60);
+/// Approximate overhead per message.
+const OVERHEAD_BYTES: usize = 128;
 
-/// What one can listen to.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// SUBSCRIBE: a channel.
     Channel,
     /// PSUBSCRIBE: all channels whose names match.
     Pattern,
-    /// SSUBSCRIBE: a channel of SPUBLISH, which are others than those of PUBLISH.
+    /// SSUBSCRIBE: a sharded channel. SPUBLISH and PUBLISH use separate namespaces.
     Sharded,
 }
 
 impl Kind {
     pub(crate) const ALL: [Kind; 3] = [Kind::Channel, Kind::Pattern, Kind::Sharded];
 
-    /// Channels that are listened to by their names.
+    /// Returns the kind of a subscription by exact channel name.
     pub(crate) fn named(is_sharded: bool) -> Kind {
         match is_sharded {
             true => Kind::Sharded,
@@ -48,35 +50,35 @@ type Listeners = BTreeMap<Bytes, BTreeMap<u64, Arc<Subscriber>>>;
 
 /// The subscribers of this node.
 #[derive(Default)]
-pub(crate) struct Messages {
+pub(crate) struct PubSub {
     all: Mutex<[Listeners; 3]>,
 }
 
-/// One message on its way to a subscriber.
+/// A message queued for a subscriber.
 struct Message {
     kind: Kind,
-    /// That which the channel matches.
+    /// The pattern that matched the channel.
     pattern: Option<Bytes>,
     channel: Bytes,
     text: Bytes,
 }
 
-/// A connection that listens.
+/// A subscribed connection.
 pub(crate) struct Subscriber {
     client: Arc<Client>,
-    waiting: Mutex<Waiting>,
+    backlog: Mutex<Backlog>,
 }
 
-/// Messages that a subscriber has not taken.
+/// A subscriber's undelivered messages.
 #[derive(Default)]
-struct Waiting {
+struct Backlog {
     messages: VecDeque<Message>,
     bytes: usize,
-    /// Since when they are many.
-    many_since: Option<Instant>,
+    /// When the backlog exceeded the soft limit.
+    over_soft_limit_since: Option<Instant>,
 }
 
-impl Waiting {
+impl Backlog {
     fn push(&mut self, message: Message) {
         self.bytes += message.bytes();
         self.messages.push_back(message);
@@ -88,20 +90,20 @@ impl Waiting {
         Some(message)
     }
 
-    /// Whether the subscriber is too slow.
-    fn is_too_much(&mut self, now: Instant) -> bool {
-        if self.bytes <= MANY_BYTES {
-            self.many_since = None;
+    /// Returns whether the subscriber must be disconnected as too slow.
+    fn is_over_limit(&mut self, now: Instant) -> bool {
+        if self.bytes <= SOFT_LIMIT_BYTES {
+            self.over_soft_limit_since = None;
             return false;
         }
-        let since = *self.many_since.get_or_insert(now);
-        self.bytes > MOST_BYTES || now.saturating_duration_since(since) > MANY_FOR
+        let since = *self.over_soft_limit_since.get_or_insert(now);
+        self.bytes > HARD_LIMIT_BYTES || now.saturating_duration_since(since) > SOFT_LIMIT_DURATION
     }
 }
 
 impl Message {
     fn bytes(&self) -> usize {
-        EACH_BYTES + self.channel.len() + self.text.len()
+        OVERHEAD_BYTES + self.channel.len() + self.text.len()
     }
 
     fn write(&self, protocol: Protocol, out: &mut BytesMut) {
@@ -118,7 +120,7 @@ impl Message {
     }
 }
 
-/// The head of something that a client did not ask for.
+/// Writes the header of a push message.
 pub(crate) fn write_push(protocol: Protocol, length: usize, out: &mut BytesMut) {
     let kind = match protocol {
         Protocol::Resp2 => b'*',
@@ -129,36 +131,37 @@ pub(crate) fn write_push(protocol: Protocol, length: usize, out: &mut BytesMut) 
 
 impl Subscriber {
     pub(crate) fn new(client: Arc<Client>) -> Subscriber {
-        let waiting = Mutex::default();
-        Subscriber { client, waiting }
+        let backlog = Mutex::default();
+        Subscriber { client, backlog }
     }
 
-    fn hear(&self, message: Message) {
-        let mut waiting = self.waiting.lock();
-        waiting.push(message);
-        if waiting.is_too_much(Instant::now()) {
-            *waiting = Default::default();
-            drop(waiting);
+    fn enqueue(&self, message: Message) {
+        let mut backlog = self.backlog.lock();
+        backlog.push(message);
+        if backlog.is_over_limit(Instant::now()) {
+            *backlog = Default::default();
+            drop(backlog);
             tracing::info!(target: "rkv_node::redis::messages", client = self.client.id,
-                "a subscriber takes no messages and is cut off"
+                "disconnecting a subscriber that exceeded its output buffer limit"
             );
             return self.client.kill();
         }
-        drop(waiting);
+        drop(backlog);
         self.client.wake();
     }
 
-    /// Whether messages wait.
-    pub(crate) fn has_news(&self) -> bool {
-        !self.waiting.lock().messages.is_empty()
+    /// Returns whether messages are queued.
+    pub(crate) fn has_messages(&self) -> bool {
+        !self.backlog.lock().messages.is_empty()
     }
 
-    /// The next messages as they are sent, about so many bytes; empty: there are none.
-    pub(crate) fn take(&self, protocol: Protocol, most: usize) -> Bytes {
+    /// Dequeues and encodes about `max_bytes` bytes of messages. The result is empty if none is
+    /// queued.
+    pub(crate) fn take(&self, protocol: Protocol, max_bytes: usize) -> Bytes {
         let mut out = BytesMut::new();
-        let mut waiting = self.waiting.lock();
-        while out.len() < most
-            && let Some(message) = waiting.pop()
+        let mut backlog = self.backlog.lock();
+        while out.len() < max_bytes
+            && let Some(message) = backlog.pop()
         {
             message.write(protocol, &mut out);
         }
@@ -166,13 +169,13 @@ impl Subscriber {
     }
 }
 
-impl Messages {
-    /// Tells the subscribers of this node; returns how many there are.
+impl PubSub {
+    /// Queues a message for this node's subscribers and returns their number.
     pub(crate) fn publish(&self, is_sharded: bool, channel: &Bytes, text: &Bytes) -> u64 {
         self.publish_to(is_sharded, channel, text, |_| true)
     }
 
-    /// Like [`Messages::publish`], but skips the clients for which `is_allowed` returns false.
+    /// Like [`PubSub::publish`], but skips the clients for which `is_allowed` returns false.
     pub(crate) fn publish_to(
         &self,
         is_sharded: bool,
@@ -182,27 +185,28 @@ impl Messages {
     ) -> u64 {
         let [channels, patterns, sharded] = &*self.all.lock();
         let mut count = 0;
-        let mut tell = |kind, pattern: Option<&Bytes>, listeners: &BTreeMap<_, Arc<Subscriber>>| {
-            for subscriber in listeners.values().filter(|it| is_allowed(&it.client)) {
-                count += 1;
-                subscriber.hear(Message {
-                    kind,
-                    pattern: pattern.cloned(),
-                    channel: channel.clone(),
-                    text: text.clone(),
-                });
-            }
-        };
+        let mut deliver =
+            |kind, pattern: Option<&Bytes>, listeners: &BTreeMap<_, Arc<Subscriber>>| {
+                for subscriber in listeners.values().filter(|it| is_allowed(&it.client)) {
+                    count += 1;
+                    subscriber.enqueue(Message {
+                        kind,
+                        pattern: pattern.cloned(),
+                        channel: channel.clone(),
+                        text: text.clone(),
+                    });
+                }
+            };
         let (kind, named) = match is_sharded {
             true => (Kind::Sharded, sharded),
             false => (Kind::Channel, channels),
         };
         if let Some(listeners) = named.get(channel) {
-            tell(kind, None, listeners);
+            deliver(kind, None, listeners);
         }
         if !is_sharded {
             let matching = patterns.iter().filter(|(it, _)| glob::matches(it, channel));
-            matching.for_each(|(it, listeners)| tell(Kind::Pattern, Some(it), listeners));
+            matching.for_each(|(it, listeners)| deliver(Kind::Pattern, Some(it), listeners));
         }
         count
     }
@@ -223,7 +227,7 @@ impl Messages {
         }
     }
 
-    /// The channels that somebody listens to, of those that match.
+    /// Returns the channels that have subscribers and match `pattern`.
     pub(crate) fn channels(&self, kind: Kind, pattern: Option<&Bytes>) -> Vec<Bytes> {
         let all = self.all.lock();
         let wanted = all[kind as usize]
@@ -232,13 +236,13 @@ impl Messages {
         wanted.cloned().collect()
     }
 
-    /// How many listen to a channel by its name.
+    /// Returns the number of subscribers of a channel, excluding pattern subscriptions.
     pub(crate) fn listeners(&self, kind: Kind, channel: &Bytes) -> usize {
         let all = self.all.lock();
         all[kind as usize].get(channel).map_or(0, BTreeMap::len)
     }
 
-    /// How many patterns there are.
+    /// Returns the number of distinct subscribed patterns.
     pub(crate) fn patterns(&self) -> usize {
         self.all.lock()[Kind::Pattern as usize].len()
     }
@@ -248,7 +252,7 @@ impl Messages {
 mod tests {
     use super::*;
 
-    fn listener(messages: &Messages, kind: Kind, name: &'static str) -> Arc<Subscriber> {
+    fn listener(messages: &PubSub, kind: Kind, name: &'static str) -> Arc<Subscriber> {
         let address = std::net::SocketAddr::from(([127, 0, 0, 1], 1));
         let client = Arc::new(Client::new(1, address, 0));
         let subscriber = Arc::new(Subscriber::new(client));
@@ -256,55 +260,52 @@ mod tests {
         subscriber
     }
 
-    /// Lost without it: one client that hangs fills the memory of a node, or one that only pauses is cut off.
     #[test]
-    fn who_takes_no_messages_is_cut_off() {
-        let messages = Messages::default();
+    fn subscriber_over_hard_limit_is_disconnected() {
+        let messages = PubSub::default();
         let slow = listener(&messages, Kind::Channel, "a");
         let text = Bytes::from(vec![b'x'; 1 << 20]);
         for _ in 0..31 {
             assert_eq!(messages.publish(false, &"a".into(), &text), 1);
         }
         assert!(!slow.client.is_killed());
-        while slow.has_news() {
+        while slow.has_messages() {
             slow.take(Protocol::Resp2, 1 << 20);
         }
         for _ in 0..32 {
             messages.publish(false, &"a".into(), &text);
         }
-        assert!(slow.client.is_killed() && !slow.has_news());
+        assert!(slow.client.is_killed() && !slow.has_messages());
     }
 
-    /// Lost without it: a client that is always ten megabytes behind holds them for ever.
     #[test]
-    fn who_is_far_behind_for_a_minute_is_too_slow() {
-        let mut waiting = Waiting {
-            bytes: MANY_BYTES + 1,
-            ..Waiting::default()
+    fn subscriber_over_soft_limit_for_a_minute_is_too_slow() {
+        let mut backlog = Backlog {
+            bytes: SOFT_LIMIT_BYTES + 1,
+            ..Backlog::default()
         };
         let begin = Instant::now();
-        assert!(!waiting.is_too_much(begin));
-        assert!(!waiting.is_too_much(begin + MANY_FOR));
-        assert!(waiting.is_too_much(begin + MANY_FOR * 2));
-        waiting.bytes = MANY_BYTES;
-        assert!(!waiting.is_too_much(begin + MANY_FOR * 2));
-        waiting.bytes += 1;
-        assert!(!waiting.is_too_much(begin + MANY_FOR * 3));
+        assert!(!backlog.is_over_limit(begin));
+        assert!(!backlog.is_over_limit(begin + SOFT_LIMIT_DURATION));
+        assert!(backlog.is_over_limit(begin + SOFT_LIMIT_DURATION * 2));
+        backlog.bytes = SOFT_LIMIT_BYTES;
+        assert!(!backlog.is_over_limit(begin + SOFT_LIMIT_DURATION * 2));
+        backlog.bytes += 1;
+        assert!(!backlog.is_over_limit(begin + SOFT_LIMIT_DURATION * 3));
     }
 
-    /// Lost without it: SPUBLISH reaches who listens to a channel of PUBLISH of the same name, which in Redis it does not.
     #[test]
-    fn sharded_channels_are_others() {
-        let messages = Messages::default();
+    fn sharded_channels_have_their_own_namespace() {
+        let messages = PubSub::default();
         let (plain, sharded) = (
             listener(&messages, Kind::Channel, "a"),
             listener(&messages, Kind::Sharded, "a"),
         );
         let all = listener(&messages, Kind::Pattern, "*");
         assert_eq!(messages.publish(true, &"a".into(), &"x".into()), 1);
-        assert!(!plain.has_news() && !all.has_news());
-        let heard = sharded.take(Protocol::Resp3, 100);
-        assert_eq!(heard, ">3\r\n$8\r\nsmessage\r\n$1\r\na\r\n$1\r\nx\r\n");
+        assert!(!plain.has_messages() && !all.has_messages());
+        let received = sharded.take(Protocol::Resp3, 100);
+        assert_eq!(received, ">3\r\n$8\r\nsmessage\r\n$1\r\na\r\n$1\r\nx\r\n");
         assert_eq!(messages.publish(false, &"a".into(), &"x".into()), 2);
     }
 }

@@ -1,6 +1,6 @@
-//! Refuses what the rules of a client's user do not allow.
+//! Enforces the ACL rules of a client's user.
 //!
-//! Most users have no rules, and then nothing here is called.
+//! Most users have no rules, in which case nothing is checked.
 
 use std::sync::Arc;
 
@@ -13,21 +13,21 @@ use super::super::isolation;
 use super::Connection;
 
 impl Connection {
-    /// The error for a request that its user's rules do not allow. A transaction that it stands in fails.
-    pub(super) fn refusal_by_rules(&mut self, request: &Request) -> Option<Reply> {
+    /// Returns the error reply if the user's rules deny `request`, and fails any open transaction.
+    pub(super) fn check_acl(&mut self, request: &Request) -> Option<Reply> {
         let rules = self.session.rules()?.clone();
         let denied = check(&rules, request, &self.session.scope().keyspace.name).err()?;
         let reply = denied.reply();
         let is_in_multi = self.queued.is_some() || self.transaction.is_some();
         if !matches!(denied, Denied::Unknown(_)) {
-            self.session.log_refusal(&denied, is_in_multi);
+            self.session.log_denial(&denied, is_in_multi);
         }
         self.fail_transaction();
-        Some(self.refused_on_strong(reply))
+        Some(self.fail_strong_transaction(reply))
     }
 }
 
-/// Whether `rules` allow a request on the keyspace of this name.
+/// Checks that `rules` allow `request` on the named keyspace.
 pub(crate) fn check(rules: &Arc<Rules>, request: &Request, keyspace: &str) -> Result<(), Denied> {
     let args = &request.args;
     let keys = keys_of(request).map_err(Denied::Unknown)?;
@@ -35,7 +35,7 @@ pub(crate) fn check(rules: &Arc<Rules>, request: &Request, keyspace: &str) -> Re
     isolation::check(rules, request, !keys.is_empty(), keyspace)
 }
 
-/// Its keys; an error is the reply to what is no request at all.
+/// Returns the keys of a request. Fails if it is not a valid command.
 fn keys_of(request: &Request) -> Result<Vec<&Bytes>, CommandError> {
     match rkv_groups::keys_of(&request.args) {
         Err(CommandError::UnknownCommand { .. }) => {

@@ -1,34 +1,32 @@
-//! Keeps a connection's operations on one key in order.
+//! Orders a connection's operations per key.
 //!
-//! Requests of one pipeline run side by side. Only those on one key wait for each other: a write for all before it, a read
-//! for the writes before it. Keys are compared by a hash, so two keys with one hash wait for each other needlessly, on
-//! their own connection.
+//! The requests of a pipeline run concurrently. Only operations on the same key wait for each
+//! other: a write waits for all earlier operations, and a read for earlier writes. Keys are
+//! compared by hash, so a collision causes needless waiting, but only within one connection.
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// What an operation does with its key.
+/// How an operation accesses its key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Access {
-    /// It looks.
     Read,
-    /// It changes it.
     Write,
 }
 
-/// The operations of one connection that are under way or wait, by key.
+/// The running and waiting operations of one connection, by key hash.
 #[derive(Debug)]
-pub(crate) struct Lanes<T> {
-    keys: BTreeMap<u64, Lane<T>>,
+pub(crate) struct KeyOrder<T> {
+    keys: BTreeMap<u64, KeyQueue<T>>,
 }
 
 #[derive(Debug)]
-struct Lane<T> {
+struct KeyQueue<T> {
     readers: usize,
     is_written: bool,
     waiting: VecDeque<(Access, T)>,
 }
 
-impl<T> Lane<T> {
+impl<T> KeyQueue<T> {
     fn admits(&self, access: Access) -> bool {
         !self.is_written && (access == Access::Read || self.readers == 0)
     }
@@ -41,55 +39,56 @@ impl<T> Lane<T> {
     }
 }
 
-impl<T> Lanes<T> {
-    pub(crate) fn new() -> Lanes<T> {
-        Lanes {
+impl<T> KeyOrder<T> {
+    pub(crate) fn new() -> KeyOrder<T> {
+        KeyOrder {
             keys: BTreeMap::new(),
         }
     }
 
-    /// Whether a new operation on `key` may begin now. If so and it does not end at once, [`Lanes::began`] is told; if
-    /// not, it is given to [`Lanes::park`].
+    /// Returns whether a new operation on `key` may start now. If so, call [`KeyOrder::began`]
+    /// unless it completes inline. If not, pass it to [`KeyOrder::park`].
     pub(crate) fn is_free(&self, key: u64, access: Access) -> bool {
         self.keys
             .get(&key)
-            .is_none_or(|lane| lane.waiting.is_empty() && lane.admits(access))
+            .is_none_or(|queue| queue.waiting.is_empty() && queue.admits(access))
     }
 
-    /// An operation on `key` is under way.
+    /// Records that an operation on `key` is in flight.
     pub(crate) fn began(&mut self, key: u64, access: Access) {
-        self.lane(key).admit(access);
+        self.queue(key).admit(access);
     }
 
-    /// An operation waits for those before it.
+    /// Queues an operation behind the earlier ones on `key`.
     pub(crate) fn park(&mut self, key: u64, access: Access, operation: T) {
-        self.lane(key).waiting.push_back((access, operation));
+        self.queue(key).waiting.push_back((access, operation));
     }
 
-    /// An operation on `key` that was under way has ended: those that may begin now go to `begin`, and count as begun.
+    /// Records that an operation on `key` has completed. Appends the operations that this unblocks
+    /// to `begin` and counts them as started.
     pub(crate) fn ended(&mut self, key: u64, access: Access, begin: &mut Vec<T>) {
-        let Some(lane) = self.keys.get_mut(&key) else {
+        let Some(queue) = self.keys.get_mut(&key) else {
             return;
         };
         match access {
-            Access::Read => lane.readers -= 1,
-            Access::Write => lane.is_written = false,
+            Access::Read => queue.readers -= 1,
+            Access::Write => queue.is_written = false,
         }
-        while let Some((access, _)) = lane.waiting.front()
-            && lane.admits(*access)
+        while let Some((access, _)) = queue.waiting.front()
+            && queue.admits(*access)
         {
-            if let Some((access, operation)) = lane.waiting.pop_front() {
-                lane.admit(access);
+            if let Some((access, operation)) = queue.waiting.pop_front() {
+                queue.admit(access);
                 begin.push(operation);
             }
         }
-        if lane.readers == 0 && !lane.is_written {
+        if queue.readers == 0 && !queue.is_written {
             self.keys.remove(&key);
         }
     }
 
-    fn lane(&mut self, key: u64) -> &mut Lane<T> {
-        self.keys.entry(key).or_insert_with(|| Lane {
+    fn queue(&mut self, key: u64) -> &mut KeyQueue<T> {
+        self.keys.entry(key).or_insert_with(|| KeyQueue {
             readers: 0,
             is_written: false,
             waiting: VecDeque::new(),
@@ -101,8 +100,8 @@ impl<T> Lanes<T> {
 mod tests {
     use super::*;
 
-    /// Runs operations as `r1` (read key 1) or `w2`, none of which ends by itself, then ends `ends` in turn; returns
-    /// what is under way after each.
+    /// Submits operations such as `r1` (read key 1) or `w2`, then completes those in `ends` in
+    /// order. Returns the operations in flight initially and after each completion.
     fn run(operations: &str, ends: &[&'static str]) -> Vec<String> {
         let parse = |word: &str| {
             let access = match word.as_bytes()[0] {
@@ -111,15 +110,15 @@ mod tests {
             };
             (access, u64::from(word.as_bytes()[1] - b'0'))
         };
-        let mut lanes = Lanes::new();
+        let mut order = KeyOrder::new();
         let mut running: Vec<String> = Vec::new();
         for word in operations.split(' ') {
             let (access, key) = parse(word);
-            if lanes.is_free(key, access) {
-                lanes.began(key, access);
+            if order.is_free(key, access) {
+                order.began(key, access);
                 running.push(word.to_owned());
             } else {
-                lanes.park(key, access, word.to_owned());
+                order.park(key, access, word.to_owned());
             }
         }
         let mut seen = vec![running.join(" ")];
@@ -127,23 +126,22 @@ mod tests {
             let (access, key) = parse(end);
             let at = running.iter().position(|word| word.starts_with(end));
             running.remove(at.unwrap());
-            lanes.ended(key, access, &mut running);
+            order.ended(key, access, &mut running);
             seen.push(running.join(" "));
         }
         if running.is_empty() {
-            assert!(lanes.keys.is_empty());
+            assert!(order.keys.is_empty());
         }
         seen
     }
 
     #[test]
     fn only_operations_on_one_key_wait_for_each_other() {
-        // Lost without it: SET k 1, SET k 2, GET k in one pipeline could end with 1, or read what was before.
         assert_eq!(
             run("w1a w1b r1c w2d r2e", &["w1a", "w1b", "r1c", "w2d", "r2e"]),
             ["w1a w2d", "w2d w1b", "w2d r1c", "w2d", "r2e", ""]
         );
-        // A write waits for the reads before it, and no read behind it overtakes.
+        // A write waits for earlier reads, and later reads do not overtake it.
         assert_eq!(
             run("r1a r1b w1c r1d r1e", &["r1b", "r1a", "w1c", "r1e", "r1d"]),
             ["r1a r1b", "r1a", "w1c", "r1d r1e", "r1d", ""]

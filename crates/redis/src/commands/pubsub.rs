@@ -1,4 +1,4 @@
-//! PUBLISH, SUBSCRIBE and what belongs to them.
+//! The Pub/Sub commands.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use bytes::Bytes;
 use rkv_messages::redis::RedisMessage;
 use rkv_resp::{Arguments, CommandError, Reply, integer};
 
-use super::super::inbox::Promise;
-use super::super::lanes::Access;
-use super::super::messages::Kind;
-use super::super::operation::Ask;
+use super::super::inbox::ReplyHandle;
+use super::super::key_order::Access;
+use super::super::operation::KeyOp;
 use super::super::peers::Done;
+use super::super::pubsub::Kind;
 use super::super::scope::Scope;
 use super::{Family, Function, Work, count, help};
 
@@ -70,36 +70,37 @@ pub(super) const COMMANDS: Family = &[
 
 fn publish(args: &Arguments, is_sharded: bool) -> Work {
     let message = [1, 2].map(|at| Bytes::copy_from_slice(&args.all()[at]));
-    let tell = move |scope: &Arc<Scope>, _, promise: Promise| {
+    let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let server = scope.server();
-        server.publish(is_sharded, &message, |heard| promise.reply(count(heard)));
+        server.publish(is_sharded, &message, |heard| handle.reply(count(heard)));
     };
-    Work::Key(Bytes::new(), Ask::run(Access::Read, tell))
+    Work::Key(Bytes::new(), KeyOp::run(Access::Read, run))
 }
 
-/// Asks this node's listeners, and those of the others for who is on a strong keyspace: such a client sees one Redis. On others
-/// each node answers for itself, as in Redis Cluster, whose clients ask them all.
-fn ask(
+/// Runs a PUBSUB query. On a strong keyspace it covers all nodes, because such a client sees a
+/// single Redis server. Otherwise it covers only this node, as in Redis Cluster, where clients
+/// query each node.
+fn query(
     scope: &Scope,
     texts: Vec<Bytes>,
     message: impl Fn(u64) -> RedisMessage + Send + Sync + 'static,
     here: impl FnOnce(&Scope, &[Bytes]) -> (u64, Vec<Bytes>) + Send + Sync + 'static,
     answer: impl FnOnce(u64, Vec<Bytes>, Vec<Bytes>) -> Reply + Send + Sync + 'static,
 ) -> Work {
-    let is_of_all = scope.strong.is_some();
-    let run = move |scope: &Arc<Scope>, _, promise: Promise| {
+    let is_cluster_wide = scope.strong.is_some();
+    let run = move |scope: &Arc<Scope>, _, handle: ReplyHandle| {
         let (count, mut found) = here(scope, &texts);
-        let asked = texts.clone();
+        let arguments = texts.clone();
         let done: Done = Box::new(move |more, others| {
             found.extend(others);
-            promise.reply(answer(count + more, asked, found));
+            handle.reply(answer(count + more, arguments, found));
         });
-        match is_of_all {
-            true => scope.ask_peers(message, &texts, done),
+        match is_cluster_wide {
+            true => scope.query_peers(message, &texts, done),
             false => done(0, Vec::new()),
         }
     };
-    Work::Key(Bytes::new(), Ask::run(Access::Read, run))
+    Work::Key(Bytes::new(), KeyOp::run(Access::Read, run))
 }
 
 fn copied(args: &[Bytes]) -> Vec<Bytes> {
@@ -112,7 +113,7 @@ fn channels(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Result<Wor
     }
     let kind = Kind::named(is_sharded);
     let is_hidden = scope.channel_filter();
-    Ok(ask(
+    Ok(query(
         scope,
         copied(args.from(2)),
         move |number| RedisMessage::Channels { number, is_sharded },
@@ -127,7 +128,7 @@ fn channels(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Result<Wor
 fn listeners(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Work {
     let kind = Kind::named(is_sharded);
     let is_hidden = scope.channel_filter();
-    ask(
+    query(
         scope,
         copied(args.from(2)),
         move |number| RedisMessage::Listeners { number, is_sharded },
@@ -135,7 +136,7 @@ fn listeners(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Work {
             let count = |name| scope.messages.listeners(kind, name).to_string();
             (0, texts.iter().map(|name| count(name).into()).collect())
         },
-        // Each node has answered with a number for each channel.
+        // Each node has replied with one count per channel.
         move |_, channels, found| {
             let length = channels.len();
             let all = channels.into_iter().enumerate().flat_map(|(at, name)| {
@@ -150,7 +151,7 @@ fn listeners(scope: &Scope, args: &mut Arguments, is_sharded: bool) -> Work {
 }
 
 fn patterns(scope: &Scope, _: &mut Arguments) -> Result<Work, CommandError> {
-    Ok(ask(
+    Ok(query(
         scope,
         Vec::new(),
         |number| RedisMessage::Patterns { number },

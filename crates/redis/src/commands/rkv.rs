@@ -1,7 +1,8 @@
 //! The `RKV.` commands.
 //!
-//! CONTEXT says which values a write takes the place of, in a keyspace of rule `siblings`. In one of rule `lww` it is accepted and changes
-//! nothing: the later write wins, whatever its writer had seen.
+//! In a keyspace with rule `siblings`, CONTEXT specifies the values that a write replaces. With
+//! rule `lww` it is accepted and ignored: the later write wins regardless of what its client had
+//! read.
 
 use bytes::Bytes;
 use rkv_kv::parts::{Seen, Sibling, Siblings};
@@ -13,8 +14,8 @@ use rkv_resp::own::Options;
 use rkv_resp::{Arguments, CommandError, Reply};
 use rkv_ring::{NodeName, Preflist, Slot};
 
-use super::super::lanes::Access;
-use super::super::operation::Ask;
+use super::super::key_order::Access;
+use super::super::operation::KeyOp;
 use super::super::scope::Scope;
 use super::{Family, Function, Work, failed};
 
@@ -27,7 +28,7 @@ pub(super) const COMMANDS: Family = &[
     (
         "rkv.use",
         Function::Session(|session, args| {
-            Ok(session.go_to(&String::from_utf8_lossy(&args.take(1)?)))
+            Ok(session.switch_keyspace(&String::from_utf8_lossy(&args.take(1)?)))
         }),
     ),
 ];
@@ -52,8 +53,8 @@ fn delete(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     Ok(in_keyspace(server, &options, args.take(1)?, ask))
 }
 
-/// An operation on a key of the keyspace that the options name.
-fn in_keyspace(server: &Scope, options: &Options, key: Bytes, ask: Ask) -> Work {
+/// Returns an operation on a key in the keyspace that the options name.
+fn in_keyspace(server: &Scope, options: &Options, key: Bytes, ask: KeyOp) -> Work {
     let Some(name) = &options.keyspace else {
         return Work::Key(key, ask);
     };
@@ -72,16 +73,16 @@ fn put_options(options: &Options) -> PutOptions {
     }
 }
 
-/// RKV.PUT and RKV.DELETE: who had answered.
-fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> Ask {
-    Ask::run(Access::Write, move |server, key, promise| {
+/// RKV.PUT and RKV.DELETE. The reply lists the result of each replica.
+fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> KeyOp {
+    KeyOp::run(Access::Write, move |server, key, handle| {
         let has_siblings = server.keyspace.strings == Strings::Siblings;
         let seen = match context.filter(|_| has_siblings).map(|it| seen_of(&it)) {
-            Some(Err(error)) => return promise.reply(error),
+            Some(Err(error)) => return handle.reply(error),
             seen => seen.and_then(Result::ok),
         };
         let done = Box::new(move |put: Result<PutOutcome, KvError>| {
-            promise.reply(match put {
+            handle.reply(match put {
                 Ok(put) => replicas_reply(&put.replicas),
                 Err(error) => failed(&error),
             });
@@ -97,11 +98,12 @@ fn write_with(write: Write, context: Option<Bytes>, options: PutOptions) -> Ask 
 
 fn seen_of(context: &[u8]) -> Result<Seen, Reply> {
     let text = String::from_utf8_lossy(context);
-    let none = |_| Reply::error("ERR this is no context: give what RKV.GET returned");
+    let none = |_| Reply::error("ERR invalid context: pass the context that RKV.GET returned");
     text.parse().map_err(none)
 }
 
-/// The values, of which there may be several in a keyspace of rule `siblings`, the context, and who had answered.
+/// RKV.GET. Replies with the values (possibly several under rule `siblings`), the context, and the
+/// result of each replica.
 fn get(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let options = Options::parse(args.name(), args.from(2))?;
     let quorum = GetOptions {
@@ -111,10 +113,10 @@ fn get(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
         notfound_ok: None,
         timeout_ms: options.timeout_ms,
     };
-    let ask = Ask::run(Access::Read, move |server, key, promise| {
+    let ask = KeyOp::run(Access::Read, move |server, key, handle| {
         if server.keyspace.strings == Strings::Siblings {
             let done = Box::new(move |read: Result<Siblings, KvError>| {
-                promise.reply(match read {
+                handle.reply(match read {
                     Ok(read) => Reply::Array(vec![
                         Reply::bulks(read.values),
                         Reply::bulk(read.seen.to_string()),
@@ -128,7 +130,7 @@ fn get(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
         }
         let of = server.clone();
         let done = Box::new(move |got: Result<GetOutcome, KvError>| {
-            promise.reply(match got {
+            handle.reply(match got {
                 Ok(got) => got_reply(&got, of.engine.wall_ms()),
                 Err(error) => failed(&error),
             });
@@ -164,9 +166,9 @@ fn replicas_reply(replicas: &Replicas) -> Reply {
 
 fn replicas(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> {
     let options = Options::parse(args.name(), args.from(2))?;
-    let ask = Ask::run(Access::Read, |server, key, promise| {
+    let ask = KeyOp::run(Access::Read, |server, key, handle| {
         let done = Box::new(move |views: Result<Vec<ReplicaView>, KvError>| {
-            promise.reply(match views {
+            handle.reply(match views {
                 Ok(views) => Reply::Array(views.into_iter().map(view_reply).collect()),
                 Err(error) => failed(&error),
             });
@@ -178,7 +180,7 @@ fn replicas(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> 
     Ok(in_keyspace(server, &options, args.take(1)?, ask))
 }
 
-/// The store asks the row itself, each of its owners: no fallback is among them.
+/// The store queries only the partition's owners, so the role is never that of a fallback.
 fn view_reply(view: ReplicaView) -> Reply {
     Reply::Array(vec![
         node(&view.node),
@@ -196,7 +198,7 @@ fn preflist(server: &Scope, args: &mut Arguments) -> Result<Work, CommandError> 
     Ok(Work::Reply(preflist_reply(slot, &preflist)))
 }
 
-/// An owner that is down gives its place to the next fallback; when there is none it stays empty.
+/// An owner that is down is replaced by the next fallback, or omitted if there is none.
 fn preflist_reply(slot: Slot, preflist: &Preflist) -> Reply {
     let mut fallbacks = preflist.fallbacks.iter();
     let place = |place: &rkv_ring::preflist::Place| {
@@ -231,8 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fallbacks_stand_in_the_places_of_who_is_down() {
-        // Lost without it: RKV.PREFLIST names a dead node, and nobody sees where its writes go.
+    fn preflist_replaces_down_owners_with_fallbacks() {
         let place = |replica, name: &str, up| Place {
             replica,
             node: name.into(),

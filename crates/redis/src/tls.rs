@@ -1,7 +1,7 @@
-//! A connection over TLS.
+//! Connections over TLS.
 //!
-//! What is received is read in large pieces and opened together; what is sent is sealed together and leaves with one call,
-//! as on a plain connection.
+//! Input is read in large chunks and decrypted in bulk. Output is encrypted in bulk and sent with
+//! one system call, as on a plaintext connection.
 
 use std::io::{self, BufRead, ErrorKind, IoSlice, Write};
 use std::pin::pin;
@@ -16,33 +16,34 @@ use tokio::time::timeout;
 
 use super::connection::{Connection, discard};
 use super::socket::{self, Socket};
-use super::threads::Moving;
+use super::threads::Migration;
 use rkv_tls::gate::{Accepted, TlsGate};
 
-/// So long is read and thrown away what a client sends that speaks in plain to a port for TLS: else the error could be lost.
+/// How long input is drained after rejecting a plaintext client. Closing a socket with unread input
+/// could lose the error.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Runs a connection to a listener that has a certificate.
+/// Runs a connection on a listener that has a certificate.
 pub(crate) async fn run(
     mut connection: Connection,
     stream: TcpStream,
-    door: TlsGate,
-) -> Option<Box<Moving>> {
+    gate: TlsGate,
+) -> Option<Box<Migration>> {
     let caller = tokio::select! {
-        caller = door.open(stream) => caller?,
-        () = connection.called_off() => return None,
+        caller = gate.open(stream) => caller?,
+        () = connection.cancelled() => return None,
     };
     match caller {
         Accepted::Plain(stream) => connection.run(stream).await,
         Accepted::Tls(stream) => {
             let (stream, session) = stream.into_inner();
-            connection.run(Secure::new(stream, session)).await
+            connection.run(TlsSocket::new(stream, session)).await
         }
         Accepted::PlainRejected(mut stream) => {
-            let told = stream.write_all(
-                b"-ERR this port speaks TLS only: connect with rediss:// or redis-cli --tls\r\n",
+            let written = stream.write_all(
+                b"-ERR this port requires TLS: connect with rediss:// or redis-cli --tls\r\n",
             );
-            if told.await.is_ok() && stream.shutdown().await.is_ok() {
+            if written.await.is_ok() && stream.shutdown().await.is_ok() {
                 let _ = timeout(LINGER, discard(&mut stream)).await;
             }
             None
@@ -50,59 +51,61 @@ pub(crate) async fn run(
     }
 }
 
-/// The socket of a connection over TLS.
-pub(crate) struct Secure {
+/// A TLS socket.
+pub(crate) struct TlsSocket {
     stream: TcpStream,
-    keys: Box<ServerConnection>,
-    /// Received, and not opened yet.
+    session: Box<ServerConnection>,
+    /// Received bytes that have not been decrypted.
     raw: BytesMut,
-    /// So much was sealed of what is to be sent, and the socket has not taken all of it.
-    sealed: usize,
+    /// The number of output bytes that have been encrypted but not completely written to the
+    /// socket.
+    encrypted: usize,
 }
 
-/// The same on its way to other threads.
+/// A TLS socket that is migrating to another runtime.
 pub(crate) struct Parked {
     stream: std::net::TcpStream,
-    keys: Box<ServerConnection>,
+    session: Box<ServerConnection>,
     raw: BytesMut,
-    sealed: usize,
+    encrypted: usize,
 }
 
 impl Parked {
-    /// Goes on on this thread.
-    pub(crate) fn unpark(self) -> io::Result<Secure> {
-        Ok(Secure {
+    /// Registers the socket with the current runtime.
+    pub(crate) fn unpark(self) -> io::Result<TlsSocket> {
+        Ok(TlsSocket {
             stream: TcpStream::from_std(self.stream)?,
-            keys: self.keys,
+            session: self.session,
             raw: self.raw,
-            sealed: self.sealed,
+            encrypted: self.encrypted,
         })
     }
 }
 
-impl Secure {
-    fn new(stream: TcpStream, keys: ServerConnection) -> Secure {
-        Secure {
+impl TlsSocket {
+    fn new(stream: TcpStream, session: ServerConnection) -> TlsSocket {
+        TlsSocket {
             stream,
-            keys: Box::new(keys),
+            session: Box::new(session),
             raw: BytesMut::new(),
-            sealed: 0,
+            encrypted: 0,
         }
     }
 
-    /// Appends what has come to `input`; whether the client has said that it sends no more.
-    fn open(&mut self, input: &mut BytesMut) -> io::Result<bool> {
+    /// Decrypts the received bytes into `input`. Returns whether the client has sent
+    /// `close_notify`.
+    fn decrypt(&mut self, input: &mut BytesMut) -> io::Result<bool> {
         loop {
-            let state = match self.keys.process_new_packets() {
+            let state = match self.session.process_new_packets() {
                 Ok(state) => state,
                 Err(error) => {
-                    // The client is told why, if its socket takes it.
+                    // Send the TLS alert if that does not block.
                     let _ = self.drain();
                     return Err(io::Error::new(ErrorKind::InvalidData, error));
                 }
             };
             let mut left = state.plaintext_bytes_to_read();
-            let mut reader = self.keys.reader();
+            let mut reader = self.session.reader();
             while left > 0 {
                 let some = reader.fill_buf()?;
                 let bytes = some.len();
@@ -116,15 +119,15 @@ impl Secure {
             if self.raw.is_empty() {
                 return Ok(false);
             }
-            let taken = self.keys.read_tls(&mut &self.raw[..])?;
+            let taken = self.session.read_tls(&mut &self.raw[..])?;
             self.raw.advance(taken);
         }
     }
 
-    /// Hands what is sealed to the socket.
+    /// Writes the encrypted output to the socket.
     fn drain(&mut self) -> io::Result<()> {
-        while self.keys.wants_write() {
-            if self.keys.write_tls(&mut Now(&self.stream))? == 0 {
+        while self.session.wants_write() {
+            if self.session.write_tls(&mut NonBlocking(&self.stream))? == 0 {
                 return Err(ErrorKind::WriteZero.into());
             }
         }
@@ -132,7 +135,7 @@ impl Secure {
     }
 }
 
-impl Socket for Secure {
+impl Socket for TlsSocket {
     fn poll_receive(
         &mut self,
         cx: &mut Context<'_>,
@@ -141,11 +144,11 @@ impl Socket for Secure {
     ) -> Poll<io::Result<usize>> {
         loop {
             let before = input.len();
-            let is_over = self.open(input)?;
+            let is_over = self.decrypt(input)?;
             if input.len() > before || is_over {
                 return Poll::Ready(Ok(input.len() - before));
             }
-            // A connection that waits keeps no buffer.
+            // Free the buffer while the connection is idle.
             self.raw = BytesMut::new();
             ready!(self.stream.poll_read_ready(cx))?;
             self.raw.reserve(room);
@@ -156,16 +159,16 @@ impl Socket for Secure {
     }
 
     fn send(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        if self.sealed == 0 {
-            self.sealed = self.keys.writer().write_vectored(parts)?;
+        if self.encrypted == 0 {
+            self.encrypted = self.session.writer().write_vectored(parts)?;
         }
         self.drain()?;
-        Ok(std::mem::take(&mut self.sealed))
+        Ok(std::mem::take(&mut self.encrypted))
     }
 
-    fn say_goodbye(&mut self) {
-        self.keys.send_close_notify();
-        // The client learns of the end from the socket as well.
+    fn close_notify(&mut self) {
+        self.session.send_close_notify();
+        // Best effort: the client also sees the TCP shutdown.
         let _ = self.drain();
     }
 
@@ -176,18 +179,18 @@ impl Socket for Secure {
     fn park(self) -> io::Result<socket::Parked> {
         let parked = Parked {
             stream: self.stream.into_std()?,
-            keys: self.keys,
+            session: self.session,
             raw: self.raw,
-            sealed: self.sealed,
+            encrypted: self.encrypted,
         };
-        Ok(socket::Parked::Secure(Box::new(parked)))
+        Ok(socket::Parked::TlsSocket(Box::new(parked)))
     }
 }
 
-/// Writes what the socket takes at once.
-struct Now<'a>(&'a TcpStream);
+/// A non-blocking writer for the socket.
+struct NonBlocking<'a>(&'a TcpStream);
 
-impl Write for Now<'_> {
+impl Write for NonBlocking<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.try_write(bytes)
     }
