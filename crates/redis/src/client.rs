@@ -113,6 +113,11 @@ impl Client {
         }
     }
 
+    /// Returns whether the client has any subscription.
+    pub(crate) fn is_subscriber(&self) -> bool {
+        self.shown.lock().subscriptions != [0; 3]
+    }
+
     /// Closes the connection, even if requests are in flight.
     pub(crate) fn kill(&self) {
         self.is_killed.store(true, Ordering::Release);

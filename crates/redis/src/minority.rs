@@ -41,7 +41,7 @@ fn is_in_minority(missing_ms: impl Iterator<Item = Option<u64>>) -> bool {
 
 fn disconnect_subscribers(server: &Server) {
     let mut subscribers = server.clients();
-    subscribers.retain(|client| client.shown.lock().subscriptions != [0; 3]);
+    subscribers.retain(|client| client.is_subscriber());
     if !subscribers.is_empty() {
         tracing::warn!(
             target: "rkv_node::redis::minority",

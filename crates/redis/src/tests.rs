@@ -751,6 +751,25 @@ async fn client_kill_closes_matching_connections() {
 }
 
 #[tokio::test]
+async fn client_type_filter_separates_subscribers_from_other_clients() {
+    let running = start(
+        BackendKind::Memory,
+        RedisConfig::default(),
+        Bounds::default(),
+    )
+    .await;
+    let (mut subscriber, mut client) = (running.client().await, running.client().await);
+    subscriber.say("SUBSCRIBE news").await;
+    let listed = client.say("CLIENT LIST TYPE pubsub").await.join("");
+    assert_eq!(listed.matches("flags=").count(), 1, "{listed}");
+    assert!(listed.contains("flags=P"), "{listed}");
+    let killed = client
+        .say("CLIENT KILL TYPE normal\nCLIENT KILL TYPE pubsub")
+        .await;
+    assert_eq!(killed, [":0", ":1"]);
+}
+
+#[tokio::test]
 async fn slow_log_and_command_stats_record_commands() {
     let running = memory().await;
     let mut client = running.client().await;

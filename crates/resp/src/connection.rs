@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::error::shown;
-use crate::kill::is_normal_kind;
+use crate::kill::is_subscriber_type;
 use crate::{CommandError, Protocol, integer};
 
 /// The options of HELLO.
@@ -50,7 +50,9 @@ pub enum ClientFilter {
     All,
     /// The connections with these IDs.
     Ids(Vec<u64>),
-    /// No connections: the filter names a client type other than `normal`.
+    /// The connections that have subscriptions (`true`) or have none (`false`).
+    Subscribed(bool),
+    /// No connections: the filter names one of Redis's replication types.
     None,
 }
 
@@ -151,11 +153,7 @@ pub fn client_filter(args: &[Bytes]) -> Result<ClientFilter, CommandError> {
     match args {
         [] => Ok(ClientFilter::All),
         [option, kind] if option.eq_ignore_ascii_case(b"TYPE") => {
-            if is_normal_kind(kind)? {
-                Ok(ClientFilter::All)
-            } else {
-                Ok(ClientFilter::None)
-            }
+            Ok(is_subscriber_type(kind)?.map_or(ClientFilter::None, ClientFilter::Subscribed))
         }
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
             let id = |id: &Bytes| integer::parse(id).and_then(|id| u64::try_from(id).ok());

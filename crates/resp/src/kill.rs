@@ -13,8 +13,10 @@ pub struct Kill {
     pub is_by_address: bool,
     /// ID: the client ID.
     pub id: Option<u64>,
-    /// TYPE is not `normal`, so no connection matches.
+    /// TYPE is `master` or `replica`, so no connection matches.
     pub is_of_absent_kind: bool,
+    /// TYPE `pubsub` (`true`) or `normal` (`false`).
+    pub is_subscriber: Option<bool>,
     /// USER: the authenticated user.
     pub user: Option<Bytes>,
     /// ADDR: the client's address.
@@ -32,6 +34,7 @@ impl Kill {
             is_by_address: false,
             id: None,
             is_of_absent_kind: false,
+            is_subscriber: None,
             user: None,
             address: None,
             local_address: None,
@@ -59,7 +62,8 @@ impl Kill {
             let id = integer::parse(value).and_then(|id| u64::try_from(id).ok());
             self.id = Some(id.filter(|&id| id > 0).ok_or(CommandError::KillId)?);
         } else if is("TYPE") {
-            self.is_of_absent_kind = !is_normal_kind(value)?;
+            self.is_subscriber = is_subscriber_type(value)?;
+            self.is_of_absent_kind = self.is_subscriber.is_none();
         } else if is("USER") {
             self.user = Some(value.clone());
         } else if is("ADDR") {
@@ -75,14 +79,14 @@ impl Kill {
     }
 }
 
-/// Returns whether a client type is `normal`. Redis's other types match no connection here. Fails
-/// for an unknown type.
-pub(crate) fn is_normal_kind(kind: &[u8]) -> Result<bool, CommandError> {
+/// Returns whether a client type is `pubsub` rather than `normal`; `None` for Redis's replication
+/// types, which match no connection here. Fails for an unknown type.
+pub(crate) fn is_subscriber_type(kind: &[u8]) -> Result<Option<bool>, CommandError> {
     let is = |text: &&str| kind.eq_ignore_ascii_case(text.as_bytes());
-    if is(&"normal") {
-        Ok(true)
-    } else if ["master", "replica", "slave", "pubsub"].iter().any(is) {
-        Ok(false)
+    if is(&"normal") || is(&"pubsub") {
+        Ok(Some(is(&"pubsub")))
+    } else if ["master", "replica", "slave"].iter().any(is) {
+        Ok(None)
     } else {
         Err(CommandError::ClientKind(shown(kind)))
     }
@@ -113,6 +117,7 @@ mod tests {
             user: given("ann"),
             address: given("a:1"),
             local_address: given("b:2"),
+            is_subscriber: Some(false),
             skips_me: false,
             ..all.clone()
         };
@@ -124,7 +129,7 @@ mod tests {
             is_of_absent_kind: true,
             ..all
         };
-        assert_eq!(parse("TYPE PubSub SKIPME yes"), Ok(absent));
+        assert_eq!(parse("TYPE Replica SKIPME yes"), Ok(absent));
         for (line, error) in [
             ("ID 0", "ERR client-id should be greater than 0"),
             ("ID x", "ERR client-id should be greater than 0"),

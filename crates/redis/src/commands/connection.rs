@@ -195,6 +195,9 @@ fn matches_kill(kill: &Kill, client: &Client, local: SocketAddr) -> bool {
         wanted.is_none_or(|wanted| wanted == has.as_bytes())
     };
     !kill.is_of_absent_kind
+        && kill
+            .is_subscriber
+            .is_none_or(|wanted| client.is_subscriber() == wanted)
         && kill.id.is_none_or(|id| id == client.id)
         && is(&kill.address, &client.addr.to_string())
         && is(&kill.local_address, &local.to_string())
@@ -210,6 +213,7 @@ fn list(session: &mut Session, args: &mut Arguments) -> Result<Reply, CommandErr
     let is_shown = |client: &Arc<Client>| match &filter {
         ClientFilter::All => true,
         ClientFilter::Ids(ids) => ids.contains(&client.id),
+        ClientFilter::Subscribed(wanted) => client.is_subscriber() == *wanted,
         ClientFilter::None => false,
     };
     let mut clients = session.server.clients();
