@@ -205,7 +205,7 @@ mod tests {
         );
         let sent = messages
             .iter()
-            .map(|(it, body)| (it.lane(), it.is_control(), body.len()));
+            .map(|(it, body)| (it.traffic_class(), it.is_control(), body.len()));
         let expected = [
             (Lane::Requests, false, 10),
             (Lane::Bulk, false, 500_020),

@@ -299,7 +299,7 @@ pub enum GroupAnswer {
 
 impl GroupMessage {
     /// Returns the traffic class of the message.
-    pub fn lane(&self) -> Lane {
+    pub fn traffic_class(&self) -> Lane {
         let is_bulk = |letter: &Letter| letter.message.class() == TrafficClass::Bulk;
         match self {
             GroupMessage::Page { .. } => Lane::Bulk,

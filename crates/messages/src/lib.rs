@@ -18,6 +18,7 @@
 
 pub mod codec;
 mod compact;
+mod compat;
 pub mod groups;
 pub mod items;
 pub mod machine;

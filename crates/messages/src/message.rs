@@ -894,7 +894,7 @@ impl Message {
             | Message::Fill { .. }
             | Message::RepairIs { .. }
             | Message::ReportIs { .. } => Lane::Bulk,
-            Message::Raft { message, .. } => message.lane(),
+            Message::Raft { message, .. } => message.traffic_class(),
             _ => Lane::Requests,
         }
     }
