@@ -87,11 +87,7 @@ fn write_replaces_only_the_values_in_its_context() {
     assert_eq!(seen.to_string().parse(), Ok(seen.clone()));
     put(&carts, Some("d"), &none).unwrap();
     put(&carts, Some("b c"), &seen).unwrap();
-    assert_eq!(
-        texts(&carts),
-        ["the unseen value must remain", "d"],
-        "the unseen value must remain"
-    );
+    assert_eq!(texts(&carts), ["b c", "d"], "the unseen value must remain");
     put(&carts, None, &all(&carts).seen).unwrap();
     assert_eq!((texts(&carts), get(&carts)), (vec![], None));
     put(&carts, Some("e"), &none).unwrap();
