@@ -1,9 +1,9 @@
-/* Preloaded, makes the wall clocks of some processes wrong, as the file named by CLOCK_SHIFTS says: one line a shift, read
- * again 20 times a second.
+/* LD_PRELOAD library that skews the wall clock of selected processes. The file named by
+ * CLOCK_SHIFTS has one offset per line and is reread 20 times per second.
  *
- *   MS ARGUMENT    processes that were started with ARGUMENT are MS ahead, or behind if it is below 0
+ *   MS ARGUMENT    processes started with ARGUMENT are MS ahead (behind if negative)
  *
- * The monotonic clock stays as it is.
+ * The monotonic clock is unaffected.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -48,7 +48,7 @@ static void read_shift(void) {
     __atomic_store_n(&shift_ms, found, __ATOMIC_RELAXED);
 }
 
-/* One thread reads the file, the others go on with what was read last. */
+/* One thread rereads the file; the others use the previous offset. */
 static long long shift(void) {
     struct timespec now;
     next(CLOCK_MONOTONIC, &now);

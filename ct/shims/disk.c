@@ -1,8 +1,9 @@
-/* Preloaded, makes a disk slow, failing or full, as the file named by DISK_FAULTS says: one line a fault, read at each call.
+/* LD_PRELOAD library that makes a disk slow, failing or full. The file named by DISK_FAULTS has
+ * one fault per line and is reread on every call.
  *
- *   slow MS PART     an fsync of a file whose path holds PART takes MS longer
- *   fail 0 PART      it fails
- *   free BYTES PART  so much is free on the disk of a path that holds PART; with 0, writes to such files fail
+ *   slow MS PART     an fsync of a file whose path contains PART takes MS longer
+ *   fail 0 PART      such an fsync fails
+ *   free BYTES PART  such paths report BYTES of free space; with 0, writes to them fail
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -16,7 +17,7 @@
 
 #define NEXT(name, ...) static int (*next)(__VA_ARGS__); if (!next) next = dlsym(RTLD_NEXT, name)
 
-/* The number of a fault of this kind for `path`, or -1. */
+/* Returns the argument of the fault of this kind for `path`, or -1. */
 static long long fault(const char *kind, const char *path) {
     const char *faults = getenv("DISK_FAULTS");
     FILE *file = faults ? fopen(faults, "re") : NULL;
@@ -40,7 +41,7 @@ static long long fault_of(const char *kind, int fd) {
 
 static int refuses_sync(int fd) {
     long long ms = fault_of("slow", fd);
-    /* In pieces, so that the fault can end. */
+    /* Sleep in steps, so that clearing the fault ends the wait. */
     for (long long waited = 0; waited < ms && fault_of("slow", fd) > 0; waited += 20) usleep(20000);
     if (fault_of("fail", fd) < 0) return 0;
     errno = EIO;
@@ -80,7 +81,7 @@ int statvfs(const char *path, struct statvfs *disk) {
     return result;
 }
 
-/* The same on 64-bit machines. */
+/* Identical to statvfs on 64-bit hosts. */
 int statvfs64(const char *path, struct statvfs64 *disk) {
     return statvfs(path, (struct statvfs *)disk);
 }

@@ -1,4 +1,4 @@
-//! Makes the clocks of real nodes wrong, by a library that is preloaded into them (`ct/shims/clock.c`).
+//! Skews the clocks of real nodes with a preloaded library (`ct/shims/clock.c`).
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,16 +6,17 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
-/// The wall clocks of all nodes that were started with its [`environment`](WrongClock::environment).
+/// Controls the wall clocks of all nodes that were started with its
+/// [`environment`](WrongClock::environment).
 pub struct WrongClock {
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl WrongClock {
-    /// Compiles the library; all clocks are right yet.
+    /// Compiles the library. All clocks are correct at first.
     pub fn new() -> Result<WrongClock> {
-        let folder = tempfile::tempdir()?;
-        let clock = WrongClock { folder };
+        let directory = tempfile::tempdir()?;
+        let clock = WrongClock { directory };
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/shims/clock.c");
         let compiled = Command::new("cc")
             .args(["-shared", "-fPIC", "-O1", "-o"])
@@ -29,14 +30,14 @@ impl WrongClock {
     }
 
     fn library(&self) -> PathBuf {
-        self.folder.path().join("clock.so")
+        self.directory.path().join("clock.so")
     }
 
     fn shifts(&self) -> PathBuf {
-        self.folder.path().join("shifts")
+        self.directory.path().join("shifts")
     }
 
-    /// What a node is started with.
+    /// Returns the environment variables that load the library into a node.
     pub fn environment(&self) -> Vec<(String, String)> {
         let text = |path: PathBuf| path.display().to_string();
         vec![
@@ -45,13 +46,13 @@ impl WrongClock {
         ]
     }
 
-    /// From now on the clocks of these nodes are so many milliseconds ahead (behind: below 0), and all others right. Nodes see
-    /// it within 50 ms, without a restart.
+    /// Sets the clock offsets of the named nodes in milliseconds (negative for behind), and resets
+    /// all others. Takes effect within 50 ms, without a restart.
     pub fn set(&self, ahead_ms: &[(&str, i64)]) -> Result<()> {
         let lines = ahead_ms.iter();
         let lines = lines.map(|(node, ms)| format!("{ms} node.name={node}\n"));
-        // At once: a library that reads half a line would take another number.
-        let draft = self.folder.path().join("draft");
+        // Replace the file atomically: a partial line would yield a wrong offset.
+        let draft = self.directory.path().join("draft");
         std::fs::write(&draft, lines.collect::<String>())?;
         Ok(std::fs::rename(draft, self.shifts())?)
     }

@@ -1,62 +1,69 @@
-//! Compares the speed of rkv with that of others on this machine, in one run.
+//! Compares the performance of rkv with that of other systems on the same host, in one run.
 //!
-//! Each case has a goal. Both sides of a case are started beforehand and asked in turns; the first of a round is
-//! the second of the next. Each round gives a ratio; the result is their median, with the lowest and the highest.
+//! Each case has a goal. Both sides of a case are started beforehand and measured in alternating
+//! order. Each round yields a ratio; the result is the median ratio, with the minimum and maximum.
 //!
-//! [`spread`] medians and ratios · [`table`] the result · [`stage`] starts both sides · [`benchmark`] runs redis-benchmark
-//! · [`asking`] connections of our own · the cases: `one_node` 1, 2 and 14 · `three_nodes` 3 and 4 · `waited` 5 · `memory` 6 ·
-//! `handoff` 7 and 8 · `strong` 9 · `types` 10 · `large` 11 · `groups` 12 · `secure` 13 · `engines` 15 · `dying` 16 ·
-//! `latency` 17 · `thousand` 18 · [`before`] holds this program against an older one instead.
+//! In reading order:
+//!
+//! - [`spread`]: medians and quantiles
+//! - [`table`]: the results
+//! - [`stage`]: starts the servers
+//! - [`benchmark`]: runs redis-benchmark
+//! - [`asking`]: a minimal RESP client
+//! - the cases: `one_node` (1, 2, 14), `three_nodes` (3, 4), `replicated_write` (5), `memory` (6),
+//!   `handoff` (7, 8), `strong` (9), `types` (10), `large` (11), `groups` (12), `tls` (13),
+//!   `engines` (15), `node_failure` (16), `latency` (17), `thousand` (18)
+//! - [`before`]: compares with an older rkv binary instead
 
 pub mod asking;
 pub mod before;
 pub mod benchmark;
-mod dying;
 mod engines;
 mod groups;
 mod handoff;
 mod large;
 mod latency;
 mod memory;
+mod node_failure;
 mod one_node;
-mod secure;
+mod replicated_write;
 pub mod spread;
 pub mod stage;
 mod strong;
 pub mod table;
 mod thousand;
 mod three_nodes;
+mod tls;
 mod types;
-mod waited;
 
 use anyhow::Result;
 
 use self::table::{Case, Line};
 
-/// How much of it.
+/// The size of a run.
 #[derive(Debug, Clone, Copy)]
 pub struct Extent {
     /// Rounds of each case.
     pub rounds: usize,
-    /// As little as shows that it works; the figures mean nothing.
+    /// Whether this is a smoke test, whose results are meaningless.
     pub is_quick: bool,
 }
 
 impl Extent {
-    /// A size: the whole one, or the quick one.
+    /// Returns `quick` in a smoke test and `whole` otherwise.
     pub fn of(&self, whole: usize, quick: usize) -> usize {
         if self.is_quick { quick } else { whole }
     }
 }
 
-/// Runs one case of [`CASES`]. A peer that is not installed is a line that says so.
+/// Runs one of the [`CASES`]. Yields [`Line::Skipped`] if the other system is not installed.
 pub fn run(case: u8, extent: Extent) -> Result<Vec<Line>> {
     match case {
         1 => one_node::in_memory(extent),
         2 => one_node::durable(extent),
         3 => three_nodes::plain(extent),
         4 => three_nodes::many_at_once(extent),
-        5 => waited::against_redis_cluster(extent),
+        5 => replicated_write::against_redis_cluster(extent),
         6 => memory::per_key(extent),
         7 => handoff::reads_meanwhile(extent),
         8 => handoff::keys_per_second(extent),
@@ -64,10 +71,10 @@ pub fn run(case: u8, extent: Extent) -> Result<Vec<Line>> {
         10 => types::on_database_1(extent),
         11 => large::collections(extent),
         12 => groups::costs(extent),
-        13 => secure::over_tls(extent),
+        13 => tls::over_tls(extent),
         14 => one_node::as_usual(extent),
         15 => engines::beside_engines(extent),
-        16 => dying::one_of_three(extent),
+        16 => node_failure::one_of_three(extent),
         17 => latency::one_connection(extent),
         18 => thousand::simulated(extent),
         _ => anyhow::bail!("there is no case {case}: name one of 1 to {}", CASES.len()),
@@ -150,7 +157,7 @@ pub const CASES: [Case; 18] = [
     },
 ];
 
-/// Asks two sides in turns: `rounds` pairs of what each gave, the first side's first in each pair.
+/// Measures both sides in alternating order. Returns one `(rkv, peer)` pair per round.
 fn in_turns<T>(
     rounds: usize,
     mut rkv: impl FnMut() -> Result<T>,
@@ -172,10 +179,10 @@ fn in_turns<T>(
     Ok(pairs)
 }
 
-/// A figure of a case: what it is, against whom, in which unit, and its goal.
+/// A metric of a case: its name, the baseline, the unit and the goal.
 type Figure = (&'static str, &'static str, &'static str, table::Goal);
 
-/// Lines of figures that were taken together, round by round.
+/// Turns the measurements of all rounds into one table line per metric.
 fn lines<const N: usize>(
     case: u8,
     figures: [Figure; N],

@@ -1,6 +1,6 @@
 //! Measures the memory that a node uses for each of many clients.
 //!
-//! Real sockets to a real process; its memory is what the system reports.
+//! Uses real sockets and a real process, and reads its resident memory from the kernel.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -11,38 +11,38 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 use crate::processes::{Node, PATIENCE, Processes};
 
-/// How many clients, and what they do.
+/// The number of clients and their load.
 #[derive(Debug, Clone, Copy)]
 pub struct Crowd {
-    /// Connected, and idle.
+    /// Number of idle clients.
     pub idle: usize,
-    /// Besides, connected and busy.
+    /// Number of additional clients that send pipelines.
     pub busy: usize,
-    /// For so long.
+    /// Duration of the load.
     pub busy_for: Duration,
 }
 
 /// Memory of the node, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub struct Held {
-    /// Before anybody came.
+    /// Before any client has connected.
     pub alone: u64,
-    /// With the idle ones connected, who have said nothing.
+    /// With the idle clients connected, before their first command.
     pub silent: u64,
     /// After each of them has written and read one key.
     pub used: u64,
-    /// The most while the busy ones were busy.
+    /// The peak under load.
     pub busy: u64,
-    /// Requests of the busy ones.
+    /// Number of requests that the busy clients completed.
     pub requests: u64,
 }
 
-/// Requests that a busy client has under way at once: half of them SET, half of them GET, of 100 bytes.
+/// Pipeline depth of a busy client: half SETs and half GETs, of 100 bytes.
 pub const PIPELINE: usize = 16;
-/// Threads that drive the busy ones.
+/// Number of threads that drive the busy clients.
 const DRIVERS: usize = 4;
 
-/// Takes as many sockets as the system grants; says how many that is.
+/// Raises the open file limit to the hard limit and returns it.
 pub fn raise_open_files() -> Result<u64> {
     let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
@@ -50,7 +50,7 @@ pub fn raise_open_files() -> Result<u64> {
 }
 
 impl Crowd {
-    /// Comes to a node of its own, on memory.
+    /// Starts an in-memory node, connects the clients and measures the node's memory.
     pub fn come(&self) -> Result<Held> {
         let all = self.idle + self.busy;
         let granted = raise_open_files()?;
@@ -76,7 +76,7 @@ impl Crowd {
             expect(client, 5 + 6 + 102)?;
         }
         let used = node.resident_bytes()?;
-        let (busy, requests) = self.be_busy(node)?;
+        let (busy, requests) = self.run_load(node)?;
         self.connected(node, self.idle)?;
         Ok(Held {
             alone,
@@ -87,7 +87,7 @@ impl Crowd {
         })
     }
 
-    /// Waits until the node counts so many clients besides the one that asks.
+    /// Waits until the node reports `count` clients, not counting the polling connection.
     fn connected(&self, node: &Node, count: usize) -> Result<()> {
         let mut asking = node.redis()?;
         crate::processes::eventually("all are connected", || {
@@ -97,7 +97,7 @@ impl Crowd {
         })
     }
 
-    fn be_busy(&self, node: &Node) -> Result<(u64, u64)> {
+    fn run_load(&self, node: &Node) -> Result<(u64, u64)> {
         let begun = Instant::now();
         let until = begun + self.busy_for;
         std::thread::scope(|scope| {
@@ -122,12 +122,14 @@ impl Crowd {
 }
 
 fn client(node: &Node) -> Result<TcpStream> {
-    let stream = TcpStream::connect(("127.0.0.1", node.redis)).context("one more client")?;
+    let stream = TcpStream::connect(("127.0.0.1", node.redis))
+        .context("failed to connect another client")?;
     stream.set_read_timeout(Some(PATIENCE))?;
     Ok(stream)
 }
 
-/// All of its clients ask, and then all of them hear, until it is over; counts requests.
+/// Sends a pipeline on each of `count` connections and then reads all replies, until `until`.
+/// Returns the number of requests.
 fn drive(node: &Node, driver: usize, count: usize, until: Instant) -> Result<u64> {
     let clients = (0..count).map(|_| client(node));
     let mut clients = clients.collect::<Result<Vec<_>>>()?;
@@ -151,10 +153,10 @@ fn drive(node: &Node, driver: usize, count: usize, until: Instant) -> Result<u64
     Ok(requests)
 }
 
-/// Replies of so many bytes: each `+OK` and the value.
+/// Reads `bytes` bytes of replies, which must start with `+OK` and the value.
 fn expect(client: &mut TcpStream, bytes: usize) -> Result<()> {
     let mut replies = vec![0; bytes];
     client.read_exact(&mut replies)?;
-    ensure!(replies.starts_with(b"+OK\r\n$100\r\n"), "another reply");
+    ensure!(replies.starts_with(b"+OK\r\n$100\r\n"), "unexpected reply");
     Ok(())
 }

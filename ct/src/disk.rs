@@ -1,4 +1,5 @@
-//! Makes the disks of real nodes slow, failing or full, by a library that is preloaded into them (`ct/shims/disk.c`).
+//! Makes the disks of real nodes slow, failing or full with a preloaded library
+//! (`ct/shims/disk.c`).
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -8,14 +9,14 @@ use tempfile::TempDir;
 
 /// The faults of all nodes that were started with its [`environment`](BadDisk::environment).
 pub struct BadDisk {
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl BadDisk {
-    /// Compiles the library; nothing is wrong yet.
+    /// Compiles the library. No fault is active at first.
     pub fn new() -> Result<BadDisk> {
-        let folder = tempfile::tempdir()?;
-        let disk = BadDisk { folder };
+        let directory = tempfile::tempdir()?;
+        let disk = BadDisk { directory };
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/shims/disk.c");
         let compiled = Command::new("cc")
             .args(["-shared", "-fPIC", "-o"])
@@ -29,14 +30,14 @@ impl BadDisk {
     }
 
     fn library(&self) -> PathBuf {
-        self.folder.path().join("disk.so")
+        self.directory.path().join("disk.so")
     }
 
     fn faults(&self) -> PathBuf {
-        self.folder.path().join("faults")
+        self.directory.path().join("faults")
     }
 
-    /// What a node is started with.
+    /// Returns the environment variables that load the library into a node.
     pub fn environment(&self) -> Vec<(String, String)> {
         vec![
             (
@@ -50,15 +51,15 @@ impl BadDisk {
         ]
     }
 
-    /// From now on this is wrong, and nothing else: lines as the library reads them.
+    /// Replaces the active faults. `ct/shims/disk.c` describes the format.
     pub fn set(&self, faults: &str) -> Result<()> {
-        // At once: a library that reads half a line sees no fault.
-        let draft = self.folder.path().join("draft");
+        // Replace the file atomically: a partial line would hide the fault.
+        let draft = self.directory.path().join("draft");
         std::fs::write(&draft, format!("{faults}\n"))?;
         Ok(std::fs::rename(draft, self.faults())?)
     }
 
-    /// From now on nothing is wrong.
+    /// Clears all faults.
     pub fn mend(&self) -> Result<()> {
         self.set("")
     }

@@ -1,7 +1,8 @@
 //! Runs real nodes for tests.
 //!
-//! [`binary`] is the program under test. Every node has free ports and a temporary folder, and ends when its
-//! cluster is dropped. Tests wait for conditions, never for a time. With `RKV_CT_KEEP` set, folders and logs stay.
+//! [`binary`] is the program under test. Every node gets free ports and a temporary data directory,
+//! and is killed when its cluster is dropped. Tests wait for conditions, never for a fixed time.
+//! Set `RKV_CT_KEEP` to keep the data directories and logs.
 
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -16,11 +17,11 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// How long anything may take before a test gives up: generous, machines are busy.
+/// The default timeout of every wait. Generous, because test hosts are busy.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a node may take to answer what it answers at once.
-const ASKED_WITHIN: Duration = Duration::from_secs(5);
+/// Timeout of HTTP requests that a node answers immediately.
+const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a node may take to start, and a command line to exit.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(300);
@@ -46,11 +47,11 @@ pub fn binary() -> &'static Path {
     })
 }
 
-/// Waits until `holds`; says what it waited for when it gives up.
+/// Polls until `holds` returns true. Fails after [`PATIENCE`] with an error that quotes `what`.
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) -> Result<()> {
     let begun = Instant::now();
     while !holds() {
-        ensure!(begun.elapsed() < PATIENCE, "waited in vain: {what}");
+        ensure!(begun.elapsed() < PATIENCE, "timed out waiting for: {what}");
         std::thread::park_timeout(Duration::from_millis(40));
     }
     Ok(())
@@ -74,29 +75,29 @@ pub struct Node {
     pub secret: Option<String>,
     /// Further configuration as `KEY=VALUE`, from its next start on.
     pub sets: Vec<String>,
-    /// Another program than the one under test, from its next start on.
+    /// A program to run instead of the one under test, from its next start on.
     pub program: Option<PathBuf>,
     shape: Shape,
     data: PathBuf,
     child: Option<Child>,
 }
 
-/// What all nodes of a cluster have alike.
+/// The settings that all nodes of a cluster share.
 #[derive(Debug, Clone, Default)]
 pub struct Shape {
     /// `storage.backend`.
     pub backend: String,
     /// `storage.durability`.
     pub durability: String,
-    /// Configuration in the environment, as secrets are given.
+    /// Settings passed as environment variables, which secrets require.
     pub environment: Vec<(String, String)>,
-    /// Whether they can be made to fail on purpose.
+    /// Whether fault injection is enabled.
     pub faults: bool,
-    /// Another program than [`binary`], as for a comparison with an older one.
+    /// A program to run instead of [`binary`], such as an older version.
     pub binary: Option<PathBuf>,
 }
 
-/// Some nodes, each alone until it joins.
+/// A set of nodes. Each is a single-node cluster until it joins another.
 pub struct Processes {
     /// The nodes.
     pub nodes: Vec<Node>,
@@ -110,7 +111,7 @@ impl Processes {
         Processes::start_with(count, backend, durability, &[])
     }
 
-    /// The same with configuration in the environment, as secrets are given.
+    /// Like [`Processes::start`], with settings as environment variables.
     pub fn start_with(
         count: usize,
         backend: &str,
@@ -129,12 +130,15 @@ impl Processes {
         Processes::start_shaped(count, shape)
     }
 
-    /// The same, all of one shape.
+    /// Starts `count` single nodes with the settings of `shape`.
     pub fn start_shaped(count: usize, shape: Shape) -> Result<Processes> {
         let mut folder = tempfile::tempdir()?;
         if std::env::var_os("RKV_CT_KEEP").is_some() {
             folder.disable_cleanup(true);
-            eprintln!("folders and logs stay in {}", folder.path().display());
+            eprintln!(
+                "data directories and logs are kept in {}",
+                folder.path().display()
+            );
         }
         let mut processes = Processes {
             nodes: Vec::new(),
@@ -148,7 +152,7 @@ impl Processes {
         Ok(processes)
     }
 
-    /// Starts one more single node, which the caller keeps.
+    /// Starts another single node and returns it, without adding it to `nodes`.
     pub fn another(&self, name: &str) -> Result<Node> {
         let mut node = self.unstarted(name)?;
         node.start()?;
@@ -160,7 +164,8 @@ impl Processes {
         self.on_folder(name, self.folder.path().join(name))
     }
 
-    /// A node on a folder that may be there already, and on ports of its own. Not started; the caller keeps it.
+    /// Returns an unstarted node with free ports and the data directory `data`, which may already
+    /// exist.
     pub fn on_folder(&self, name: &str, data: PathBuf) -> Result<Node> {
         let [redis, peer, http] = free_ports()?;
         Ok(Node {
@@ -179,11 +184,11 @@ impl Processes {
         })
     }
 
-    /// A node on a copy of another's folder, as `cp -a` makes it while that one runs, and on ports of its own. Not started; the caller
-    /// keeps it.
+    /// Returns an unstarted node with free ports on a clone of `node`'s data directory. The clone
+    /// is made with `cp -a`, even while `node` is running.
     pub fn copy_of(&self, node: &Node, folder: &str) -> Result<Node> {
         let data = self.folder.path().join(folder);
-        // Files that the engine removes meanwhile are missing in the copy, which `cp` tells by its exit code.
+        // Ignore the exit code: `cp` fails on files that the engine deletes during the copy.
         Command::new("cp")
             .args(["-a", "--"])
             .args([&node.data, &data])
@@ -196,19 +201,19 @@ impl Processes {
         Ok(copy)
     }
 
-    /// Joins all to the first, plans, commits and waits until that is done.
+    /// Joins all nodes to the first, commits the plan and waits until the cluster has settled.
     pub fn join(&self) -> Result<()> {
         let first = self.nodes[0].peer_address();
         for node in &self.nodes[1..] {
             node.cli(&["cluster", "join", &first])?;
         }
         let plan = self.nodes[0].cli(&["cluster", "plan"])?;
-        let id = plan["plan"].as_str().context("the plan has an id")?;
+        let id = plan["plan"].as_str().context("the plan has no id")?;
         self.nodes[0].cli(&["cluster", "commit", "--plan", id])?;
         self.settle()
     }
 
-    /// Waits until everything is settled.
+    /// Waits until the cluster has settled.
     pub fn settle(&self) -> Result<()> {
         let wait = ["cluster", "wait", "--timeout", "60"];
         self.nodes[0].cli(&wait).map(drop)
@@ -216,14 +221,15 @@ impl Processes {
 }
 
 impl Node {
-    /// Starts it, and waits until it is ready.
+    /// Starts the node and waits for its `ready` line.
     pub fn start(&mut self) -> Result<()> {
         let mut stdout = BufReader::new(self.launch()?);
         let (sender, first_line) = mpsc::channel();
         std::thread::spawn(move || {
             let mut line = String::new();
             let _ = sender.send(stdout.read_line(&mut line).map(|_| line));
-            // A program of one's own may print more, and `println!` panics at a closed pipe.
+            // Keep draining: a custom program may print more, and `println!` panics on a closed
+            // pipe.
             std::io::copy(&mut stdout, &mut std::io::sink())
         });
         let line = first_line.recv_timeout(PROCESS_TIMEOUT);
@@ -231,12 +237,15 @@ impl Node {
         if !line.starts_with("ready ") {
             let log = std::fs::read_to_string(self.log())?;
             let last = log.lines().last().unwrap_or_default();
-            bail!("{} said {line:?} and logged at last: {last}", self.name);
+            bail!(
+                "{} printed {line:?}; its last log line is: {last}",
+                self.name
+            );
         }
         Ok(())
     }
 
-    /// Starts it and waits for nothing: it may not come up.
+    /// Starts the process without waiting for it to become ready. Returns its stdout.
     pub fn launch(&mut self) -> Result<ChildStdout> {
         let config = concat!(env!("CARGO_MANIFEST_DIR"), "/../config/ct.toml");
         let address = |port: u16| format!("{}:{port}", self.host);
@@ -278,15 +287,15 @@ impl Node {
         Ok(stdout)
     }
 
-    /// Memory that it has in use.
+    /// Returns the resident memory of the process in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
-        let child = self.child.as_ref().context("it runs")?;
+        let child = self.child.as_ref().context("the node is not running")?;
         resident_bytes(child.id())
     }
 
-    /// The time that it has had of processors.
+    /// Returns the CPU time that the process has used.
     pub fn processor_seconds(&self) -> Result<f64> {
-        let child = self.child.as_ref().context("it runs")?;
+        let child = self.child.as_ref().context("the node is not running")?;
         processor_seconds(child.id())
     }
 
@@ -295,17 +304,17 @@ impl Node {
         format!("{}:{}", self.host, self.peer)
     }
 
-    /// Its data folder.
+    /// Returns the data directory.
     pub fn data(&self) -> &Path {
         &self.data
     }
 
-    /// Where its log is.
+    /// Returns the path of the log file.
     pub fn log(&self) -> PathBuf {
         self.data.with_extension("log")
     }
 
-    /// SIGKILL.
+    /// Kills the process with SIGKILL, if it is running, and waits for it.
     pub fn kill(&mut self) -> Result<()> {
         if let Some(mut child) = self.child.take() {
             child.kill()?;
@@ -314,102 +323,102 @@ impl Node {
         Ok(())
     }
 
-    /// Whether it was started, and neither killed nor stopped since.
+    /// Returns whether the node was started and has not been killed or stopped since.
     pub fn is_running(&self) -> bool {
         self.child.is_some()
     }
 
-    /// How it ended, if it did by itself.
+    /// Returns the exit status if the process has exited by itself.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.as_mut()?.try_wait().ok().flatten()
     }
 
-    /// Takes other ports from its next start on.
+    /// Assigns new ports, which take effect at the next start.
     pub fn move_away(&mut self) -> Result<()> {
         [self.redis, self.peer, self.http] = free_ports()?;
         Ok(())
     }
 
-    /// Throws its folder away; it is dead.
+    /// Deletes the data directory. Fails if the node is running.
     pub fn wipe(&self) -> Result<()> {
-        ensure!(self.child.is_none(), "{} runs", self.name);
+        ensure!(self.child.is_none(), "{} is still running", self.name);
         Ok(std::fs::remove_dir_all(&self.data)?)
     }
 
     /// Replaces its set of faults (`POST /v1/faults`).
     pub fn set_faults(&self, set: &Value) -> Result<()> {
         let url = format!("http://127.0.0.1:{}/v1/faults", self.http);
-        let agent = ureq::Agent::config_builder().timeout_global(Some(ASKED_WITHIN));
+        let agent = ureq::Agent::config_builder().timeout_global(Some(HTTP_TIMEOUT));
         let agent: ureq::Agent = agent.build().into();
         agent.post(&url).send_json(set)?;
         Ok(())
     }
 
-    /// What it tells Prometheus.
+    /// Returns the node's Prometheus metrics.
     pub fn metrics(&self) -> Result<String> {
         let url = format!("http://127.0.0.1:{}/metrics", self.http);
-        let agent = ureq::Agent::config_builder().timeout_global(Some(ASKED_WITHIN));
+        let agent = ureq::Agent::config_builder().timeout_global(Some(HTTP_TIMEOUT));
         let agent: ureq::Agent = agent.build().into();
         Ok(agent.get(&url).call()?.body_mut().read_to_string()?)
     }
 
-    /// SIGSTOP: it stands still, and its kernel goes on taking bytes for it.
+    /// Pauses the process with SIGSTOP. The kernel still accepts data on its sockets.
     pub fn pause(&self) -> Result<()> {
         self.signal(Signal::SIGSTOP)
     }
 
-    /// SIGCONT.
+    /// Resumes the process with SIGCONT.
     pub fn resume(&self) -> Result<()> {
         self.signal(Signal::SIGCONT)
     }
 
-    /// Sends it a signal.
+    /// Sends a signal to the process.
     pub fn signal(&self, signal: Signal) -> Result<()> {
-        let child = self.child.as_ref().context("it runs")?;
+        let child = self.child.as_ref().context("the node is not running")?;
         Ok(kill(Pid::from_raw(i32::try_from(child.id())?), signal)?)
     }
 
-    /// SIGTERM, and how it ended.
+    /// Stops the process with SIGTERM and returns its exit status.
     pub fn stop(&mut self) -> Result<ExitStatus> {
         self.signal(Signal::SIGTERM)?;
-        let mut child = self.child.take().context("it runs")?;
+        let mut child = self.child.take().context("the node is not running")?;
         let mut ended = None;
-        eventually("an orderly stop", || {
+        eventually("a clean stop", || {
             ended = child.try_wait().ok().flatten();
             ended.is_some()
         })?;
-        ended.context("it ended")
+        ended.context("the node did not exit")
     }
 
-    /// The command line with `--json`: its document, or an error with what it said.
+    /// Runs the command line with `--json` and returns its output. Fails if the exit code is not 0.
     pub fn cli(&self, args: &[&str]) -> Result<Value> {
         let (status, document) = self.cli_raw(args)?;
         ensure!(
             status == Some(0),
-            "rkv {args:?} ended with {status:?}: {document}"
+            "rkv {args:?} exited with {status:?}: {document}"
         );
         Ok(document)
     }
 
-    /// The same with its exit code, whatever that is.
+    /// Like [`Node::cli`], but returns the exit code too and accepts any.
     pub fn cli_raw(&self, args: &[&str]) -> Result<(Option<i32>, Value)> {
         self.asked().cli_raw(args)
     }
 
-    /// Where it is asked, whatever becomes of it meanwhile.
+    /// Returns a handle that runs the command line against this node without borrowing it.
     pub fn asked(&self) -> Asked {
         Asked {
             http: (self.host, self.http).into(),
         }
     }
 
-    /// A connection to its Redis listener.
+    /// Connects to the node's Redis listener.
     pub fn redis(&self) -> Result<Redis> {
         Redis::connect(self.redis)
     }
 }
 
-/// Where a node is asked.
+/// The HTTP address of a node, for running the command line against it.
 #[derive(Debug, Clone, Copy)]
 pub struct Asked {
     http: SocketAddr,
@@ -452,18 +461,19 @@ impl Drop for Node {
     }
 }
 
-/// The time that a process has had of processors.
+/// Returns the CPU time that a process has used.
 pub(crate) fn processor_seconds(process: u32) -> Result<f64> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat"))?;
-    // Behind its name, which may hold anything: its state and ten numbers, then the ticks in its code and in the kernel.
+    // The process name may contain any character. It is followed by the state, ten numbers, and the
+    // user and kernel times in ticks.
     let fields = stat.rsplit(") ").next().unwrap_or_default();
     let ticks = fields.split(' ').skip(11).take(2);
     let ticks: Vec<f64> = ticks.map(str::parse).collect::<Result<_, _>>()?;
-    // Linux counts in hundredths of a second, whatever its timer does.
+    // Linux reports ticks of 1/100 s regardless of its timer frequency.
     Ok(ticks.iter().sum::<f64>() / 100.0)
 }
 
-/// Memory that a process has in use.
+/// Returns the resident memory of a process in bytes.
 pub(crate) fn resident_bytes(process: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -472,8 +482,8 @@ pub(crate) fn resident_bytes(process: u32) -> Result<u64> {
     Ok(kib * 1024)
 }
 
-/// Three ports that nobody has, of which the second is free for UDP too. Below those that systems draw for outgoing
-/// connections. Processes that run side by side look far apart: a port whose node is down for a while seems free.
+/// Returns three ports that are free for TCP and UDP, below the ephemeral range. Concurrent test
+/// processes search far apart, because the port of a stopped node looks free.
 pub(crate) fn free_ports() -> Result<[u16; 3]> {
     static NEXT: std::sync::atomic::AtomicU16 = std::sync::atomic::AtomicU16::new(0);
     let first = (std::process::id() % 100) as u16 * 200;
@@ -493,7 +503,7 @@ pub(crate) fn free_ports() -> Result<[u16; 3]> {
     bail!("no free ports")
 }
 
-/// What a Redis server answers, as far as the suites look.
+/// A RESP2 reply, with the types that the tests need.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// `+OK` and the like.
@@ -509,7 +519,7 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The text in it.
+    /// Returns the reply as text; empty for nil and for arrays.
     pub fn text(&self) -> String {
         match self {
             Reply::Simple(text) | Reply::Error(text) => text.clone(),
@@ -528,7 +538,7 @@ pub struct Redis {
 }
 
 impl Redis {
-    /// Connects to a port of this machine.
+    /// Connects to a loopback port.
     pub fn connect(port: u16) -> Result<Redis> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
@@ -538,7 +548,7 @@ impl Redis {
         })
     }
 
-    /// Connects to a port of this machine, and waits for nothing longer than `patience`.
+    /// Connects to a loopback port, and limits every wait to `patience`.
     pub fn connect_within(port: u16, patience: Duration) -> Result<Redis> {
         Redis::connect_to(([127, 0, 0, 1], port).into(), patience)
     }
@@ -560,7 +570,7 @@ impl Redis {
         self.reply()
     }
 
-    /// Sends many commands at once and reads their replies.
+    /// Sends all commands and then reads their replies.
     pub fn pipeline(&mut self, commands: &[Vec<String>]) -> Result<Vec<Reply>> {
         for command in commands {
             let args: Vec<&str> = command.iter().map(String::as_str).collect();
@@ -593,7 +603,10 @@ impl Redis {
     /// Reads the next reply, or a message.
     pub fn reply(&mut self) -> Result<Reply> {
         let mut line = String::new();
-        ensure!(self.reader.read_line(&mut line)? > 0, "the node closed");
+        ensure!(
+            self.reader.read_line(&mut line)? > 0,
+            "the node closed the connection"
+        );
         let line = line.trim_end();
         let (kind, rest) = line.split_at(1);
         Ok(match kind {
@@ -657,7 +670,7 @@ pub fn expect_equal_copies(redis: &mut Redis, key: &str) -> Result<()> {
     let mut seen = Vec::new();
     for row in rows {
         let Reply::Array(row) = row else {
-            bail!("a row is an array");
+            bail!("a row of RKV.REPLICAS is not an array");
         };
         // node, partition, replica, role, state, version, value-digest
         seen.push((row[4].text(), row[5].text(), row[6].text()));

@@ -1,10 +1,15 @@
 //! Compares the replies of rkv with those of redis-server.
 //!
-//! The same script of commands goes to a real redis-server and to rkv, in RESP2 and in RESP3, and the replies must be equal
-//! byte by byte unless a line says otherwise ([`script`]). A line that says "differs" must be of a command whose row in the
-//! table of commands tells how.
+//! The same script runs on redis-server and on rkv, in RESP2 and in RESP3. The replies must be
+//! equal byte for byte unless a line specifies otherwise ([`script`]). A line marked `[differs]` is
+//! allowed only if the command table documents a difference for its command.
 //!
-//! [`script`] the format of scripts · [`server`] the redis-server · [`connection`] raw replies · [`compare`] two replies.
+//! In reading order:
+//!
+//! - [`script`]: the script format
+//! - [`server`]: starts redis-server
+//! - [`connection`]: reads raw replies
+//! - [`compare`]: compares two replies
 
 pub mod compare;
 pub mod connection;
@@ -17,18 +22,18 @@ use self::compare::Verdict;
 use self::connection::{Connection, Protocol};
 use self::script::Script;
 
-/// What came of a script.
+/// The result of a script.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// Replies that were the same as they should be.
+    /// Number of replies that matched.
     pub same: usize,
-    /// Replies that a line says are not compared.
+    /// Number of replies that the script excludes from the comparison.
     pub skipped: usize,
-    /// What differs and should not, a text each.
+    /// A description of each unexpected difference.
     pub differences: Vec<String>,
 }
 
-/// Runs a script on the reference (a port of this machine) and on a node of rkv, in both protocols.
+/// Runs a script in both protocols on redis-server and on rkv, given their loopback ports.
 pub fn run(script: &Script, reference: u16, rkv: u16) -> Result<Outcome> {
     let mut outcome = Outcome::default();
     for protocol in [Protocol::Resp2, Protocol::Resp3] {

@@ -1,7 +1,10 @@
-//! Asks rkv's storage, fjall and RocksDB for random keys, all in this process: `rkv-ct-engines DIR KEYS ROUNDS MS`.
+//! Benchmarks rkv's storage layer, fjall and RocksDB on random keys, in one process:
+//! `rkv-ct-engines DIR KEYS ROUNDS MS`.
 //!
-//! Each is filled with so many keys of 16 bytes and values of 100. Then in each round each is read for so many milliseconds, and written for as
-//! many. A line a round: for each engine its name, its GETs and its SETs a second. What is written has left the process, and is not synced.
+//! Each engine is filled with KEYS keys of 16 bytes and values of 100 bytes. In each round, each
+//! engine is read for MS milliseconds and then written for as long. Prints one line per round: each
+//! engine's name, GETs per second and SETs per second. Writes reach the operating system but are
+//! not synced.
 
 mod rocksdb;
 
@@ -13,32 +16,32 @@ use bytes::Bytes;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions};
 use rkv_storage::{BackendKind, Batch, Durability, Faults, Space, Store, StoreKey};
 
-/// What each may keep of what it has read, in MiB: so much rkv has in both of its caches.
+/// Read cache of each engine in MiB; equal to rkv's two caches together.
 const CACHE_MB: u64 = 128;
 const VALUE_BYTES: usize = 100;
 const SLOTS: u64 = 16_384;
 
 /// An engine that is measured.
 pub trait Engine: Sync {
-    /// Holds the value from now on.
+    /// Stores `value` under `key`.
     fn set(&self, key: u64, value: &[u8]);
-    /// How long the key's value is.
+    /// Returns the length of the key's value.
     fn get(&self, key: u64) -> usize;
 }
 
-/// As a node has it, without requests and copies.
+/// A node's storage layer, without request handling and replication.
 struct Rkv(std::sync::Arc<dyn Store>);
 
 impl Rkv {
     fn open(dir: &Path) -> Rkv {
-        let opened = rkv_storage::open(BackendKind::Fjall, dir).expect("the folder is empty");
+        let opened = rkv_storage::open(BackendKind::Fjall, dir).expect("failed to open the store");
         let interval = Duration::from_millis(100);
         let store = rkv_storage::start(opened.backend, Durability::Os, interval, Faults::default());
         Rkv(store.expect("a thread starts"))
     }
 
     fn key(key: u64) -> Bytes {
-        let slot = u16::try_from(mixed(key) % SLOTS).expect("there are fewer");
+        let slot = u16::try_from(mixed(key) % SLOTS).expect("slots fit in 16 bits");
         StoreKey::entry(Space::Data, 1, slot, 0, &key_of(key))
     }
 }
@@ -56,11 +59,11 @@ impl Engine for Rkv {
             Some(applied) => applied.and_then(|()| store.land_at_once(life).unwrap_or(Ok(()))),
             None => store.apply(&make()),
         };
-        landed.expect("it is written");
+        landed.expect("write failed");
     }
 
     fn get(&self, key: u64) -> usize {
-        let held = self.0.get(&Rkv::key(key)).expect("it is read");
+        let held = self.0.get(&Rkv::key(key)).expect("read failed");
         held.map_or(0, |value| value.len())
     }
 }
@@ -73,43 +76,43 @@ struct Fjall(
 impl Fjall {
     fn open(dir: &Path) -> Fjall {
         let database = Database::builder(dir).cache_size(CACHE_MB << 20).open();
-        let database = database.expect("the folder is empty");
+        let database = database.expect("failed to open fjall");
         let entries = database.keyspace("entries", KeyspaceCreateOptions::default);
-        Fjall(entries.expect("it is new"), database)
+        Fjall(entries.expect("failed to create the keyspace"), database)
     }
 }
 
 impl Engine for Fjall {
     fn set(&self, key: u64, value: &[u8]) {
         let written = self.0.insert(key_of(key), value);
-        written.expect("it is written");
+        written.expect("write failed");
     }
 
     fn get(&self, key: u64) -> usize {
-        let held = self.0.get(key_of(key)).expect("it is read");
+        let held = self.0.get(key_of(key)).expect("read failed");
         held.map_or(0, |value| value.len())
     }
 }
 
-/// 16 bytes.
+/// Returns the 16-byte key with this number.
 pub fn key_of(key: u64) -> [u8; 16] {
     let text = format!("key:{key:012}");
-    text.as_bytes().try_into().expect("it has as many")
+    text.as_bytes().try_into().expect("keys have 16 bytes")
 }
 
-/// Another number for each: SplitMix64's last steps.
+/// Scrambles a number with SplitMix64's finalizer, which is a bijection.
 fn mixed(number: u64) -> u64 {
     let mixed = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
 }
 
-/// Bytes that nothing compresses.
+/// Returns an incompressible value.
 fn value_of(number: u64) -> [u8; VALUE_BYTES] {
     std::array::from_fn(|at| (mixed(number + (at as u64 / 8)) >> (at % 8 * 8)) as u8)
 }
 
-/// Calls on as many threads as there are processors, until one of them says that it is over; how many there were.
+/// Runs `call` on one thread per CPU, each until it returns false. Returns the number of calls.
 fn on_all(call: impl Fn(u64) -> bool + Sync) -> u64 {
     let next = AtomicU64::new(0);
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -155,7 +158,7 @@ fn main() {
     for (name, engine) in &engines {
         let begun = Instant::now();
         on_all(|at| {
-            // In no order.
+            // Insert in pseudo-random order.
             let key = at * 2_654_435_761 % keys;
             engine.set(key, &value_of(at));
             at + 1 < keys
@@ -166,7 +169,7 @@ fn main() {
         );
     }
     for (name, engine) in &engines {
-        // What it has written is in the system's memory then, and most of its merging is done.
+        // After the warm-up, the data is in the page cache and most compaction is done.
         let warm = rate(keys, 5 * long, 0, |key, _| {
             engine.get(key);
         });

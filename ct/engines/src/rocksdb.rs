@@ -1,4 +1,4 @@
-//! RocksDB by its C interface, from the library that is installed.
+//! Bindings to the C interface of an installed RocksDB library.
 
 use std::ffi::{CStr, CString, c_char, c_int, c_uchar, c_void};
 use std::path::Path;
@@ -8,7 +8,7 @@ use libloading::{Library, Symbol};
 
 use crate::{Engine, key_of};
 
-/// Under which names it may be installed.
+/// File names under which the library may be installed.
 const NAMES: [&str; 4] = [
     "librocksdb.so",
     "librocksdb.so.9",
@@ -53,7 +53,7 @@ fn said(error: *mut c_char) -> Result<(), String> {
     if error.is_null() {
         return Ok(());
     }
-    // SAFETY: an error is a text that ends with a zero.
+    // SAFETY: RocksDB returns errors as NUL-terminated strings.
     Err(unsafe { CStr::from_ptr(error) }
         .to_string_lossy()
         .into_owned())
@@ -121,7 +121,7 @@ impl RocksDb {
 impl Engine for RocksDb {
     fn set(&self, key: u64, value: &[u8]) {
         let (key, mut error) = (key_of(key), null_mut());
-        // SAFETY: both are copied before it returns.
+        // SAFETY: RocksDB copies the key and the value before it returns.
         unsafe {
             (self.put)(
                 self.database,
@@ -133,12 +133,12 @@ impl Engine for RocksDb {
                 &mut error,
             );
         }
-        said(error).expect("it is written");
+        said(error).expect("write failed");
     }
 
     fn get(&self, key: u64) -> usize {
         let (key, mut length, mut error) = (key_of(key), 0, null_mut());
-        // SAFETY: what comes back is ours to free.
+        // SAFETY: the caller owns the returned buffer and must free it.
         unsafe {
             let value = (self.get)(
                 self.database,
@@ -148,7 +148,7 @@ impl Engine for RocksDb {
                 &mut length,
                 &mut error,
             );
-            said(error).expect("it is read");
+            said(error).expect("read failed");
             if value.cast_const() == null() {
                 return 0;
             }
@@ -160,7 +160,7 @@ impl Engine for RocksDb {
 
 impl Drop for RocksDb {
     fn drop(&mut self) {
-        // SAFETY: nobody uses it any more.
+        // SAFETY: `&mut self` guarantees that the database is no longer in use.
         unsafe { (self.close)(self.database) };
     }
 }

@@ -1,9 +1,10 @@
-//! Puts or gets keys of etcd from many callers for a while, and prints how many a second were answered.
+//! Runs concurrent puts or gets against etcd and prints the operations per second.
 //!
 //!     rkv-ct-etcd put|get CALLERS SECONDS ENDPOINT...
 //!
-//! One connection a node, which all callers share, as the Rust client of rkv has it; each caller has one call under way and goes
-//! to the nodes in turn. The messages are the few of etcd's `rpc.proto` that are needed.
+//! Like rkv's Rust client, all callers share one connection per node. Each caller has one request
+//! in flight and rotates through the nodes. Only the messages needed from etcd's `rpc.proto` are
+//! declared.
 
 use std::error::Error;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
-/// Keys that callers draw from.
+/// Size of the key space.
 const KEYS: usize = 100_000;
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -24,11 +25,11 @@ struct PutRequest {
     value: Vec<u8>,
 }
 
-/// Its header is skipped.
+/// The response header is ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
-/// Linearizable, unless it says otherwise.
+/// Reads are linearizable by default.
 #[derive(Clone, PartialEq, prost::Message)]
 struct RangeRequest {
     #[prost(bytes, tag = "1")]

@@ -1,4 +1,5 @@
-//! A node that hosts the state machines of the `limiter` and `store` examples, for the process tests.
+//! A node that hosts the state machines of the `limiter` and `store` examples, for the process
+//! tests.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

@@ -1,36 +1,36 @@
-//! Chooses the next change of members in a chaos run.
+//! Chooses the next membership change of a chaos run.
 
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 
 use super::told::Told;
 
-/// Members beyond those of the beginning.
-const GUESTS: usize = 2;
+/// Maximum growth beyond the initial number of members.
+const MAX_EXTRA_MEMBERS: usize = 2;
 
-/// What becomes of the members.
+/// A membership change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Change {
     /// A new node joins.
     Join,
-    /// A member hands off what it has and ends.
+    /// A member hands off its replicas and exits.
     Leave,
-    /// A new node takes a member's place.
+    /// A new node replaces a member.
     Replace,
-    /// The same without what that member has.
+    /// A new node replaces a dead member, without handoff.
     ForceReplace,
-    /// A member goes without handing off.
+    /// A dead member is removed, without handoff.
     Remove,
-    /// A member comes back with an empty folder.
+    /// A member rejoins with an empty data directory.
     RejoinEmpty,
-    /// A member is marked down, and comes back.
+    /// A member is killed, marked down and restarted.
     DownAndBack,
-    /// Transfers stand still for a while.
+    /// Transfers are paused for a while.
     HoldTransfers,
 }
 
 impl Change {
-    /// All of them.
+    /// All changes.
     pub const ALL: [Change; 8] = [
         Change::Join,
         Change::Leave,
@@ -42,24 +42,25 @@ impl Change {
         Change::HoldTransfers,
     ];
 
-    /// As what it is counted.
+    /// Returns the name of the change's counter.
     pub fn name(self) -> String {
         format!("member: {self:?}")
     }
 
-    /// One that keeps about as many members as there were at the beginning; often one that was done seldom so far.
-    pub fn drawn(dice: &mut impl Rng, members: usize, usual: usize, told: &Told) -> Change {
+    /// Picks a random change that keeps the cluster near `usual` members. Favours changes that have
+    /// been rare so far.
+    pub fn drawn(rng: &mut impl Rng, members: usize, usual: usize, told: &Told) -> Change {
         let any = &Change::ALL[3..];
         let least = any.iter().min_by_key(|it| told.how_often(&it.name()));
         let few = [Change::Join, Change::Join, Change::Replace];
         let many = [Change::Leave, Change::Leave, Change::Replace];
-        let drawn = match dice.random_range(0..8) {
-            0..2 => any.choose(dice),
+        let drawn = match rng.random_range(0..8) {
+            0..2 => any.choose(rng),
             2..4 => least,
-            _ if members <= usual => few.choose(dice),
-            _ if members >= usual + GUESTS => many.choose(dice),
-            4..6 => few.choose(dice),
-            _ => many.choose(dice),
+            _ if members <= usual => few.choose(rng),
+            _ if members >= usual + MAX_EXTRA_MEMBERS => many.choose(rng),
+            4..6 => few.choose(rng),
+            _ => many.choose(rng),
         };
         *drawn.unwrap_or(&Change::Join)
     }
@@ -72,17 +73,16 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: a run of ten minutes in which something never occurs, and nobody knows.
     #[test]
-    fn no_change_is_left_out() {
+    fn every_change_occurs_in_a_run() {
         for seed in 0..100 {
-            let (told, mut dice) = (Told::new(false), ChaCha8Rng::seed_from_u64(seed));
+            let (told, mut rng) = (Told::new(false), ChaCha8Rng::seed_from_u64(seed));
             let mut members = 5;
             for _ in 0..60 {
-                let change = Change::drawn(&mut dice, members, 5, &told);
+                let change = Change::drawn(&mut rng, members, 5, &told);
                 members = match change {
                     Change::Join => members + 1,
-                    // Of too few nobody is lost.
+                    // The operator does not remove a member from a small cluster.
                     Change::Remove if members < 5 => continue,
                     Change::Leave | Change::Remove => members - 1,
                     _ => members,

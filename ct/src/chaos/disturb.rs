@@ -1,7 +1,8 @@
-//! Makes nodes and links fail during a chaos run.
+//! Injects node, link and disk faults during a chaos run.
 //!
-//! One failure at a time: a node or a link fails for a while and recovers. Never more than the promises allow: fewer than
-//! half of the nodes at once, and the next node loses its copies only when the last one has been filled again.
+//! Injects one fault at a time, and heals it after a while. Faults stay within rkv's guarantees:
+//! fewer than half of the nodes fail concurrently, and a node loses its replicas only after the
+//! previous loss has been rebuilt.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,14 +19,15 @@ use super::told::Told;
 use super::waiting::{AT_ONCE, holds_within, rest};
 use crate::processes::Node;
 
-/// How long a node that has left may take to end when it is started.
-const LEAVES_WITHIN: Duration = Duration::from_secs(5);
-/// How long one that leaves may take to end when its doors are closed: as long as it waits for requests, and some more.
-const ENDS_WITHIN: Duration = Duration::from_secs(10);
+/// Time for a node that has left the cluster to exit after it is started.
+const RESTART_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for a leaving node to exit after closing its listeners: its request drain time plus a
+/// margin.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What can happen to a node.
+/// A fault of one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Deed {
+enum Fault {
     Kill,
     KillClaimant,
     Pause,
@@ -38,104 +40,107 @@ enum Deed {
     DiskError,
 }
 
-/// How likely, by the hundred.
-const DEEDS: [(u32, Deed); 10] = [
-    (22, Deed::Kill),
-    (10, Deed::KillClaimant),
-    (17, Deed::Pause),
-    (9, Deed::CutOff),
-    (7, Deed::CutLink),
-    (7, Deed::Deaf),
-    (5, Deed::DeafToAll),
-    (8, Deed::SlowLink),
-    (8, Deed::DiskFull),
-    (7, Deed::DiskError),
+/// Probability of each fault, in percent.
+const FAULT_WEIGHTS: [(u32, Fault); 10] = [
+    (22, Fault::Kill),
+    (10, Fault::KillClaimant),
+    (17, Fault::Pause),
+    (9, Fault::CutOff),
+    (7, Fault::CutLink),
+    (7, Fault::Deaf),
+    (5, Fault::DeafToAll),
+    (8, Fault::SlowLink),
+    (8, Fault::DiskFull),
+    (7, Fault::DiskError),
 ];
 
-/// As what each failure is counted.
+/// Returns the counter names of all faults.
 pub fn names() -> Vec<String> {
-    DEEDS.map(|(_, deed)| deed.name().to_owned()).to_vec()
+    FAULT_WEIGHTS
+        .map(|(_, fault)| fault.name().to_owned())
+        .to_vec()
 }
 
-impl Deed {
-    /// Now and then one that occurred the least so far.
-    fn drawn(dice: &mut impl Rng, told: &Told) -> Deed {
-        let least = DEEDS.iter().min_by_key(|(_, it)| told.how_often(it.name()));
-        if let Some((_, least)) = least.filter(|_| dice.random_bool(0.1)) {
+impl Fault {
+    /// Picks a random fault; occasionally the one that has been rarest so far.
+    fn drawn(rng: &mut impl Rng, told: &Told) -> Fault {
+        let least = FAULT_WEIGHTS
+            .iter()
+            .min_by_key(|(_, it)| told.how_often(it.name()));
+        if let Some((_, least)) = least.filter(|_| rng.random_bool(0.1)) {
             return *least;
         }
-        let mut drawn = dice.random_range(0..100);
-        for (part, deed) in DEEDS {
+        let mut drawn = rng.random_range(0..100);
+        for (part, fault) in FAULT_WEIGHTS {
             if drawn < part {
-                return deed;
+                return fault;
             }
             drawn -= part;
         }
-        Deed::Kill
+        Fault::Kill
     }
 
     fn name(self) -> &'static str {
         match self {
-            Deed::Kill => "kill -9",
-            Deed::KillClaimant => "kill -9 of the claimant",
-            Deed::Pause => "SIGSTOP",
-            Deed::CutOff => "cut off from all",
-            Deed::CutLink => "one link cut",
-            Deed::Deaf => "one link cut in one direction",
-            Deed::DeafToAll => "hears nobody",
-            Deed::SlowLink => "one slow link",
-            Deed::DiskFull => "disk full",
-            Deed::DiskError => "disk that fails",
+            Fault::Kill => "kill -9",
+            Fault::KillClaimant => "kill -9 of the claimant",
+            Fault::Pause => "SIGSTOP",
+            Fault::CutOff => "cut off from all",
+            Fault::CutLink => "one link cut",
+            Fault::Deaf => "one link cut in one direction",
+            Fault::DeafToAll => "all inbound links cut",
+            Fault::SlowLink => "one slow link",
+            Fault::DiskFull => "disk full",
+            Fault::DiskError => "disk errors",
         }
     }
 }
 
-/// What the disturber works on.
+/// The nemesis: the task that injects faults.
 pub struct Disturber<'a> {
     /// The nodes.
     pub fleet: &'a Fleet,
-    /// Which copies were lost of late.
+    /// Limits replica losses to one at a time.
     pub losses: &'a Losses,
-    /// What occurs.
+    /// The run's statistics.
     pub told: &'a Told,
-    /// Whether a node that is killed loses its copies.
+    /// Whether a killed node loses its replicas.
     pub volatile: bool,
 }
 
 impl Disturber<'_> {
-    /// Disturbs until `stop`, and leaves all well.
+    /// Injects faults until `stop` is set. Leaves no fault active.
     pub fn work(&self, seed: u64, stop: &AtomicBool) -> Result<()> {
-        let mut dice = ChaCha8Rng::seed_from_u64(seed ^ 0xd15);
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0xd15);
         while !stop.load(Ordering::Relaxed) {
-            self.one(&mut dice, stop)?;
-            rest(Duration::from_millis(dice.random_range(200..2_500)), stop);
+            self.one(&mut rng, stop)?;
+            rest(Duration::from_millis(rng.random_range(200..2_500)), stop);
         }
         Ok(())
     }
 
-    fn one(&self, dice: &mut ChaCha8Rng, stop: &AtomicBool) -> Result<()> {
-        let deed = Deed::drawn(dice, self.told);
-        let lasts = Duration::from_millis(dice.random_range(300..6_000));
-        let at = dice.next_u64() as usize;
+    fn one(&self, rng: &mut ChaCha8Rng, stop: &AtomicBool) -> Result<()> {
+        let fault = Fault::drawn(rng, self.told);
+        let duration = Duration::from_millis(rng.random_range(300..6_000));
+        let at = rng.next_u64() as usize;
         let members = self.fleet.members();
-        let victim = match deed {
-            Deed::KillClaimant => self.claimant(&members),
+        let victim = match fault {
+            Fault::KillClaimant => self.claimant(&members),
             _ => members.get(at % members.len().max(1)).cloned(),
         };
         let Some(victim) = victim else {
             return Ok(());
         };
-        let loses = self.volatile && matches!(deed, Deed::Kill | Deed::KillClaimant);
+        let loses = self.volatile && matches!(fault, Fault::Kill | Fault::KillClaimant);
         if loses && !self.losses.may_lose(self.fleet) {
-            self.told
-                .count("  put off: copies are not filled again yet");
+            self.told.count("  postponed: replicas are not rebuilt yet");
             return Ok(());
         }
         if !self.fleet.take(&victim, super::most_taken(members.len())) {
             self.losses.filled_unless_lost(loses);
             return Ok(());
         }
-        let done = self.carry_out(deed, &victim, (lasts, stop), &members);
+        let done = self.inject(fault, &victim, (duration, stop), &members);
         if loses {
             self.losses.lost();
         }
@@ -149,52 +154,55 @@ impl Disturber<'_> {
         members.iter().find(|it| it.name == name).cloned()
     }
 
-    fn carry_out(
+    fn inject(
         &self,
-        deed: Deed,
+        fault: Fault,
         victim: &Member,
-        (lasts, stop): (Duration, &AtomicBool),
+        (duration, stop): (Duration, &AtomicBool),
         members: &[Arc<Member>],
     ) -> Result<()> {
         if victim.node.lock().ended().is_some() {
             return Ok(());
         }
-        self.told.count(deed.name());
-        self.told
-            .say(&format!("{}: {} for {lasts:?}", victim.name, deed.name()));
+        self.told.count(fault.name());
+        self.told.say(&format!(
+            "{}: {} for {duration:?}",
+            victim.name,
+            fault.name()
+        ));
         let names = || members.iter().map(|it| it.name.as_str());
         let others: Vec<&str> = names().filter(|name| *name != victim.name).collect();
-        let drawn = lasts.as_millis() as usize % others.len().max(1);
+        let drawn = duration.as_millis() as usize % others.len().max(1);
         let other = others.get(drawn).copied().unwrap_or_default();
-        let faults = match deed {
-            Deed::Kill | Deed::KillClaimant => {
+        let faults = match fault {
+            Fault::Kill | Fault::KillClaimant => {
                 victim.node.lock().kill()?;
-                rest(lasts, stop);
+                rest(duration, stop);
                 return start_again(&mut victim.node.lock());
             }
-            Deed::Pause => {
+            Fault::Pause => {
                 victim.node.lock().pause()?;
-                rest(lasts, stop);
+                rest(duration, stop);
                 return victim.node.lock().resume();
             }
-            Deed::CutOff => json!({"drop": others}),
-            Deed::CutLink => json!({"drop": [other]}),
-            Deed::Deaf => json!({"deaf_to": [other]}),
-            Deed::DeafToAll => json!({"deaf_to": others}),
-            Deed::SlowLink => json!({"delay_ms": {other: 30 + lasts.as_millis() as u64 / 15}}),
-            Deed::DiskFull => json!({"disk": "full"}),
-            Deed::DiskError => json!({"disk": "error"}),
+            Fault::CutOff => json!({"drop": others}),
+            Fault::CutLink => json!({"drop": [other]}),
+            Fault::Deaf => json!({"deaf_to": [other]}),
+            Fault::DeafToAll => json!({"deaf_to": others}),
+            Fault::SlowLink => json!({"delay_ms": {other: 30 + duration.as_millis() as u64 / 15}}),
+            Fault::DiskFull => json!({"disk": "full"}),
+            Fault::DiskError => json!({"disk": "error"}),
         };
-        // It may have left meanwhile.
+        // The node may have left the cluster in the meantime.
         if victim.node.lock().set_faults(&faults).is_ok() {
-            rest(lasts, stop);
+            rest(duration, stop);
             let healed = victim.node.lock().set_faults(&json!({}));
-            // Its doors close before it ends.
-            let ends_well = || {
+            // A leaving node closes its listeners before it exits.
+            let exited_cleanly = || {
                 let ended = victim.node.lock().ended();
                 ended.is_some_and(|status| status.success())
             };
-            if healed.is_err() && !holds_within(ENDS_WITHIN, AT_ONCE, ends_well) {
+            if healed.is_err() && !holds_within(EXIT_TIMEOUT, AT_ONCE, exited_cleanly) {
                 return healed;
             }
         }
@@ -202,12 +210,12 @@ impl Disturber<'_> {
     }
 }
 
-/// Starts it, unless it has left: then it ends at once, and well.
+/// Restarts a node. Also succeeds if the node has left the cluster and so exits cleanly.
 pub fn start_again(node: &mut Node) -> Result<()> {
     let started = node.start();
     if started.is_err() {
-        let ends_well = || node.ended().is_some_and(|status| status.success());
-        if holds_within(LEAVES_WITHIN, AT_ONCE, ends_well) {
+        let exited_cleanly = || node.ended().is_some_and(|status| status.success());
+        if holds_within(RESTART_EXIT_TIMEOUT, AT_ONCE, exited_cleanly) {
             return Ok(());
         }
     }

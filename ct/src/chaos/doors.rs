@@ -1,4 +1,4 @@
-//! Connects writers to the cluster, over Redis and with the Rust client.
+//! The writers' connections to the cluster: Redis protocol or the Rust client.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,38 +9,38 @@ use tokio::runtime::Handle;
 use super::fleet::Fleet;
 use crate::processes::{Redis, Reply};
 
-/// Longer than a node takes over a request (`config/ct.toml`).
-const PATIENCE: Duration = Duration::from_secs(4);
+/// Longer than the nodes' request timeout (`config/ct.toml`).
+const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What came of a write.
+/// The outcome of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {
     /// Acknowledged.
     Done,
-    /// Not applied: it may be tried again. Why, in a word.
+    /// Not applied, so it may be retried. Holds a short reason.
     NotApplied(String),
-    /// It may have been applied. Why, in a word.
+    /// Possibly applied. Holds a short reason.
     Unknown(String),
 }
 
-/// What came of a read.
+/// The value that was read, or a short reason for the failure.
 pub type Read = Result<Option<Vec<u8>>, String>;
 
-/// A way in.
+/// A client protocol.
 pub enum Door {
-    /// Each request to the node that is named, over one connection each.
+    /// Redis protocol, with one connection per node. The caller picks the node.
     Redis(Connections),
-    /// The Rust client finds its way by the ring.
+    /// The Rust client, which routes by the ring.
     Client(Handle, Client),
 }
 
 impl Door {
-    /// Redis connections.
+    /// Creates a Redis client without open connections.
     pub fn redis() -> Door {
         Door::Redis(Connections::default())
     }
 
-    /// Writes, or deletes without a `value`; through node number `at` where the door has a choice.
+    /// Writes `value`, or deletes the key if it is `None`. A Redis client uses node number `at`.
     pub fn write(&mut self, fleet: &Fleet, at: usize, key: &str, value: Option<&str>) -> Told {
         match self {
             Door::Redis(open) => {
@@ -51,7 +51,7 @@ impl Door {
                 match open.call(fleet, at, args) {
                     Err(Unheard::NeverLeft) => Told::NotApplied("no connection".to_owned()),
                     Err(Unheard::Lost) => Told::Unknown("connection lost".to_owned()),
-                    Ok(reply) => told(&reply),
+                    Ok(reply) => outcome_of(&reply),
                 }
             }
             Door::Client(runtime, client) => {
@@ -63,14 +63,14 @@ impl Door {
                 });
                 match done {
                     Ok(()) => Told::Done,
-                    Err(error) if error.is_retryable() => Told::NotApplied(word_of(&error)),
-                    Err(error) => Told::Unknown(word_of(&error)),
+                    Err(error) if error.is_retryable() => Told::NotApplied(error_label(&error)),
+                    Err(error) => Told::Unknown(error_label(&error)),
                 }
             }
         }
     }
 
-    /// Reads.
+    /// Reads a key. A Redis client uses node number `at`.
     pub fn read(&mut self, fleet: &Fleet, at: usize, key: &str) -> Read {
         match self {
             Door::Redis(open) => match open.call(fleet, at, &["GET", key]) {
@@ -80,7 +80,7 @@ impl Door {
             },
             Door::Client(runtime, client) => {
                 let got = runtime.block_on(client.get(key));
-                let got = got.map_err(|error| word_of(&error))?;
+                let got = got.map_err(|error| error_label(&error))?;
                 Ok(got.map(|value| value.to_vec()))
             }
         }
@@ -89,9 +89,9 @@ impl Door {
 
 /// Why there is no reply.
 pub enum Unheard {
-    /// The request never left.
+    /// The request was not sent.
     NeverLeft,
-    /// It may have arrived.
+    /// The connection failed, and the request may have arrived.
     Lost,
 }
 
@@ -103,7 +103,7 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Connections that begin with a SELECT of this database.
+    /// Creates connections that select `database` when they open.
     pub fn to(database: &'static str) -> Connections {
         let database = Some(database);
         Connections {
@@ -128,7 +128,7 @@ impl Connections {
     }
 
     fn connect(&self, port: u16) -> anyhow::Result<Redis> {
-        let mut redis = Redis::connect_within(port, PATIENCE)?;
+        let mut redis = Redis::connect_within(port, TIMEOUT)?;
         if let Some(database) = self.database {
             redis.call(&["SELECT", database])?;
         }
@@ -136,7 +136,7 @@ impl Connections {
     }
 }
 
-fn told(reply: &Reply) -> Told {
+fn outcome_of(reply: &Reply) -> Told {
     let Reply::Error(text) = reply else {
         return Told::Done;
     };
@@ -144,7 +144,7 @@ fn told(reply: &Reply) -> Told {
     match word.as_str() {
         "TRYAGAIN" | "CLUSTERDOWN" | "NOREPLICAS" | "BUSY" | "OOM" => Told::NotApplied(word),
         "UNKNOWN" => Told::Unknown(word),
-        // Nothing that these writers send is theirs to mend: it is told in full.
+        // The writers send only valid requests, so report any other error in full.
         _ => Told::Unknown(text.clone()),
     }
 }
@@ -153,7 +153,7 @@ pub(super) fn first_word(text: &str) -> String {
     text.split(' ').next().unwrap_or_default().to_owned()
 }
 
-fn word_of(error: &Error) -> String {
+fn error_label(error: &Error) -> String {
     match error {
         Error::QuorumNotMet(error) if error.maybe_applied => "client: unknown".to_owned(),
         Error::QuorumNotMet(error) => format!("client: {}", error.reason),

@@ -12,12 +12,12 @@ use serde_json::Value;
 use super::waiting::{NOW_AND_THEN, within};
 use crate::processes::{Node, Processes};
 
-/// How long a request of an operator is repeated that nobody could answer.
-const ASKED_FOR: Duration = Duration::from_secs(20);
-/// How long a node may still be asked that is no member any more.
-const LEAVES_WITHIN: Duration = Duration::from_secs(3);
+/// How long an admin command is retried after transient errors.
+const ADMIN_RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long `not_member` is retried, since it may come from a node that has just left.
+const NOT_MEMBER_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One node, dead or alive.
+/// One node, running or not.
 pub struct Member {
     /// Its name.
     pub name: String,
@@ -25,9 +25,9 @@ pub struct Member {
     pub redis: u16,
     /// Its peer port.
     pub peer: u16,
-    /// Its process; who does something to it holds this.
+    /// Its process. Lock this to act on the node.
     pub node: Mutex<Node>,
-    /// Whether writers go to it.
+    /// Whether writers send requests to it.
     is_open: AtomicBool,
 }
 
@@ -42,12 +42,13 @@ impl Member {
         })
     }
 
-    /// Writers go to it from now on, or do not.
+    /// Sets whether writers send requests to this node.
     pub fn open(&self, is_open: bool) {
         self.is_open.store(is_open, Ordering::Relaxed);
     }
 
-    /// Whether its process ended by itself, and well: it has left.
+    /// Returns whether the process has exited cleanly by itself, which means that the node has
+    /// left.
     pub fn has_left(&self) -> bool {
         let ended = self.node.lock().ended();
         ended.is_some_and(|status| status.success())
@@ -58,15 +59,15 @@ impl Member {
 pub struct Fleet {
     processes: Processes,
     members: RwLock<Vec<Arc<Member>>>,
-    /// Those that have been members.
+    /// Former members.
     gone: Mutex<Vec<Arc<Member>>>,
-    /// Those that are made to fail now.
+    /// The nodes that currently have a fault.
     taken: Mutex<BTreeSet<String>>,
     named: Mutex<usize>,
 }
 
 impl Fleet {
-    /// The nodes of a cluster.
+    /// Takes over the nodes of `processes`.
     pub fn new(mut processes: Processes) -> Fleet {
         let nodes = std::mem::take(&mut processes.nodes);
         Fleet {
@@ -78,12 +79,12 @@ impl Fleet {
         }
     }
 
-    /// Those that are members, or about to become or to stop being one.
+    /// Returns the members, including those that are joining or leaving.
     pub fn members(&self) -> Vec<Arc<Member>> {
         self.members.read().clone()
     }
 
-    /// Where writers go.
+    /// Returns the Redis ports of the nodes that are open to writers.
     pub fn redis_ports(&self) -> Vec<u16> {
         let members = self.members.read();
         let open = members
@@ -92,7 +93,7 @@ impl Fleet {
         open.map(|it| it.redis).collect()
     }
 
-    /// One more node under a new name, which no writer goes to yet.
+    /// Starts another node under a new name. It is not open to writers yet.
     pub fn another(&self) -> Result<Arc<Member>> {
         let number = {
             let mut named = self.named.lock();
@@ -105,14 +106,14 @@ impl Fleet {
         Ok(member)
     }
 
-    /// It is no member any more; its process is ended.
+    /// Kills a node and moves it to the former members.
     pub fn drop_member(&self, member: &Arc<Member>) -> Result<()> {
         self.members.write().retain(|it| it.name != member.name);
         self.gone.lock().push(member.clone());
         member.node.lock().kill()
     }
 
-    /// One that was dropped is needed all the same.
+    /// Makes the former member `name` a member again. `None` if there is no such node.
     pub fn take_back(&self, name: &str) -> Option<Arc<Member>> {
         let mut gone = self.gone.lock();
         let at = gone.iter().position(|it| it.name == name)?;
@@ -121,30 +122,31 @@ impl Fleet {
         Some(member)
     }
 
-    /// Takes a node for a deed, unless another has it or more than `most` are taken.
+    /// Reserves a node for a fault. Returns false if it is already reserved, or if `most` nodes
+    /// are.
     pub fn take(&self, member: &Member, most: usize) -> bool {
         let mut taken = self.taken.lock();
         taken.len() < most && taken.insert(member.name.clone())
     }
 
-    /// The deed is done.
+    /// Releases a reservation made by [`Fleet::take`].
     pub fn give_back(&self, member: &Member) {
         self.taken.lock().remove(&member.name);
     }
 
-    /// Nobody does anything to it now.
+    /// Returns whether the node is not reserved for a fault.
     pub fn is_calm(&self, member: &Member) -> bool {
         !self.taken.lock().contains(&member.name)
     }
 
-    /// Members that run and are not made to fail.
+    /// Returns the members that are open to writers and have no fault.
     pub fn calm(&self) -> Vec<Arc<Member>> {
         let mut members = self.members();
         members.retain(|it| it.is_open.load(Ordering::Relaxed) && self.is_calm(it));
         members
     }
 
-    /// What nodes said when a thread of theirs panicked, those that are gone too.
+    /// Returns the panic messages in the logs of all current and former members.
     pub fn panics(&self) -> Vec<String> {
         let mut all = self.members();
         all.extend(self.gone.lock().iter().cloned());
@@ -152,19 +154,20 @@ impl Fleet {
         for member in all {
             let log = std::fs::read(member.node.lock().log()).unwrap_or_default();
             let log = String::from_utf8_lossy(&log);
-            let told = log.lines().filter(|line| line.contains("panicked at"));
-            panics.extend(told.map(|line| format!("{}: {line}", member.name)));
+            let lines = log.lines().filter(|line| line.contains("panicked at"));
+            panics.extend(lines.map(|line| format!("{}: {line}", member.name)));
         }
         panics
     }
 
-    /// Asks one after the other until one does it; the last refusal when none does in time.
+    /// Runs an admin command on one member after another until it succeeds. Fails with the last
+    /// error if that is permanent or the time is up.
     pub fn ask(&self, args: &[&str]) -> Result<Value> {
         let begun = Instant::now();
         let mut last = Value::Null;
         let mut asked = String::new();
         let mut at = 0..;
-        let answered = within(ASKED_FOR, NOW_AND_THEN, || {
+        let answered = within(ADMIN_RETRY_TIMEOUT, NOW_AND_THEN, || {
             let (at, calm) = (at.next().unwrap_or_default(), self.calm());
             if let Some(member) = calm.get(at % calm.len().max(1)) {
                 match ask_of(member, args) {
@@ -175,8 +178,8 @@ impl Fleet {
             }
             let may_change = match last["error"]["reason"].as_str().unwrap_or_default() {
                 "no_majority" | "not_reachable" => true,
-                // So says also a node that has left and is about to end.
-                "not_member" => begun.elapsed() < LEAVES_WITHIN,
+                // A node that has left and is about to exit returns this too.
+                "not_member" => begun.elapsed() < NOT_MEMBER_RETRY_TIMEOUT,
                 _ => last["error"]["kind"] != "refused",
             };
             (!may_change).then_some(None)
@@ -187,9 +190,9 @@ impl Fleet {
     }
 }
 
-/// Asks one node: its document, or that of the error.
+/// Runs an admin command on one node. Returns its JSON output, or that of the error.
 pub fn ask_of(member: &Member, args: &[&str]) -> Result<Value, Value> {
-    // Its lock is not held meanwhile: the node may be killed while it is asked.
+    // Do not hold the lock during the command, so that the node can be killed meanwhile.
     let asked = member.node.lock().asked();
     match asked.cli_raw(args) {
         Ok((Some(0), document)) => Ok(document),
@@ -198,7 +201,7 @@ pub fn ask_of(member: &Member, args: &[&str]) -> Result<Value, Value> {
     }
 }
 
-/// Why, in short.
+/// Returns the kind and the reason of an error document.
 pub fn refusal(document: &Value) -> String {
     let error = &document["error"];
     let words = [&error["kind"], &error["reason"]].map(|word| word.as_str().unwrap_or("-"));

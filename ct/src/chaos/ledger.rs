@@ -1,45 +1,46 @@
-//! Records what must be read of each key at the end.
+//! Records the values that each key may have at the end of a run.
 //!
-//! Each key has one writer, which stops writing it once the outcome of a write is unknown: such a write may take effect at
-//! any later time. So a key may hold what was acknowledged last, or that one write, and nothing else.
+//! Each key has one writer, which stops using it once the outcome of a write is unknown, because
+//! that write may take effect at any later time. A key must therefore hold either the last
+//! acknowledged write or that one write.
 
-/// What a key holds.
+/// The content of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Held {
-    /// The value of this number.
+    /// The value with this sequence number.
     Value(u64),
-    /// Nothing: it was never written, or deleted.
+    /// No value: the key was deleted or never written.
     Nothing,
 }
 
-/// One key, and what its writer knows of it.
+/// A key and its writer's record of it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     /// The key.
     pub key: String,
-    /// What was acknowledged last.
+    /// The last acknowledged write.
     pub acknowledged: Held,
-    /// The write of which nobody told what became of it.
+    /// The write whose outcome is unknown, if any.
     pub unknown: Option<Held>,
-    /// The number of the latest value that was sent.
+    /// The sequence number of the latest write that was sent.
     pub number: u64,
 }
 
-/// What is wrong with a key.
+/// A kind of violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Wrong {
-    /// An acknowledged write is not there.
+    /// An acknowledged write is missing.
     Lost,
-    /// What was deleted is there again.
+    /// A deleted value has reappeared.
     Back,
-    /// A write is there that was said not to be applied.
+    /// A write that was reported as not applied is visible.
     Denied,
-    /// Nobody wrote that.
+    /// The value was never written.
     Strange,
 }
 
 impl Entry {
-    /// A key that nobody has written yet.
+    /// Creates the entry of an unwritten key.
     pub fn new(key: String) -> Entry {
         Entry {
             key,
@@ -49,7 +50,7 @@ impl Entry {
         }
     }
 
-    /// Judges what was read of it.
+    /// Checks a value that was read against the recorded writes.
     pub fn judge(&self, read: Option<&[u8]>) -> Result<(), Wrong> {
         let held = match read {
             None => Held::Nothing,
@@ -66,12 +67,12 @@ impl Entry {
         })
     }
 
-    /// Whether a value could be read of it at any time: one that was sent.
+    /// Returns whether `read` was ever sent as a value of this key.
     pub fn was_sent(&self, read: &[u8]) -> bool {
         self.number_of(read).is_some()
     }
 
-    /// Deletes have a number too: a lower one was written before.
+    /// Returns whether `read` precedes the latest write. Deletes have sequence numbers too.
     fn is_before_the_last(&self, read: u64) -> bool {
         let unknown = match self.unknown {
             Some(Held::Value(number)) => number,
@@ -88,7 +89,8 @@ impl Entry {
     }
 }
 
-/// The value of that number: told apart from each other's, of different lengths, a few of them long.
+/// Returns the value of write `number` to `key`. Values are unique and vary in length; a few are
+/// long.
 pub fn value(key: &str, number: u64) -> String {
     let mixed = xxhash_rust::xxh3::xxh3_64_with_seed(key.as_bytes(), number);
     let length = match mixed % 50 {
@@ -111,9 +113,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a chaos run that finds everything in order, whatever it reads.
     #[test]
-    fn what_is_not_as_acknowledged_is_told() {
+    fn judge_detects_every_kind_of_violation() {
         let read = |entry: &Entry, number: Option<u64>| {
             let value = number.map(|number| value("k", number));
             entry.judge(value.as_deref().map(str::as_bytes))
@@ -124,7 +125,7 @@ mod tests {
         assert_eq!(read(&third, None), Err(Wrong::Lost));
         assert_eq!(third.judge(Some(b"3:k:")), Err(Wrong::Strange));
         assert_eq!(read(&third, Some(4)), Err(Wrong::Strange));
-        // The fourth was said not to be applied.
+        // The fourth write was reported as not applied.
         assert_eq!(
             read(&entry(4, Held::Value(3), None), Some(4)),
             Err(Wrong::Denied)
@@ -147,7 +148,6 @@ mod tests {
         assert_eq!(read(&refused, Some(1)), Err(Wrong::Denied));
     }
 
-    /// Lost without it: nothing tells one value from another.
     #[test]
     fn values_differ() {
         assert_ne!(value("k", 1), value("k", 2));

@@ -1,4 +1,4 @@
-//! Has members join and leave during a chaos run.
+//! Makes membership changes during a chaos run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,43 +17,43 @@ use super::refilled::Losses;
 use super::told::Told;
 use super::waiting::{AT_ONCE, NOW_AND_THEN, holds_within, rest, within};
 
-/// How long the cluster may take to come to rest before the next change is tried all the same.
-const RESTS_WITHIN: Duration = Duration::from_secs(40);
-/// How long a node may take to end that has nothing more to hand off.
-const ENDS_WITHIN: Duration = Duration::from_secs(60);
-/// How long a node that is dead may seem to be there.
-const MISSED_WITHIN: Duration = Duration::from_secs(5);
-/// How long a change waits for copies to be filled again, before another is made in its place.
-const FILLED_WITHIN: Duration = Duration::from_secs(15);
-/// How long a join is tried.
-const JOINS_WITHIN: Duration = Duration::from_secs(5);
-/// How long a node without its disk tries to be let in again: it must not be left half done.
-const REJOINS_WITHIN: Duration = Duration::from_secs(60);
+/// How long to wait for the cluster to settle before making the next change anyway.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(40);
+/// Time for a node to exit once it has nothing left to hand off.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for a dead node to be detected as down.
+const DETECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a change waits for replicas to be rebuilt before another change is chosen.
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a join is retried.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a wiped node retries its join. Generous, because it must not be left half done.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What changes the members.
+/// The task that makes membership changes.
 pub struct Operator<'a> {
     /// The nodes.
     pub fleet: &'a Fleet,
-    /// Which copies were lost of late.
+    /// Limits replica losses to one at a time.
     pub losses: &'a Losses,
-    /// What occurs.
+    /// The run's statistics.
     pub told: &'a Told,
-    /// Members at the beginning, and never fewer of their own will.
+    /// The initial number of members, which planned changes aim to maintain.
     pub usual: usize,
-    /// Whether a node that is killed loses its copies.
+    /// Whether a killed node loses its replicas.
     pub volatile: bool,
 }
 
 impl Operator<'_> {
-    /// Changes until `stop`.
+    /// Makes changes until `stop` is set.
     pub fn work(&self, seed: u64, stop: &AtomicBool) -> Result<()> {
-        let mut dice = ChaCha8Rng::seed_from_u64(seed ^ 0x0b5);
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x0b5);
         while !stop.load(Ordering::Relaxed) {
             forget_who_left(self.fleet, self.told)?;
             let members = self.fleet.members().len();
-            let change = Change::drawn(&mut dice, members, self.usual, self.told);
+            let change = Change::drawn(&mut rng, members, self.usual, self.told);
             let name = format!("{change:?}");
-            match self.carry_out(change, &mut dice, stop) {
+            match self.execute(change, &mut rng, stop) {
                 Ok(true) => {
                     self.told.count(&change.name());
                     self.told.say(&format!("operator: {name} is done"));
@@ -63,34 +63,34 @@ impl Operator<'_> {
                     self.told
                         .count(&format!("  not done: {name}: {}", why.root_cause()));
                     self.told.say(&format!("operator: {name}: {why:#}"));
-                    // What is staged would go with the next plan.
+                    // Otherwise the staged changes would become part of the next plan.
                     let _ = self.fleet.ask(&["cluster", "clear"]);
                 }
             }
-            // Now and then the next change meets transfers of this one.
-            if dice.random_bool(0.7) {
-                self.come_to_rest(stop)?;
+            // Sometimes let the next change overlap with this one's transfers.
+            if rng.random_bool(0.7) {
+                self.wait_until_settled(stop)?;
             }
-            rest(Duration::from_millis(dice.random_range(200..2_000)), stop);
+            rest(Duration::from_millis(rng.random_range(200..2_000)), stop);
         }
         Ok(())
     }
 
-    fn carry_out(&self, change: Change, dice: &mut ChaCha8Rng, stop: &AtomicBool) -> Result<bool> {
+    fn execute(&self, change: Change, rng: &mut ChaCha8Rng, stop: &AtomicBool) -> Result<bool> {
         let mut open: Vec<Arc<Member>> = self.fleet.calm();
-        // Who is on the way out stays there.
+        // Do not pick a member that is already leaving.
         let listed = self.statuses()?;
         open.retain(|it| listed.get(&it.name).is_some_and(|status| status == "valid"));
-        ensure!(open.len() > 1, "nobody to be asked");
-        let one = open[dice.random_range(0..open.len())].clone();
+        ensure!(open.len() > 1, "too few healthy members");
+        let one = open[rng.random_range(0..open.len())].clone();
         self.told
             .say(&format!("operator: {change:?} of {}", one.name));
         match change {
             Change::Join => {
                 let newcomer = self.newcomer()?;
                 self.commit_with(&newcomer, None)?;
-                if dice.random_bool(0.25) {
-                    rest(Duration::from_millis(dice.random_range(0..1_500)), stop);
+                if rng.random_bool(0.25) {
+                    rest(Duration::from_millis(rng.random_range(0..1_500)), stop);
                     self.fleet.ask(&["cluster", "cancel"])?;
                     self.told.count("member: Cancel");
                 }
@@ -105,14 +105,16 @@ impl Operator<'_> {
                 self.commit_with(&newcomer, Some((&one, false)))?;
             }
             Change::ForceReplace | Change::Remove => {
-                return self.loses(&one, |operator| operator.lost_for_good(&one, change, dice));
+                return self.with_replica_loss(&one, |operator| {
+                    operator.lose_permanently(&one, change, rng)
+                });
             }
             Change::RejoinEmpty => {
-                return self.loses(&one, |operator| operator.rejoin_empty(&one));
+                return self.with_replica_loss(&one, |operator| operator.rejoin_empty(&one));
             }
             Change::DownAndBack => {
                 if self.volatile {
-                    return self.loses(&one, |operator| operator.down_and_back(&one));
+                    return self.with_replica_loss(&one, |operator| operator.down_and_back(&one));
                 }
                 let most = super::most_taken(self.fleet.members().len());
                 if !self.fleet.take(&one, most) {
@@ -124,19 +126,23 @@ impl Operator<'_> {
             }
             Change::HoldTransfers => {
                 self.fleet.ask(&["cluster", "handoff", "pause"])?;
-                rest(Duration::from_millis(dice.random_range(300..3_000)), stop);
+                rest(Duration::from_millis(rng.random_range(300..3_000)), stop);
                 self.fleet.ask(&["cluster", "handoff", "resume"])?;
             }
         }
         Ok(true)
     }
 
-    /// Has `deed` done to a node that is without its copies afterwards, if that is borne now.
-    fn loses(&self, one: &Member, deed: impl FnOnce(&Self) -> Result<()>) -> Result<bool> {
+    /// Runs `action`, which destroys the replicas of `one`. Returns false without running it if the
+    /// cluster cannot tolerate the loss now.
+    fn with_replica_loss(
+        &self,
+        one: &Member,
+        action: impl FnOnce(&Self) -> Result<()>,
+    ) -> Result<bool> {
         let may_lose = || self.losses.may_lose(self.fleet);
-        if !holds_within(FILLED_WITHIN, NOW_AND_THEN, may_lose) {
-            self.told
-                .count("  put off: copies are not filled again yet");
+        if !holds_within(REBUILD_TIMEOUT, NOW_AND_THEN, may_lose) {
+            self.told.count("  postponed: replicas are not rebuilt yet");
             return Ok(false);
         }
         let members = self.fleet.members().len();
@@ -146,7 +152,7 @@ impl Operator<'_> {
             return Ok(false);
         }
         one.open(false);
-        let done = deed(self);
+        let done = action(self);
         one.open(true);
         self.losses.lost();
         self.fleet.give_back(one);
@@ -154,10 +160,10 @@ impl Operator<'_> {
     }
 
     fn newcomer(&self) -> Result<Arc<Member>> {
-        self.fleet.another().context("one more node")
+        self.fleet.another().context("failed to start another node")
     }
 
-    /// The newcomer joins, in the place of another if one is named.
+    /// Joins `newcomer` and commits. `of` names a member to replace, and whether to force that.
     fn commit_with(&self, newcomer: &Arc<Member>, of: Option<(&Member, bool)>) -> Result<()> {
         let done = self.join(newcomer).and_then(|()| {
             if let Some((old, force)) = of {
@@ -170,7 +176,7 @@ impl Operator<'_> {
         if done.is_err() {
             let _ = self.fleet.ask(&["cluster", "clear"]);
         }
-        // It may have been listed though nobody was told so.
+        // The commit may have taken effect although it returned an error.
         match done.is_ok() || self.is_member(newcomer) {
             true => newcomer.open(true),
             false => self.fleet.drop_member(newcomer)?,
@@ -180,9 +186,9 @@ impl Operator<'_> {
 
     fn join(&self, newcomer: &Member) -> Result<()> {
         let (mut last, mut turn) = (String::new(), 0);
-        let joined = within(JOINS_WITHIN, NOW_AND_THEN, || {
+        let joined = within(JOIN_TIMEOUT, NOW_AND_THEN, || {
             let mut calm = self.fleet.calm();
-            // Through one that has left meanwhile nobody joins.
+            // A node that has left cannot accept a join.
             calm.retain(|it| it.name != newcomer.name && !it.has_left());
             turn += 1;
             let through = calm.get(turn % calm.len().max(1))?;
@@ -200,7 +206,7 @@ impl Operator<'_> {
         Ok(())
     }
 
-    /// As what the ring lists whom.
+    /// Returns the status of each member, by name.
     fn statuses(&self) -> Result<BTreeMap<String, String>> {
         let told = self.fleet.ask(&["cluster", "members"])?;
         let all = told["members"].as_array().into_iter().flatten();
@@ -210,7 +216,8 @@ impl Operator<'_> {
             .collect())
     }
 
-    /// Whether the cluster is known to count on it: while a node is only joining, what is written to it is its own.
+    /// Returns whether the node is known to be a member. Writes to a node that is only joining are
+    /// not replicated.
     fn is_member(&self, member: &Member) -> bool {
         let listed = self.statuses().unwrap_or_default();
         listed
@@ -218,14 +225,19 @@ impl Operator<'_> {
             .is_some_and(|status| status != "joining")
     }
 
-    /// Whether the ring is known to list it no more.
-    fn is_let_go(&self, member: &Member) -> bool {
+    /// Returns whether the node is known to be removed from the ring.
+    fn is_removed(&self, member: &Member) -> bool {
         self.statuses()
             .is_ok_and(|listed| !listed.contains_key(&member.name))
     }
 
-    /// A node dies and never comes back as a member; perhaps its folder turns up later.
-    fn lost_for_good(&self, lost: &Arc<Member>, how: Change, dice: &mut ChaCha8Rng) -> Result<()> {
+    /// Kills a node and removes or replaces it. Sometimes restarts it afterwards with its old data.
+    fn lose_permanently(
+        &self,
+        lost: &Arc<Member>,
+        how: Change,
+        rng: &mut ChaCha8Rng,
+    ) -> Result<()> {
         lost.node.lock().kill()?;
         let done = match how {
             Change::Remove => {
@@ -240,28 +252,28 @@ impl Operator<'_> {
         if done.is_err() {
             let _ = self.fleet.ask(&["cluster", "clear"]);
         }
-        let patience = match done {
-            Ok(()) => RESTS_WITHIN,
+        let timeout = match done {
+            Ok(()) => SETTLE_TIMEOUT,
             Err(_) => Duration::ZERO,
         };
-        if !holds_within(patience, NOW_AND_THEN, || self.is_let_go(lost)) {
+        if !holds_within(timeout, NOW_AND_THEN, || self.is_removed(lost)) {
             start_again(&mut lost.node.lock())?;
             return done;
         }
-        if dice.random_bool(0.5) {
+        if rng.random_bool(0.5) {
             self.told
-                .count("member: a removed node comes back with its disk");
+                .count("member: a removed node restarts with its data");
             start_again(&mut lost.node.lock())?;
-            if !holds_within(ENDS_WITHIN, AT_ONCE, || lost.has_left()) {
+            if !holds_within(EXIT_TIMEOUT, AT_ONCE, || lost.has_left()) {
                 self.told
-                    .count("stuck: a removed node that came back does not end");
+                    .count("stuck: a removed node that restarted does not exit");
             }
         }
         self.fleet.drop_member(lost)?;
         done
     }
 
-    /// A node dies and comes back under its name with an empty folder.
+    /// Kills a node, wipes its data directory and joins it again under the same name.
     fn rejoin_empty(&self, one: &Member) -> Result<()> {
         {
             let mut node = one.node.lock();
@@ -275,11 +287,10 @@ impl Operator<'_> {
             let told = ask_of(one, &["cluster", "members"]).unwrap_or_default();
             last.is_ok() || told["members"].as_array().is_some_and(|all| all.len() > 1)
         };
-        match holds_within(REJOINS_WITHIN, NOW_AND_THEN, is_back) {
+        match holds_within(REJOIN_TIMEOUT, NOW_AND_THEN, is_back) {
             true => Ok(()),
             false => {
-                self.told
-                    .count("stuck: a node without its disk is not let in again");
+                self.told.count("stuck: a wiped node cannot rejoin");
                 last
             }
         }
@@ -288,7 +299,7 @@ impl Operator<'_> {
     fn down_and_back(&self, one: &Member) -> Result<()> {
         one.node.lock().kill()?;
         let mut marked = Ok(Value::Null);
-        holds_within(MISSED_WITHIN, NOW_AND_THEN, || {
+        holds_within(DETECTION_TIMEOUT, NOW_AND_THEN, || {
             marked = self.fleet.ask(&["cluster", "down", &one.name]);
             let seems_up =
                 |why: &anyhow::Error| why.root_cause().to_string().contains("node_is_up");
@@ -298,8 +309,8 @@ impl Operator<'_> {
         marked.map(drop)
     }
 
-    fn come_to_rest(&self, stop: &AtomicBool) -> Result<()> {
-        let rests = within(RESTS_WITHIN, NOW_AND_THEN, || {
+    fn wait_until_settled(&self, stop: &AtomicBool) -> Result<()> {
+        let rests = within(SETTLE_TIMEOUT, NOW_AND_THEN, || {
             if let Err(error) = forget_who_left(self.fleet, self.told) {
                 return Some(Err(error));
             }
@@ -308,13 +319,13 @@ impl Operator<'_> {
             is_over.then_some(Ok(()))
         });
         rests.unwrap_or_else(|| {
-            self.told.count("not at rest before the next change");
+            self.told.count("not settled before the next change");
             Ok(())
         })
     }
 }
 
-/// Whoever has handed off everything and ended is no member any more.
+/// Drops the members that have completed their handoff and exited.
 pub fn forget_who_left(fleet: &Fleet, told: &Told) -> Result<()> {
     for member in fleet.members() {
         if fleet.is_calm(&member) && member.has_left() {

@@ -1,13 +1,23 @@
-//! Chaos runs: real nodes that fail, come and go while clients write.
+//! Chaos runs: faults and membership changes on real nodes under client load.
 //!
-//! One task makes nodes and links fail, another has members join and leave, and clients note what was acknowledged. In the
-//! end all is healed, and everything is read back.
+//! One task injects faults, another changes the membership, and the clients record which writes
+//! were acknowledged. At the end, all faults are healed and every key is verified.
 //!
-//! In reading order: [`ledger`] what must be read of each key · [`doors`] connections of the writers · [`writers`] ·
-//! [`strong`] clients of database 1, and [`shards`], into which it is split ·
-//! [`fleet`] the nodes · [`disturb`] failures · [`change`] and [`membership`] changes of members · [`refilled`] when the
-//! next node may lose its copies · [`verify`] the final check · [`told`] counts of what occurred · [`waiting`] for
-//! conditions · [`progress`] reports during long waits.
+//! In reading order:
+//!
+//! - [`ledger`]: the expected value of each key
+//! - [`doors`]: the writers' connections
+//! - [`writers`]: clients of database 0
+//! - [`strong`]: clients of database 1
+//! - [`shards`]: splits and merges of database 1
+//! - [`fleet`]: the nodes of the run
+//! - [`disturb`]: fault injection
+//! - [`change`], [`membership`]: membership changes
+//! - [`refilled`]: decides when another node may lose its replicas
+//! - [`verify`]: the final check
+//! - [`told`]: counters and statistics
+//! - [`waiting`]: polling for conditions
+//! - [`progress`]: reports during long waits
 
 pub mod change;
 pub mod disturb;
@@ -47,36 +57,36 @@ use verify::Findings;
 use waiting::{AT_ONCE, holds_within};
 use writers::Writer;
 
-/// What a run is like.
+/// The parameters of a run.
 #[derive(Debug, Clone)]
 pub struct Chaos {
-    /// For how long harm is done.
+    /// How long faults are injected.
     pub lasts: Duration,
-    /// Members at the beginning: 3 at least.
+    /// Initial number of members; at least 3.
     pub nodes: usize,
     /// `storage.backend`.
     pub backend: String,
-    /// What is done; when it is done depends on the machine.
+    /// Seed for the choice of faults. Their timing depends on the host.
     pub seed: u64,
-    /// Clients.
+    /// Number of clients on database 0.
     pub writers: usize,
-    /// Clients of database 1.
+    /// Number of clients on database 1.
     pub callers: usize,
-    /// Keys that are there before anything goes wrong, so that transfers last.
+    /// Number of keys written before the first fault, so that transfers take some time.
     pub preloaded: u64,
-    /// Whether each deed is told as it is done.
+    /// Whether to print each fault and change as it happens.
     pub aloud: bool,
 }
 
-/// Rest of a writer between two requests.
+/// Pause between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(15);
 
-/// Most nodes that are made to fail at once: fewer than half.
+/// Returns the maximum number of nodes with concurrent faults: fewer than half.
 pub fn most_taken(members: usize) -> usize {
     members.saturating_sub(1) / 2
 }
 
-/// What belongs to a run of some minutes and did not occur.
+/// Returns the faults and changes that never occurred. A run of several minutes should have none.
 pub fn never(told: &Told) -> Vec<String> {
     let mut never = disturb::names();
     never.extend(Change::ALL.map(Change::name));
@@ -85,7 +95,7 @@ pub fn never(told: &Told) -> Vec<String> {
 }
 
 impl Chaos {
-    /// Runs; what occurred, and what is wrong at the end.
+    /// Runs the test. Returns the statistics, the violations and the number of keys verified.
     pub fn run(&self) -> Result<(Told, Findings, usize)> {
         let progress = Progress::start(REPORT_INTERVAL, |report| eprintln!("{report}"));
         let set = |name: &str, value: &str| (format!("RKV_{name}"), value.to_owned());
@@ -94,7 +104,7 @@ impl Chaos {
             Shape {
                 backend: self.backend.clone(),
                 durability: "batch".to_owned(),
-                // Traces of deletes go during the run, and copies take a while to move.
+                // Reap tombstones during the run, and make transfers take some time.
                 environment: vec![
                     set("DELETE__GRACE_S", "20"),
                     set("TRANSFERS__BYTES_PER_S", "1000000"),
@@ -110,16 +120,16 @@ impl Chaos {
         let mut ledger = self.preload(&fleet)?;
         let history = Mutex::default();
         progress.phase("injecting faults");
-        self.live(&fleet, &told, &progress, &mut ledger, &history)?;
+        self.run_workload(&fleet, &told, &progress, &mut ledger, &history)?;
         progress.phase("healing the cluster");
         heal(&fleet, &told)?;
-        nobody_panicked(&fleet)?;
+        check_no_panics(&fleet)?;
         progress.phase("waiting for the cluster to settle");
         verify::wait(&fleet, &told, &progress)?;
         progress.phase("comparing replicas before repair");
-        // Before anybody is asked to repair: what a quorum finds depends on none.
+        // Check before requesting any repair: quorum reads must not depend on one.
         let behind = verify::unequal(&fleet, &ledger, &progress)?.len() as u64;
-        told.count_many("keys whose copies differed when nothing moved", behind);
+        told.count_many("keys whose replicas differed after settling", behind);
         progress.phase("reading all keys");
         let mut findings = verify::read_back(&fleet, &ledger, &progress)?;
         progress.phase("waiting for anti-entropy");
@@ -128,7 +138,7 @@ impl Chaos {
         findings.differ(verify::unequal(&fleet, &ledger, &progress)?);
         progress.phase("checking database 1");
         findings.unordered = strong::verify(&fleet, &told, &history)?;
-        nobody_panicked(&fleet)?;
+        check_no_panics(&fleet)?;
         Ok((told, findings, ledger.len()))
     }
 
@@ -143,13 +153,13 @@ impl Chaos {
         }
         let pairs = ledger.iter().map(|it| (it.key.clone(), value(&it.key, 1)));
         let members = fleet.members();
-        let first = members.first().context("there are nodes")?;
+        let first = members.first().context("the cluster has no nodes")?;
         crate::processes::set_all(&mut first.node.lock().redis()?, pairs)?;
         Ok(ledger)
     }
 
-    /// Everybody at work, for the time that it lasts.
-    fn live(
+    /// Runs the clients, the faults and the membership changes for the configured duration.
+    fn run_workload(
         &self,
         fleet: &Fleet,
         told: &Told,
@@ -168,7 +178,7 @@ impl Chaos {
             .collect();
         let client = runtime.block_on(Client::builder().seeds(seeds).build())?;
         let losses = Losses::default();
-        let (stop, harm_ends) = (AtomicBool::new(false), AtomicBool::new(false));
+        let (stop, stop_faults) = (AtomicBool::new(false), AtomicBool::new(false));
         let disturber = Disturber {
             fleet,
             losses: &losses,
@@ -183,7 +193,7 @@ impl Chaos {
             volatile: self.backend == "memory",
         };
         std::thread::scope(|scope| -> Result<()> {
-            let (stop, harm_ends) = (&stop, &harm_ends);
+            let (stop, stop_faults) = (&stop, &stop_faults);
             let writers: Vec<_> = (0..self.writers)
                 .map(|number| {
                     let door = match number % 2 {
@@ -210,36 +220,37 @@ impl Chaos {
                 };
                 scope.spawn(move || caller.work(self.seed, stop));
             }
-            let harm = [
-                scope.spawn(|| disturber.work(self.seed, harm_ends)),
-                scope.spawn(|| operator.work(self.seed, harm_ends)),
-                scope.spawn(|| shards::work(fleet, told, harm_ends)),
+            let nemeses = [
+                scope.spawn(|| disturber.work(self.seed, stop_faults)),
+                scope.spawn(|| operator.work(self.seed, stop_faults)),
+                scope.spawn(|| shards::work(fleet, told, stop_faults)),
             ];
             let is_over = || {
                 progress.detail(format!("{} writes acknowledged", told.sum("acknowledged")));
-                harm.iter().any(|hand| hand.is_finished())
+                nemeses.iter().any(|task| task.is_finished())
             };
             holds_within(self.lasts, AT_ONCE, is_over);
             progress.phase("waiting for the last fault and membership change");
-            harm_ends.store(true, Ordering::Relaxed);
-            let harm = harm.map(|hand| hand.join().expect("a hand does not panic"));
+            stop_faults.store(true, Ordering::Relaxed);
+            let nemeses = nemeses.map(|task| task.join().expect("a nemesis task panicked"));
             stop.store(true, Ordering::Relaxed);
             for writer in writers {
                 ledger.append(&mut writer.join().expect("a writer does not panic"));
             }
-            harm.into_iter().collect()
+            nemeses.into_iter().collect()
         })
     }
 }
 
-/// A node of which a thread panicked may go on without it, and seem well to whoever reads keys alone.
-fn nobody_panicked(fleet: &Fleet) -> Result<()> {
+/// Fails if any node logged a panic. A node can survive the panic of a thread and still serve
+/// reads.
+fn check_no_panics(fleet: &Fleet) -> Result<()> {
     let panics = fleet.panics();
     ensure!(panics.is_empty(), "nodes panicked: {panics:#?}");
     Ok(())
 }
 
-/// Everybody whom the ring lists runs, and nothing holds them up.
+/// Starts every node that the ring lists, drops the others, clears the plan and resumes handoff.
 fn heal(fleet: &Fleet, told: &Told) -> Result<()> {
     forget_who_left(fleet, told)?;
     fleet.ask(&["cluster", "clear"])?;

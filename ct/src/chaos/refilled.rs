@@ -1,7 +1,8 @@
-//! Decides whether another node may lose its copies now.
+//! Decides whether another node may lose its replicas now.
 //!
-//! A promise holds while fewer than w copies of a write are lost. So before the next node loses its copies, all others must
-//! have compared theirs in full since the last loss, and each shard of database 1 must have all of its copies.
+//! A write is safe while fewer than w of its replicas are lost. Before the next loss, every replica
+//! must therefore have completed a full anti-entropy exchange since the last one, and every shard
+//! of database 1 must be fully replicated.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use super::fleet::Fleet;
 
-/// The latest loss.
+/// Tracks the most recent loss of a node's replicas.
 #[derive(Default)]
 pub struct Losses {
     state: Mutex<State>,
@@ -20,16 +21,17 @@ pub struct Losses {
 enum State {
     #[default]
     Filled,
-    /// A node is without its copies.
+    /// A loss is in progress.
     Losing,
-    /// It came back, or was removed, at this time (unix milliseconds).
+    /// The node restarted or was removed at this Unix time in milliseconds.
     Since(u64),
 }
 
 impl Losses {
-    /// Whether a node may lose its copies; if so, nobody else may until this one is filled again.
+    /// Returns whether a node may lose its replicas. If so, blocks other losses until it is
+    /// rebuilt.
     pub fn may_lose(&self, fleet: &Fleet) -> bool {
-        // Asking takes a while, and another may ask too: who asks first has it.
+        // The check takes a while. If two tasks call concurrently, the first one wins.
         let Some(mut state) = self.state.try_lock() else {
             return false;
         };
@@ -44,26 +46,27 @@ impl Losses {
         may
     }
 
-    /// Nothing came of it, if `was_meant`.
+    /// If `was_meant`, cancels the loss that [`Losses::may_lose`] permitted, because it did not
+    /// occur.
     pub fn filled_unless_lost(&self, was_meant: bool) {
         if was_meant {
             *self.state.lock() = State::Filled;
         }
     }
 
-    /// The node is back, without its copies, or will not come back.
+    /// Records that the node has restarted without its replicas or is gone permanently.
     pub fn lost(&self) {
         *self.state.lock() = State::Since(now_ms());
     }
 }
 
-/// Milliseconds since 1970, as nodes tell them.
+/// Returns the Unix time in milliseconds.
 pub fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     since.map_or(0, |since| since.as_millis() as u64)
 }
 
-/// Whether everybody is there, nothing moves, and nobody holds a hint.
+/// Returns whether the cluster has settled, all nodes are reachable and no hints remain.
 pub fn is_still(fleet: &Fleet) -> bool {
     let status = fleet.ask(&["cluster", "status"]).unwrap_or_default();
     status["settled"] == true
@@ -71,43 +74,45 @@ pub fn is_still(fleet: &Fleet) -> bool {
         && status["unreachable"].as_array().is_some_and(Vec::is_empty)
 }
 
-/// How many copies have been compared with all others since.
+/// Returns the number of replicas that have completed a full exchange since `since_ms`.
 pub fn compared_since(fleet: &Fleet, since_ms: u64) -> usize {
     let repair = fleet.ask(&["cluster", "repair", "--status"]);
     let repair = repair.unwrap_or_default();
-    let copies = repair["repairs"].as_array().into_iter().flatten();
-    let at_ms = copies.filter_map(|copy| copy["last_full_exchange_ms"].as_u64());
+    let replicas = repair["repairs"].as_array().into_iter().flatten();
+    let at_ms = replicas.filter_map(|replica| replica["last_full_exchange_ms"].as_u64());
     at_ms.filter(|at_ms| *at_ms > since_ms).count()
 }
 
-/// Copies of each shard of database 1, one of which may be lost.
-const COPIES: usize = 3;
+/// Replicas per shard of database 1, which tolerates the loss of one.
+const REPLICAS: usize = 3;
 
-/// Whether each shard of database 1 has a leader, and as many copies as it is to have.
+/// Returns whether every shard of database 1 has a leader and all its replicas.
 fn has_all_of_strong(fleet: &Fleet) -> bool {
     let strong = fleet.ask(&["keyspace", "show", "strong"]);
     let strong = strong.unwrap_or_default();
-    let is_whole = |shard: &Value| {
-        let copies = shard["nodes"].as_array().map_or(0, Vec::len);
-        shard["leader"].is_string() && copies >= COPIES && shard["waits_for"].is_null()
+    let is_fully_replicated = |shard: &Value| {
+        let replicas = shard["nodes"].as_array().map_or(0, Vec::len);
+        shard["leader"].is_string() && replicas >= REPLICAS && shard["waits_for"].is_null()
     };
     let shards = strong["shards"].as_array();
-    shards.is_some_and(|shards| shards.iter().all(is_whole))
+    shards.is_some_and(|shards| shards.iter().all(is_fully_replicated))
 }
 
-/// Whether all copies have been compared with all others since.
+/// Returns whether the cluster is idle and every replica has completed a full exchange since
+/// `since_ms`. Starts a repair if one has not.
 pub fn is_refilled(fleet: &Fleet, since_ms: u64) -> bool {
     if !is_still(fleet) || !has_all_of_strong(fleet) {
         return false;
     }
     let ask = |args: &[&str]| fleet.ask(args).unwrap_or_default();
     let repair = ask(&["cluster", "repair", "--status"]);
-    let is_compared = |copy: &Value| {
-        let at = copy["last_full_exchange_ms"].as_u64();
-        at.is_some_and(|at| at > since_ms) && copy["divergence"] == 0
+    let is_compared = |replica: &Value| {
+        let at = replica["last_full_exchange_ms"].as_u64();
+        at.is_some_and(|at| at > since_ms) && replica["divergence"] == 0
     };
-    let copies = repair["repairs"].as_array();
-    let all = copies.is_some_and(|copies| !copies.is_empty() && copies.iter().all(is_compared));
+    let replicas = repair["repairs"].as_array();
+    let all =
+        replicas.is_some_and(|replicas| !replicas.is_empty() && replicas.iter().all(is_compared));
     if !all {
         ask(&["cluster", "repair"]);
     }

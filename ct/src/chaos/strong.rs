@@ -1,7 +1,7 @@
 //! The clients of a chaos run on database 1, which is strongly consistent.
 //!
-//! They share their keys. What each asked and was answered is one history, which has to be linearizable
-//! (`check/linear.rs`); in the end each key is read at each node, and belongs to it.
+//! The clients share their keys. All their commands and replies form one history, which must be
+//! linearizable. At the end, a read of every key through every node is added to the history.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,39 +20,39 @@ use crate::processes::Reply;
 use rkv_sim::check::linear;
 use rkv_sim::commands::{Commands, Deed, Fate};
 
-/// Counters, so many that there are several shards.
+/// Number of counters; enough for several shards.
 const COUNTERS: u64 = 1_000;
-/// Commands after which other lists and registers are used: a list is read whole.
-const COMMANDS_A_KEY: usize = 300;
-/// How long a healed cluster may take to answer.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+/// Commands after which a new list and register are used, because lists are read in full.
+const COMMANDS_PER_KEY: usize = 300;
+/// Time for a healed cluster to reply.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// One of them.
+/// A client of database 1.
 pub struct Caller<'a> {
     /// Its number.
     pub number: usize,
     /// The nodes.
     pub fleet: &'a Fleet,
-    /// What occurs.
+    /// The run's statistics.
     pub told: &'a Told,
-    /// What all of them asked.
+    /// The history that all clients share.
     pub history: &'a Mutex<Commands>,
-    /// Its rest between two commands.
+    /// Pause between two commands.
     pub pause: Duration,
 }
 
 impl Caller<'_> {
-    /// Asks until `stop`.
+    /// Sends commands until `stop` is set.
     pub fn work(&self, seed: u64, stop: &AtomicBool) {
-        let mut dice = ChaCha8Rng::seed_from_u64(seed ^ 0x57_0000 ^ self.number as u64);
+        let mut rng = ChaCha8Rng::seed_from_u64(seed ^ 0x57_0000 ^ self.number as u64);
         let mut connections = Connections::to("1");
         while !stop.load(Ordering::Relaxed) {
-            let at = dice.next_u64() as usize;
+            let at = rng.next_u64() as usize;
             let asked = self.history.lock().all.len();
             let number = asked as u64 * 100 + self.number as u64;
-            let turn = (asked / (4 * COMMANDS_A_KEY)) as u64;
-            let counter = dice.random_range(0..COUNTERS);
-            let (kind, which, deed) = match dice.random_range(0..12) {
+            let turn = (asked / (4 * COMMANDS_PER_KEY)) as u64;
+            let counter = rng.random_range(0..COUNTERS);
+            let (kind, which, deed) = match rng.random_range(0..12) {
                 0..5 => ("counter", counter, Deed::Increment),
                 5 => ("counter", counter, Deed::Count),
                 6 | 7 => ("list", turn, Deed::Push(number)),
@@ -60,12 +60,12 @@ impl Caller<'_> {
                 9 => ("register", turn, Deed::Set(number)),
                 _ => ("register", turn, Deed::Get),
             };
-            self.ask(&mut connections, at, &format!("{kind}-{which}"), deed);
+            self.execute(&mut connections, at, &format!("{kind}-{which}"), deed);
             rest(self.pause, stop);
         }
     }
 
-    fn ask(&self, connections: &mut Connections, at: usize, key: &str, deed: Deed) -> bool {
+    fn execute(&self, connections: &mut Connections, at: usize, key: &str, deed: Deed) -> bool {
         let number = self.history.lock().note(key, deed);
         let line = deed.line(key);
         let words: Vec<&str> = line.split(' ').collect();
@@ -76,7 +76,7 @@ impl Caller<'_> {
             Err(Unheard::NeverLeft) => (Fate::Nothing, "no connection".to_owned()),
             Err(Unheard::Lost) => (Fate::Unknown, "connection lost".to_owned()),
             Ok(Reply::Error(text)) => match first_word(text).as_str() {
-                // The latter of a node that is joining.
+                // A joining node returns LOADING.
                 word @ ("CLUSTERDOWN" | "TRYAGAIN" | "LOADING" | "OOM") => {
                     (Fate::Nothing, word.to_owned())
                 }
@@ -101,7 +101,7 @@ impl Caller<'_> {
         false
     }
 
-    /// Reads each key at each node, when all is healed.
+    /// Reads every key through every node. Call this after healing.
     fn read_all(&self) -> Result<()> {
         let keys: BTreeSet<String> = {
             let history = self.history.lock();
@@ -115,16 +115,16 @@ impl Caller<'_> {
                     Some("list") => Deed::List,
                     _ => Deed::Get,
                 };
-                let answers = || self.ask(&mut connections, at, key, deed);
-                let is_answered = holds_within(ANSWERS_WITHIN, NOW_AND_THEN, answers);
-                ensure!(is_answered, "nobody answers for {key} at node {at}");
+                let answers = || self.execute(&mut connections, at, key, deed);
+                let is_answered = holds_within(REPLY_TIMEOUT, NOW_AND_THEN, answers);
+                ensure!(is_answered, "no reply for {key} at node {at}");
             }
         }
         Ok(())
     }
 }
 
-/// Reads everything back, and says what is wrong with the history.
+/// Reads all keys and checks the history. Returns the violation, or `None` if it is linearizable.
 pub fn verify(fleet: &Fleet, told: &Told, history: &Mutex<Commands>) -> Result<Option<String>> {
     let reader = Caller {
         number: 0,
@@ -145,7 +145,7 @@ pub fn verify(fleet: &Fleet, told: &Told, history: &Mutex<Commands>) -> Result<O
     Ok(wrong)
 }
 
-/// The numbers in a reply, be they integers or texts.
+/// Returns the numbers in a reply, whether integers or strings. `None` for any other content.
 fn numbers(reply: &Reply) -> Option<Vec<u64>> {
     match reply {
         Reply::Simple(_) | Reply::Bulk(None) => Some(Vec::new()),

@@ -1,4 +1,4 @@
-//! Counts what occurred in a chaos run.
+//! Statistics of a chaos run.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Counts by name, and the longest time in which nobody was told of success.
+/// Named counters, and the longest interval without an acknowledged write.
 pub struct Told {
     begun: Instant,
     counts: Mutex<BTreeMap<String, u64>>,
     last_ms: AtomicU64,
     longest_ms: AtomicU64,
-    /// Each deed is told on stderr as it happens.
+    /// Whether to print events to stderr.
     aloud: bool,
 }
 
 impl Told {
-    /// Nothing so far.
+    /// Creates empty statistics. With `aloud`, [`Told::say`] prints to stderr.
     pub fn new(aloud: bool) -> Told {
         Told {
             begun: Instant::now(),
@@ -29,29 +29,29 @@ impl Told {
         }
     }
 
-    /// Milliseconds since then.
+    /// Returns the milliseconds since the start of the run.
     pub fn now_ms(&self) -> u64 {
         self.begun.elapsed().as_millis() as u64
     }
 
-    /// Once more.
+    /// Increments a counter.
     pub fn count(&self, what: &str) {
         self.count_many(what, 1);
     }
 
-    /// So many times more.
+    /// Adds `times` to a counter.
     pub fn count_many(&self, what: &str, times: u64) {
         *self.counts.lock().entry(what.to_owned()).or_default() += times;
     }
 
-    /// A step of the nemesis, for whoever looks on.
+    /// Prints an event with a timestamp, if verbose output is on.
     pub fn say(&self, what: &str) {
         if self.aloud {
             eprintln!("{:8.3} {what}", self.begun.elapsed().as_secs_f64());
         }
     }
 
-    /// A write was acknowledged just now.
+    /// Records an acknowledged write under the counter `kind`.
     pub fn acknowledged(&self, kind: &str) {
         self.count(kind);
         let now = self.now_ms();
@@ -60,17 +60,17 @@ impl Told {
         self.longest_ms.fetch_max(gap, Ordering::Relaxed);
     }
 
-    /// The longest time without an acknowledgement.
+    /// Returns the longest interval without an acknowledged write.
     pub fn longest_silence(&self) -> Duration {
         Duration::from_millis(self.longest_ms.load(Ordering::Relaxed))
     }
 
-    /// How often that was counted.
+    /// Returns the value of a counter.
     pub fn how_often(&self, what: &str) -> u64 {
         self.counts.lock().get(what).copied().unwrap_or_default()
     }
 
-    /// The sum of all whose name begins so.
+    /// Returns the sum of the counters whose names start with `prefix`.
     pub fn sum(&self, prefix: &str) -> u64 {
         let counts = self.counts.lock();
         let those = counts.iter().filter(|(name, _)| name.starts_with(prefix));
@@ -86,7 +86,7 @@ impl fmt::Display for Told {
         let silence = self.longest_silence().as_millis();
         write!(
             f,
-            "  {silence:8}  ms: the longest without an acknowledged write"
+            "  {silence:8}  ms: longest interval without an acknowledged write"
         )
     }
 }

@@ -1,4 +1,4 @@
-//! Checks at the end that every acknowledged write is there, at every node and in every copy.
+//! The final check: every acknowledged write is readable through every node and on every replica.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,85 +15,87 @@ use super::told::Told;
 use super::waiting::{NOW_AND_THEN, holds_within, within};
 use crate::processes::{Redis, Reply};
 
-/// How long a healed cluster may go on as it is without having come to rest.
-const SETTLES_WITHIN: Duration = Duration::from_secs(180);
-/// How often that time begins anew when something has moved on meanwhile: a busy machine is slow, and no cluster moves for ever.
-const MOVES_ON: usize = 5;
-/// Keys asked for at once.
+/// How long a healed cluster may remain unsettled without making progress.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(180);
+/// Maximum number of such periods while there is progress. A busy host is slow, but a cluster must
+/// settle eventually.
+const MAX_SETTLE_PERIODS: usize = 5;
+/// Keys per pipeline.
 const BATCH: usize = 100;
-/// For how long one node is asked to wait.
-const ASKED_FOR: Duration = Duration::from_secs(10);
-/// How long a read is repeated that fails.
-const READ_WITHIN: Duration = Duration::from_secs(20);
-/// Wrong keys that are told in full.
-const TOLD: usize = 20;
+/// Timeout of one `rkv cluster wait`.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a failed read is retried.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
+/// Maximum number of violations that are described in detail.
+const MAX_REPORTED: usize = 20;
 
-/// What is wrong at the end.
+/// The violations found at the end of a run.
 #[derive(Debug, Default)]
 pub struct Findings {
-    /// How many keys, by what is wrong at some node.
+    /// Number of wrong reads, by kind of violation.
     pub wrong: BTreeMap<Wrong, usize>,
-    /// Keys whose copies differ.
+    /// Number of keys whose replicas differ.
     pub unequal: usize,
-    /// Why no order of all commands on database 1 explains their replies.
+    /// Why the history of database 1 is not linearizable, if it is not.
     pub unordered: Option<String>,
-    /// Some of them, told in full.
+    /// Descriptions of the first violations.
     pub told: Vec<String>,
 }
 
 impl Findings {
-    /// Whether all is as promised.
+    /// Returns whether there are no violations.
     pub fn is_clean(&self) -> bool {
         self.wrong.is_empty() && self.unequal == 0 && self.unordered.is_none()
     }
 
-    /// These keys' copies differ in the end.
+    /// Records keys whose replicas differ, given their descriptions.
     pub fn differ(&mut self, unequal: Vec<String>) {
         self.unequal += unequal.len();
-        unequal.into_iter().for_each(|what| self.tell(what));
+        unequal.into_iter().for_each(|what| self.report(what));
     }
 
-    fn tell(&mut self, what: String) {
-        if self.told.len() < TOLD {
+    fn report(&mut self, what: String) {
+        if self.told.len() < MAX_REPORTED {
             self.told.push(what);
         }
     }
 }
 
-/// Waits until the cluster says that nothing moves, and nobody is on the way out.
+/// Waits until the cluster has settled and no member is leaving.
 pub fn wait(fleet: &Fleet, told: &Told, progress: &Progress) -> Result<()> {
-    // Who is asked may be about to leave, and who waits waits for it to come back.
-    let seconds = ASKED_FOR.as_secs().to_string();
-    let rests = || {
+    // Use a short timeout: the queried node may be about to leave, and the command would wait for
+    // it to return.
+    let seconds = WAIT_TIMEOUT.as_secs().to_string();
+    let settled = || {
         if let Err(error) = forget_who_left(fleet, told) {
             return Some(Err(error));
         }
-        let rests = fleet.ask(&["cluster", "wait", "--timeout", &seconds]);
-        progress.detail(match &rests {
+        let settled = fleet.ask(&["cluster", "wait", "--timeout", &seconds]);
+        progress.detail(match &settled {
             Ok(_) => "hints, unreachable nodes or leaving members remain".to_owned(),
             Err(error) => format!("{error:#}"),
         });
-        // It waits for nobody whom a node does not see yet.
-        (rests.is_ok() && is_still(fleet) && stays_as_it_is(fleet)).then_some(Ok(()))
+        // `cluster wait` ignores members that a node does not see yet.
+        (settled.is_ok() && is_still(fleet) && is_membership_stable(fleet)).then_some(Ok(()))
     };
-    let ended = while_it_moves_on(rests, || {
+    let ended = poll_while_progressing(settled, || {
         let status = fleet.ask(&["cluster", "status"]).unwrap_or_default();
         let transfers = fleet.ask(&["cluster", "transfers"]).unwrap_or_default();
         let left = [&status["epoch"], &status["hints"], &transfers];
         format!("{left:?} {}", fleet.members().len())
     });
-    ended.unwrap_or_else(|| bail!("no rest, and nothing moves on: {}", restless(fleet)))
+    ended.unwrap_or_else(|| bail!("the cluster does not settle: {}", diagnostics(fleet)))
 }
 
-/// Looks until there is something, or `standing` has stayed the same for as long as that may take.
-fn while_it_moves_on<T>(
-    mut look: impl FnMut() -> Option<T>,
-    standing: impl Fn() -> String,
+/// Polls until there is a result. Gives up when `snapshot` is unchanged for a whole period.
+fn poll_while_progressing<T>(
+    mut poll: impl FnMut() -> Option<T>,
+    snapshot: impl Fn() -> String,
 ) -> Option<T> {
-    let mut before = standing();
-    for _ in 0..MOVES_ON {
-        let seen = within(SETTLES_WITHIN, NOW_AND_THEN, &mut look);
-        let now = standing();
+    let mut before = snapshot();
+    for _ in 0..MAX_SETTLE_PERIODS {
+        let seen = within(SETTLE_TIMEOUT, NOW_AND_THEN, &mut poll);
+        let now = snapshot();
         if seen.is_some() || now == before {
             return seen;
         }
@@ -102,7 +104,7 @@ fn while_it_moves_on<T>(
     None
 }
 
-/// Waits until all copies have been compared with all others.
+/// Waits until every replica has completed a full anti-entropy exchange.
 pub fn compare(fleet: &Fleet, progress: &Progress) -> Result<()> {
     let since_ms = now_ms();
     let is_compared = || {
@@ -112,20 +114,21 @@ pub fn compare(fleet: &Fleet, progress: &Progress) -> Result<()> {
         ));
         is_refilled(fleet, since_ms).then_some(())
     };
-    let compared = while_it_moves_on(is_compared, || compared_since(fleet, since_ms).to_string());
-    compared.with_context(|| format!("copies are not compared: {}", restless(fleet)))
+    let compared =
+        poll_while_progressing(is_compared, || compared_since(fleet, since_ms).to_string());
+    compared.with_context(|| format!("anti-entropy does not complete: {}", diagnostics(fleet)))
 }
 
-/// Whether nobody is on the way out: who has handed off everything ends a little later.
-fn stays_as_it_is(fleet: &Fleet) -> bool {
+/// Returns whether no member is leaving. A node exits shortly after it has completed its handoff.
+fn is_membership_stable(fleet: &Fleet) -> bool {
     let told = fleet.ask(&["cluster", "members"]).unwrap_or_default();
     let listed = told["members"].as_array().cloned().unwrap_or_default();
     let is_valid = |it: &Value| it["status"] == "valid";
     listed.len() == fleet.members().len() && listed.iter().all(is_valid)
 }
 
-/// What keeps a cluster from its rest.
-fn restless(fleet: &Fleet) -> String {
+/// Describes the state of a cluster that does not settle.
+fn diagnostics(fleet: &Fleet) -> String {
     let mut told = String::new();
     for words in [
         &["cluster", "status"][..],
@@ -151,8 +154,8 @@ fn restless(fleet: &Fleet) -> String {
 pub fn read_back(fleet: &Fleet, ledger: &[Entry], progress: &Progress) -> Result<Findings> {
     let mut findings = Findings::default();
     for member in fleet.members() {
-        let mut redis = Redis::connect_within(member.redis, READ_WITHIN)
-            .with_context(|| format!("{} is there", member.name))?;
+        let mut redis = Redis::connect_within(member.redis, READ_TIMEOUT)
+            .with_context(|| format!("failed to connect to {}", member.name))?;
         for (batch, entries) in ledger.chunks(BATCH).enumerate() {
             progress.detail(format!(
                 "{} of {} keys at {}",
@@ -164,8 +167,8 @@ pub fn read_back(fleet: &Fleet, ledger: &[Entry], progress: &Progress) -> Result
                 if let Err(wrong) = entry.judge(read.as_deref()) {
                     *findings.wrong.entry(wrong).or_default() += 1;
                     let copies = replicas(&mut redis, &entry.key)?;
-                    findings.tell(format!(
-                        "{wrong:?} at {}: {}, acknowledged {:?}, unknown {:?}, sent {}; copies {copies:?}",
+                    findings.report(format!(
+                        "{wrong:?} at {}: {}, acknowledged {:?}, unknown {:?}, sent {}; replicas {copies:?}",
                         member.name, entry.key, entry.acknowledged, entry.unknown, entry.number
                     ));
                 }
@@ -179,10 +182,10 @@ pub fn read_back(fleet: &Fleet, ledger: &[Entry], progress: &Progress) -> Result
 /// again, because a short pause is enough for the failure detector to suspect its node.
 pub fn unequal(fleet: &Fleet, ledger: &[Entry], progress: &Progress) -> Result<Vec<String>> {
     let members = fleet.members();
-    let any = members.first().context("there are nodes")?;
-    let mut redis = Redis::connect_within(any.redis, READ_WITHIN)?;
+    let any = members.first().context("the cluster has no nodes")?;
+    let mut redis = Redis::connect_within(any.redis, READ_TIMEOUT)?;
     let mut unequal = Vec::new();
-    let mut timeout = READ_WITHIN;
+    let mut timeout = READ_TIMEOUT;
     for (batch, entries) in ledger.chunks(BATCH).enumerate() {
         let position = format!("{} of {} keys", batch * BATCH, ledger.len());
         progress.detail(position.clone());
@@ -202,7 +205,7 @@ pub fn unequal(fleet: &Fleet, ledger: &[Entry], progress: &Progress) -> Result<V
         for (entry, copies) in entries.iter().zip(replicas?) {
             let is_equal = copies.windows(2).all(|pair| pair[0].1 == pair[1].1);
             if copies.len() != 3 || !is_equal {
-                unequal.push(format!("copies of {} differ: {copies:?}", entry.key));
+                unequal.push(format!("replicas of {} differ: {copies:?}", entry.key));
             }
         }
     }
@@ -216,7 +219,7 @@ fn replicas_of_all(redis: &mut Redis, entries: &[Entry]) -> Result<Vec<Vec<(Stri
     entries
         .iter()
         .zip(replies)
-        .map(|(entry, reply)| copies_of(&entry.key, &reply))
+        .map(|(entry, reply)| parse_replicas(&entry.key, &reply))
         .collect()
 }
 
@@ -224,7 +227,7 @@ fn read_all(redis: &mut Redis, entries: &[Entry]) -> Result<Vec<Option<Vec<u8>>>
     let get = |entry: &Entry| vec!["GET".to_owned(), entry.key.clone()];
     let commands: Vec<Vec<String>> = entries.iter().map(get).collect();
     let mut failed = None;
-    let read = within(READ_WITHIN, NOW_AND_THEN, || {
+    let read = within(READ_TIMEOUT, NOW_AND_THEN, || {
         let replies = match redis.pipeline(&commands) {
             Ok(replies) => replies,
             Err(error) => return Some(Err(error)),
@@ -242,18 +245,18 @@ fn read_all(redis: &mut Redis, entries: &[Entry]) -> Result<Vec<Option<Vec<u8>>>
 }
 
 fn replicas(redis: &mut Redis, key: &str) -> Result<Vec<(String, String)>> {
-    copies_of(key, &redis.call(&["RKV.REPLICAS", key])?)
+    parse_replicas(key, &redis.call(&["RKV.REPLICAS", key])?)
 }
 
-/// Who holds what: the version and digest of a value, nothing where there is none. A trace of a delete may be gone in one
-/// copy sooner than in another.
-fn copies_of(key: &str, reply: &Reply) -> Result<Vec<(String, String)>> {
+/// Returns each replica's node, with the version and digest of its value. Tombstones count as
+/// missing, because replicas reap them at different times.
+fn parse_replicas(key: &str, reply: &Reply) -> Result<Vec<(String, String)>> {
     let Reply::Array(rows) = reply else {
         bail!("RKV.REPLICAS {key} answered no array: {reply:?}");
     };
     let copy = |row: &Reply| {
         let Reply::Array(row) = row else {
-            bail!("a row is an array");
+            bail!("a row of RKV.REPLICAS is not an array");
         };
         let text = |at: usize| row.get(at).map(Reply::text).unwrap_or_default();
         let held = match text(4).as_str() {

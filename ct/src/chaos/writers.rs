@@ -1,7 +1,7 @@
-//! The clients of a chaos run.
+//! The clients of a chaos run on database 0.
 //!
-//! Each writer has keys of its own: some that it writes once, and a few that it writes again and again and deletes. A write
-//! that was certainly not applied is tried again through another node; no other is.
+//! Each writer has its own keys: many that it writes once, and a few that it overwrites and deletes
+//! repeatedly. A write is retried, through a random node, only if it was certainly not applied.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,48 +15,48 @@ use super::ledger::{Entry, Held, value};
 use super::told;
 use super::waiting::{rest, within};
 
-/// How long a write is tried that is known not to have been applied.
-const TRIED_FOR: Duration = Duration::from_secs(5);
+/// How long a write that was not applied is retried.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(50);
-/// Keys that a writer overwrites and deletes.
-const LIVE: usize = 40;
-/// Those that end in "unsure" are remembered, and new ones take their place.
+/// Number of keys that a writer overwrites and deletes.
+const LIVE_KEYS: usize = 40;
+/// A key whose write has an unknown outcome is retired, and a new key replaces it.
 type Ledger = Vec<Entry>;
 
-/// One of them.
+/// A client of database 0.
 pub struct Writer<'a> {
     /// Its number.
     pub number: usize,
-    /// Its way in.
+    /// Its connection to the cluster.
     pub door: Door,
     /// The nodes.
     pub fleet: &'a Fleet,
-    /// What occurs.
+    /// The run's statistics.
     pub told: &'a told::Told,
-    /// Its rest between two requests.
+    /// Pause between two requests.
     pub pause: Duration,
 }
 
 struct Work<'a> {
     writer: Writer<'a>,
-    dice: ChaCha8Rng,
+    rng: ChaCha8Rng,
     live: Ledger,
     done: Ledger,
     named: u64,
 }
 
 impl<'a> Writer<'a> {
-    /// Writes until `stop`; all that it wrote.
+    /// Writes until `stop` is set. Returns the records of all its keys.
     pub fn work(self, seed: u64, stop: &AtomicBool) -> Vec<Entry> {
         let mut work = Work {
-            dice: ChaCha8Rng::seed_from_u64(seed ^ (self.number as u64 + 1) << 32),
+            rng: ChaCha8Rng::seed_from_u64(seed ^ (self.number as u64 + 1) << 32),
             writer: self,
             live: Ledger::new(),
             done: Ledger::new(),
             named: 0,
         };
         while !stop.load(Ordering::Relaxed) {
-            match work.dice.random_range(0..100) {
+            match work.rng.random_range(0..100) {
                 0..40 => work.write_once(),
                 40..70 => work.write_again(false),
                 70..80 => work.write_again(true),
@@ -82,11 +82,11 @@ impl Work<'_> {
     }
 
     fn write_again(&mut self, delete: bool) {
-        if self.live.len() < LIVE {
+        if self.live.len() < LIVE_KEYS {
             let key = self.name("again");
             self.live.push(Entry::new(key));
         }
-        let at = self.dice.random_range(0..self.live.len());
+        let at = self.rng.random_range(0..self.live.len());
         let mut entry = self.live.swap_remove(at);
         self.write(&mut entry, delete);
         match entry.unknown {
@@ -103,7 +103,7 @@ impl Work<'_> {
             false => Held::Value(entry.number),
         };
         let told = self.writer.told;
-        if within(TRIED_FOR, PAUSE, || {
+        if within(RETRY_TIMEOUT, PAUSE, || {
             self.try_once(entry, value.as_deref(), held)
         })
         .is_none()
@@ -112,9 +112,9 @@ impl Work<'_> {
         }
     }
 
-    /// Sends it once; nothing when it is known not to have been applied.
+    /// Sends the write once. Returns `None` if it was certainly not applied.
     fn try_once(&mut self, entry: &mut Entry, value: Option<&str>, held: Held) -> Option<()> {
-        let at = self.dice.random_range(0..usize::MAX);
+        let at = self.rng.random_range(0..usize::MAX);
         let Writer {
             door, fleet, told, ..
         } = &mut self.writer;
@@ -134,13 +134,14 @@ impl Work<'_> {
                 Some(())
             }
             Told::NotApplied(why) => {
-                told.count(&format!("refused: {why}"));
+                told.count(&format!("rejected: {why}"));
                 None
             }
         }
     }
 
-    /// A read may miss what was acknowledged while a fallback's vote counted for it; it never finds what nobody sent.
+    /// A read may miss a write whose quorum included a fallback, but must never return a value that
+    /// was not written.
     fn read(&mut self) {
         let from = if self.live.is_empty() {
             &self.done
@@ -150,19 +151,22 @@ impl Work<'_> {
         if from.is_empty() {
             return;
         }
-        let entry = &from[self.dice.random_range(0..from.len())];
-        let at = self.dice.next_u64() as usize;
+        let entry = &from[self.rng.random_range(0..from.len())];
+        let at = self.rng.next_u64() as usize;
         let told = self.writer.told;
         match self.writer.door.read(self.writer.fleet, at, &entry.key) {
             Err(why) => told.count(&format!("failed reads: {why}")),
             Ok(read) => match entry.judge(read.as_deref()) {
                 Ok(()) => told.count("reads"),
                 Err(_) if read.as_ref().is_none_or(|read| entry.was_sent(read)) => {
-                    told.count("reads that were behind");
+                    told.count("stale reads");
                 }
                 Err(_) => {
-                    told.count("reads of what nobody wrote");
-                    told.say(&format!("{} was read as what nobody wrote", entry.key));
+                    told.count("reads of unwritten values");
+                    told.say(&format!(
+                        "{} returned a value that was never written",
+                        entry.key
+                    ));
                 }
             },
         }

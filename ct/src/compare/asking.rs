@@ -1,17 +1,17 @@
-//! Sends requests over many connections, the same way to both sides.
+//! A minimal RESP client that loads both sides in the same way.
 
 use anyhow::{Result, bail, ensure};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// A connection that sends what was encoded before, and looks at replies no more than it must.
+/// A connection that sends pre-encoded commands and parses replies as little as possible.
 pub struct Connection {
     stream: TcpStream,
     received: Vec<u8>,
 }
 
 impl Connection {
-    /// Connects to a port of this machine.
+    /// Connects to a loopback port.
     pub async fn open(port: u16) -> Result<Connection> {
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
@@ -21,7 +21,8 @@ impl Connection {
         })
     }
 
-    /// Sends commands in one write and awaits as many replies; the last one. An error among them is an error.
+    /// Sends `commands` in one write, reads `count` replies and returns the last. Fails if any
+    /// reply is an error.
     pub async fn ask(&mut self, commands: &[u8], count: usize) -> Result<Vec<u8>> {
         self.stream.write_all(commands).await?;
         let mut last = Vec::new();
@@ -45,7 +46,7 @@ impl Connection {
     }
 }
 
-/// A command as clients send it.
+/// Encodes a command in RESP.
 pub fn command(words: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -54,7 +55,8 @@ pub fn command(words: &[&str]) -> Vec<u8> {
     bytes
 }
 
-/// Where the first reply ends; none while it is not whole. Of the kinds that SET, GET and WAIT give.
+/// Returns the length of the first reply, or `None` if it is incomplete. Supports only the reply
+/// types of SET, GET and WAIT.
 fn reply_end(bytes: &[u8]) -> Result<Option<usize>> {
     let Some(line) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
         return Ok(None);
@@ -74,8 +76,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_ends_where_it_ends() {
-        // Without this a value that holds a line end is two replies, and every count after it is wrong.
+    fn reply_end_respects_bulk_lengths() {
+        // A value that contains CRLF must not count as two replies.
         for (bytes, end) in [
             (&b"+OK\r\n:1\r\n"[..], Some(5)),
             (b":1\r\n", Some(4)),

@@ -1,6 +1,6 @@
-//! Asks two programs of rkv in turns, to see what a change costs: `scripts/compare --before BINARY`.
+//! Compares two rkv binaries, to measure the cost of a change: `scripts/compare --before BINARY`.
 //!
-//! Both run all the while, and the one that is not asked is idle.
+//! Both run throughout; the one that is not being measured is idle.
 
 use std::path::Path;
 
@@ -9,13 +9,13 @@ use anyhow::{Result, bail};
 use super::spread::{Spread, spread};
 use super::stage::{self, Tool};
 use super::table::{Goal, Line};
-use super::{Extent, in_turns, latency, lines, one_node, strong, three_nodes, waited};
+use super::{Extent, in_turns, latency, lines, one_node, replicated_write, strong, three_nodes};
 use crate::processes::binary;
 
-/// Two measurements of the same program differ by so much.
+/// Allows for the noise between two measurements of the same binary.
 const GOAL: Goal = Goal::AtLeast(0.97);
-/// The same of what something costs.
-const MOST_COST: Goal = Goal::AtMost(1.03);
+/// The same tolerance for metrics where lower is better.
+const COST_GOAL: Goal = Goal::AtMost(1.03);
 
 /// Runs one of the cases 1 to 5, 9 and 17 with [`binary`] and with `before`.
 pub fn run(case: u8, before: &Path, extent: Extent) -> Result<Vec<Line>> {
@@ -40,9 +40,13 @@ pub fn run(case: u8, before: &Path, extent: Extent) -> Result<Vec<Line>> {
         4 => pairs(case, three_nodes::MANY_AT_ONCE, before, extent, |program| {
             three_nodes::many_at_once_rkv(program, extent)
         }),
-        5 => pairs(case, [waited::FIGURE], before, extent, |program| {
-            waited::rkv(program, extent)
-        }),
+        5 => pairs(
+            case,
+            [replicated_write::FIGURE],
+            before,
+            extent,
+            |program| replicated_write::rkv(program, extent),
+        ),
         9 => pairs(
             case,
             strong::ROUND.map(|it| it.0),
@@ -54,7 +58,7 @@ pub fn run(case: u8, before: &Path, extent: Extent) -> Result<Vec<Line>> {
             latency::rkv(program, extent)
         }),
         _ => {
-            bail!("case {case} cannot be held against a binary before: name 1 to 5, 9 or 17")
+            bail!("case {case} does not support --before: choose 1 to 5, 9 or 17")
         }
     }
 }
@@ -75,12 +79,12 @@ fn pairs<const N: usize, Round: FnMut() -> Result<[f64; N]>>(
         _ => N,
     };
     for (_, _, unit, goal) in &mut figures[rates..] {
-        (*unit, *goal) = ("us", MOST_COST);
+        (*unit, *goal) = ("us", COST_GOAL);
     }
     Ok(lines(case, figures, &pairs))
 }
 
-/// Of one case: this side's share of the other's, over all its rates and rounds.
+/// Returns the ratio of new to old throughput over all rates and rounds of one case.
 pub fn summary(lines: &[Line]) -> Option<Spread> {
     let ratios = lines.iter().filter_map(|line| match line {
         Line::Measured(measured) if measured.goal == GOAL => Some(measured.ratios()),

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use super::Extent;
 
-/// Operations a second.
+/// Throughput in operations per second.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Rates {
     /// Of SET.
@@ -15,13 +15,13 @@ pub struct Rates {
     pub get: f64,
 }
 
-/// Whether it is installed.
+/// Returns whether redis-benchmark is installed.
 pub fn is_installed() -> bool {
     let version = Command::new("redis-benchmark").arg("--version").output();
     version.is_ok_and(|output| output.status.success())
 }
 
-/// How much of it a round is, for a pipeline of so many.
+/// Returns the number of requests per round for this pipeline depth.
 pub fn requests(extent: Extent, pipeline: usize) -> usize {
     match pipeline {
         1 => extent.of(200_000, 10_000),
@@ -29,12 +29,12 @@ pub fn requests(extent: Extent, pipeline: usize) -> usize {
     }
 }
 
-/// 50 connections, 100,000 keys, values of 100 bytes, against a port of this machine.
+/// Measures a loopback port with 50 connections, 100,000 keys and values of 100 bytes.
 pub fn run(port: u16, pipeline: usize, requests: usize) -> Result<Rates> {
     run_with(&[], port, pipeline, requests)
 }
 
-/// The same over TLS, whoever has signed the server's certificate.
+/// Like [`run`], over TLS, without verifying the server's certificate.
 pub fn run_over_tls(port: u16, pipeline: usize, requests: usize) -> Result<Rates> {
     run_with(&["--tls", "--insecure"], port, pipeline, requests)
 }
@@ -48,30 +48,30 @@ fn run_with(options: &[&str], port: u16, pipeline: usize, requests: usize) -> Re
         .args(["-t", "set,get", "--csv"])
         .output()
         .context("redis-benchmark does not start")?;
-    let said = String::from_utf8_lossy(&output.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
         output.status.success(),
-        "redis-benchmark ended with {}: {}",
+        "redis-benchmark exited with {}: {}",
         output.status,
-        said.trim()
+        stderr.trim()
     );
     parse(&String::from_utf8_lossy(&output.stdout))
 }
 
-/// What [`command`] asks for.
+/// The parameters of [`command`].
 #[derive(Debug, Clone, Copy)]
 pub struct Asked {
-    /// Of which database.
+    /// The database number.
     pub database: u8,
-    /// `__rand_int__` is a number below.
+    /// The exclusive upper bound of `__rand_int__`.
     pub keys: usize,
     /// Commands that a connection sends before it waits for replies.
     pub pipeline: usize,
-    /// Of all 50 connections.
+    /// Total number of requests over all 50 connections.
     pub requests: usize,
 }
 
-/// How often a command is carried out a second.
+/// Returns the throughput of one command, in operations per second.
 pub fn command(port: u16, asked: Asked, words: &[&str]) -> Result<f64> {
     let output = Command::new("redis-benchmark")
         .args(["-h", "127.0.0.1", "-p", &port.to_string()])
@@ -82,13 +82,13 @@ pub fn command(port: u16, asked: Asked, words: &[&str]) -> Result<f64> {
         .args(words)
         .output()
         .context("redis-benchmark does not start")?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    // After an error reply it stops, and ends as if all were well.
-    ensure!(said.trim().is_empty(), "{words:?}: {}", said.trim());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    // After an error reply, redis-benchmark stops but still exits with 0.
+    ensure!(stderr.trim().is_empty(), "{words:?}: {}", stderr.trim());
     read(&String::from_utf8_lossy(&output.stdout), &words.join(" "))
 }
 
-/// Reads its CSV: a heading, then a row a test.
+/// Parses redis-benchmark's CSV output: a header, then one row per test.
 pub fn parse(csv: &str) -> Result<Rates> {
     Ok(Rates {
         set: read(csv, "SET")?,
@@ -126,7 +126,7 @@ mod tests {
 
     #[test]
     fn rates_are_read_by_name() {
-        // Without this a column more in the next Redis makes latencies of rates.
+        // A new column in a later Redis version must not shift the results.
         let rates = parse(CSV).expect("it is what Redis 7 writes");
         assert_eq!((rates.set, rates.get), (113_636.36, 111_982.08));
         let turned = "\"test\",\"p50\",\"rps\"\n\"GET\",\"1\",\"2\"\n\"SET\",\"3\",\"4\"\n";
@@ -135,8 +135,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_measurement_is_an_error() {
-        // Without this a run that failed counts as one of no operations, and a ratio is infinite.
+    fn invalid_output_is_an_error() {
+        // A failed run must not count as zero throughput, which would make a ratio infinite.
         for broken in [
             String::new(),
             "ERROR: failed to fetch CONFIG\n".to_owned(),

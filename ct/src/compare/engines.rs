@@ -1,5 +1,5 @@
-//! Case 15: ten million keys on disk, read and written at random: rkv's storage beside the engine below it and beside RocksDB, each
-//! used directly, all in the process of `ct/engines`.
+//! Case 15: random reads and writes on ten million keys on disk. Compares rkv's storage layer with
+//! fjall and RocksDB used directly, all in the `ct/engines` process.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -25,7 +25,7 @@ pub(super) fn beside_engines(extent: Extent) -> Result<Vec<Line>> {
         .args(numbers.map(|number| number.to_string()))
         .output()?;
     let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "ct/engines ended badly: {said}");
+    ensure!(output.status.success(), "ct/engines failed: {said}");
     let text = String::from_utf8(output.stdout)?;
     let rounds = text.lines().map(read).collect::<Result<Vec<Round>>>()?;
     let mut all = Vec::new();
@@ -50,7 +50,7 @@ pub(super) fn beside_engines(extent: Extent) -> Result<Vec<Line>> {
     Ok(all)
 }
 
-/// GETs and SETs a second of each engine.
+/// GETs and SETs per second, by engine.
 type Round = BTreeMap<String, [f64; 2]>;
 
 fn read(line: &str) -> Result<Round> {

@@ -1,4 +1,5 @@
-//! Case 12: what strong consistency costs on three nodes: beside eventual writes, when leaders die, and while nothing happens.
+//! Case 12: the cost of strong consistency on three nodes: throughput relative to eventual writes,
+//! failover time and idle CPU use.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -14,21 +15,21 @@ use super::table::{Goal, Line};
 use super::{Extent, in_turns, lines, three_nodes};
 use crate::processes::{Processes, binary, eventually};
 
-/// So many that each of three nodes leads 64.
+/// Each of the three nodes leads 64 shards.
 const SHARDS: u16 = 192;
-/// Groups that have nothing to do.
-const IDLE: u16 = 1_000;
-/// How long a request that fails may keep its client waiting.
-const GOES_ON_WITHIN_MS: f64 = 2_000.0;
+/// Number of groups in the idle measurement.
+const IDLE_GROUPS: u16 = 1_000;
+/// Maximum time that a failover may delay a client.
+const FAILOVER_GOAL_MS: f64 = 2_000.0;
 
 pub(super) fn costs(extent: Extent) -> Result<Vec<Line>> {
-    let mut all = beside_eventual_ones(extent)?;
-    all.extend(leaders_die(extent)?);
-    all.extend(nothing_happens(extent)?);
+    let mut all = against_eventual_writes(extent)?;
+    all.extend(failover(extent)?);
+    all.extend(idle_cpu(extent)?);
     Ok(all)
 }
 
-fn beside_eventual_ones(extent: Extent) -> Result<Vec<Line>> {
+fn against_eventual_writes(extent: Extent) -> Result<Vec<Line>> {
     if let Some(skipped) = stage::missing(12, &[Tool::Benchmark]) {
         return Ok(skipped);
     }
@@ -54,7 +55,7 @@ fn beside_eventual_ones(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(12, [figure], &pairs))
 }
 
-/// Three nodes with so many groups that have come to rest.
+/// Starts three nodes with `shards` Raft groups and waits until they have settled.
 fn with_groups(shards: u16) -> Result<Processes> {
     let nodes = stage::three_nodes_on_disk(binary())?;
     let wanted = format!("shards={shards}");
@@ -69,7 +70,7 @@ fn with_groups(shards: u16) -> Result<Processes> {
         let leads = |name: &str| shown.iter().filter(|it| it["leader"] == name).count();
         Ok(nodes.nodes.iter().map(|it| leads(&it.name)).collect())
     };
-    // As many leaders on each, a few more or less.
+    // Wait until the leaders are roughly balanced.
     let least = usize::from(shards) / 3 * 9 / 10;
     eventually("leaders are balanced", || {
         leaders().is_ok_and(|each| each.iter().all(|count| *count >= least))
@@ -78,7 +79,7 @@ fn with_groups(shards: u16) -> Result<Processes> {
     Ok(nodes)
 }
 
-fn leaders_die(extent: Extent) -> Result<Vec<Line>> {
+fn failover(extent: Extent) -> Result<Vec<Line>> {
     let mut nodes = with_groups(SHARDS)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -97,7 +98,7 @@ fn leaders_die(extent: Extent) -> Result<Vec<Line>> {
             stop.store(true, Ordering::Relaxed);
             callers.join().expect("callers do not panic")
         })?;
-        pairs.push(([longest.as_secs_f64() * 1_000.0], [GOES_ON_WITHIN_MS]));
+        pairs.push(([longest.as_secs_f64() * 1_000.0], [FAILOVER_GOAL_MS]));
         nodes.nodes[victim].start()?;
         nodes.settle()?;
     }
@@ -110,7 +111,8 @@ fn leaders_die(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(12, [figure], &pairs))
 }
 
-/// One caller a shard, each with one put under way, and again when that fails; the longest time between two that were acknowledged.
+/// Runs one caller per shard, each with one put in flight that it retries on failure. Returns the
+/// longest interval between two acknowledgements.
 async fn longest_wait(keys: &Strong<String>, stop: &AtomicBool) -> Result<Duration> {
     let width = SLOTS / SHARDS;
     let in_shard = |shard: u16| {
@@ -133,7 +135,7 @@ async fn longest_wait(keys: &Strong<String>, stop: &AtomicBool) -> Result<Durati
     each.into_iter().max().context("there are callers")
 }
 
-fn nothing_happens(extent: Extent) -> Result<Vec<Line>> {
+fn idle_cpu(extent: Extent) -> Result<Vec<Line>> {
     let long = stage::seconds(extent.of(20, 2) as f64);
     let share = |nodes: &Processes| -> Result<f64> {
         let used = || -> Result<f64> {
@@ -145,7 +147,7 @@ fn nothing_happens(extent: Extent) -> Result<Vec<Line>> {
         Ok(100.0 * (used()? - before) / begun.elapsed().as_secs_f64())
     };
     let few = with_groups(3)?;
-    let many = with_groups(IDLE)?;
+    let many = with_groups(IDLE_GROUPS)?;
     let pairs = in_turns(extent.rounds, || share(&many), || share(&few))?;
     let more = pairs
         .iter()

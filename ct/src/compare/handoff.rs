@@ -1,4 +1,4 @@
-//! Cases 7 and 8: how quickly keys move to nodes that join, and how much readers notice.
+//! Cases 7 and 8: handoff throughput, and its effect on read latency.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,16 +14,16 @@ use super::table::{Goal, Line};
 use super::{Extent, lines};
 use crate::processes::{Node, Processes, Redis, Reply, binary};
 
-/// Reads a second, by so many readers in turn.
+/// Total read rate, spread over `READERS` threads.
 const READS_PER_S: u32 = 500;
 const READERS: u32 = 25;
-/// How often it is looked whether a handoff has ended, where its time is what is asked for.
-const LOOK: Duration = Duration::from_millis(5);
-/// And where readers must not feel it: each look has every node list its copies.
-const SELDOM: Duration = Duration::from_millis(200);
-/// How long a handoff may take before it is given up.
-const HANDOFF_WITHIN: Duration = Duration::from_secs(600);
-/// Keys a second that are the goal.
+/// Polling interval when the duration of the handoff is measured.
+const FAST_POLL: Duration = Duration::from_millis(5);
+/// Polling interval when read latency is measured: each poll makes every node list its replicas.
+const SLOW_POLL: Duration = Duration::from_millis(200);
+/// Maximum duration of a handoff.
+const HANDOFF_TIMEOUT: Duration = Duration::from_secs(600);
+/// The goal in keys per second.
 const GOAL_PER_S: f64 = 300_000.0;
 
 pub(super) fn keys_per_second(extent: Extent) -> Result<Vec<Line>> {
@@ -33,7 +33,7 @@ pub(super) fn keys_per_second(extent: Extent) -> Result<Vec<Line>> {
         let nodes = stage::single_nodes(3, binary())?;
         fill(nodes.nodes[0].redis, keys)?;
         let plan = staged(&nodes, 1..3)?;
-        let took = carried_out(&nodes.nodes[0], &plan, LOOK)?;
+        let took = commit_and_wait(&nodes.nodes[0], &plan, FAST_POLL)?;
         pairs.push(([plan.keys as f64 / took.as_secs_f64()], [GOAL_PER_S]));
     }
     let figure = (
@@ -46,14 +46,14 @@ pub(super) fn keys_per_second(extent: Extent) -> Result<Vec<Line>> {
 }
 
 pub(super) fn reads_meanwhile(extent: Extent) -> Result<Vec<Line>> {
-    // a quarter of all copies goes to the fourth node: three quarters of so many keys
+    // A quarter of all replicas moves to the fourth node, which is three quarters of the keys.
     let keys = extent.of(400_000, 20_000);
     let before_for = stage::seconds(extent.of(5_000, 1_000) as f64 / 1_000.0);
     let mut pairs = Vec::new();
     for _ in 0..extent.rounds {
         let nodes = stage::single_nodes(4, binary())?;
         let three = staged(&nodes, 1..3)?;
-        carried_out(&nodes.nodes[0], &three, LOOK)?;
+        commit_and_wait(&nodes.nodes[0], &three, FAST_POLL)?;
         nodes.settle()?;
         let port = nodes.nodes[0].redis;
         fill(port, keys)?;
@@ -63,7 +63,7 @@ pub(super) fn reads_meanwhile(extent: Extent) -> Result<Vec<Line>> {
             Ok(())
         })?;
         let mut during = reads(port, keys, || {
-            carried_out(&nodes.nodes[0], &plan, SELDOM).map(drop)
+            commit_and_wait(&nodes.nodes[0], &plan, SLOW_POLL).map(drop)
         })?;
         ensure!(
             !during.is_empty(),
@@ -84,11 +84,11 @@ pub(super) fn reads_meanwhile(extent: Extent) -> Result<Vec<Line>> {
 /// A plan that is staged.
 struct Staged {
     id: String,
-    /// Keys that it moves, each as often as it has copies that move.
+    /// Number of keys that it moves, counted once per moved replica.
     keys: u64,
 }
 
-/// Stages that some nodes join the first.
+/// Stages the join of `newcomers` to the first node.
 fn staged(nodes: &Processes, newcomers: Range<usize>) -> Result<Staged> {
     let first = format!("127.0.0.1:{}", nodes.nodes[0].peer);
     for node in &nodes.nodes[newcomers] {
@@ -110,8 +110,8 @@ fn staged(nodes: &Processes, newcomers: Range<usize>) -> Result<Staged> {
     })
 }
 
-/// Commits a plan; the time until nothing is left to move.
-fn carried_out(node: &Node, plan: &Staged, look: Duration) -> Result<Duration> {
+/// Commits a plan and returns the time until all its transfers are complete.
+fn commit_and_wait(node: &Node, plan: &Staged, poll_interval: Duration) -> Result<Duration> {
     let begun = Instant::now();
     let committed = node.cli(&["cluster", "commit", "--plan", &plan.id])?;
     let epoch = committed["epoch"]
@@ -129,10 +129,10 @@ fn carried_out(node: &Node, plan: &Staged, look: Duration) -> Result<Duration> {
             return Ok(took);
         }
         ensure!(
-            begun.elapsed() < HANDOFF_WITHIN,
+            begun.elapsed() < HANDOFF_TIMEOUT,
             "the handoff does not end: {status}"
         );
-        std::thread::park_timeout(look);
+        std::thread::park_timeout(poll_interval);
     }
 }
 
@@ -142,7 +142,8 @@ fn status(node: &Node) -> Result<Value> {
     Ok(serde_json::from_str(&text)?)
 }
 
-/// Reads at a steady rate while something goes on: how long each took, in milliseconds, from when it was due.
+/// Reads at a fixed rate while `meanwhile` runs. Returns the latencies in milliseconds, measured
+/// from the scheduled times.
 fn reads(port: u16, keys: usize, meanwhile: impl FnOnce() -> Result<()>) -> Result<Vec<f64>> {
     let is_over = AtomicBool::new(false);
     let begun = Instant::now();
@@ -161,8 +162,8 @@ fn reads(port: u16, keys: usize, meanwhile: impl FnOnce() -> Result<()>) -> Resu
     })
 }
 
-/// One reader. A read that had to wait for the one before counts from when it was due; the time that the system took to wake the
-/// reader is not the node's.
+/// Runs one reader. A read that was delayed by its predecessor is timed from its scheduled start.
+/// The reader's own wake-up delay is excluded.
 fn read(
     port: u16,
     keys: usize,

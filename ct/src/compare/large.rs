@@ -1,5 +1,5 @@
-//! Case 11: collections on database 1 of one node in memory: a large hash beside a small one, and small ones and SCAN beside
-//! redis-server.
+//! Case 11: collections on database 1 of one in-memory node. Compares a large hash with a small
+//! one, and small hashes and SCAN with redis-server.
 
 use std::time::Instant;
 
@@ -15,9 +15,9 @@ use crate::replies::server::RedisServer;
 
 const LARGE: usize = 1_000_000;
 const SMALL: usize = 10;
-/// Keys of one SCAN.
+/// Keys per SCAN call.
 const PAGE: &str = "1000";
-/// Commands that are under way at once while a node is filled.
+/// Pipeline depth while a node is filled.
 const BATCH: usize = 500;
 
 pub(super) fn collections(extent: Extent) -> Result<Vec<Line>> {
@@ -63,7 +63,7 @@ fn large_hash(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(11, figures, &pairs))
 }
 
-/// As redis-benchmark writes a number.
+/// Formats a number as redis-benchmark does.
 fn field(number: usize) -> String {
     format!("{number:012}")
 }
@@ -92,7 +92,7 @@ fn scan(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(11, [figure], &pairs))
 }
 
-/// Keys a second of one client that walks all of them.
+/// Returns the keys per second of one client that scans the whole database.
 fn scanned((port, database): (u16, u8), keys: usize) -> Result<f64> {
     let mut redis = connection((port, database))?;
     let (begun, mut cursor, mut seen) = (Instant::now(), "0".to_owned(), 0);
@@ -115,7 +115,7 @@ fn scanned((port, database): (u16, u8), keys: usize) -> Result<f64> {
 }
 
 fn small_hashes(extent: Extent) -> Result<Vec<Line>> {
-    // So many that what a process needs but once does not count.
+    // Enough hashes to make the process's fixed overhead negligible.
     let hashes = extent.of(1_000_000, 10_000);
     let filled = |side, count: usize| {
         let of = |at: usize| {
@@ -154,7 +154,7 @@ fn connection((port, database): (u16, u8)) -> Result<Redis> {
     Ok(redis)
 }
 
-/// Sends all, many at a time; none may be refused.
+/// Sends all commands in pipelines. Fails if any is rejected.
 fn fill(side: (u16, u8), commands: impl Iterator<Item = Vec<String>>) -> Result<()> {
     let mut redis = connection(side)?;
     let mut commands = commands.peekable();

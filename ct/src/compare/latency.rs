@@ -1,4 +1,5 @@
-//! Case 17: the slowest calls of a single connection, which gains nothing from batching and must not pay for it.
+//! Case 17: tail latency of a single connection, which gains nothing from batching and must not pay
+//! for it.
 
 use std::path::Path;
 use std::time::Instant;
@@ -11,7 +12,7 @@ use super::{Extent, in_turns, lines};
 use crate::processes::{Redis, Reply, binary};
 use crate::replies::server::RedisServer;
 
-/// What a round measures.
+/// The metrics of a round.
 pub(super) const FIGURES: [&str; 2] = [
     "p99.9 of SET, one connection",
     "p99.9 of GET, one connection",
@@ -29,7 +30,7 @@ pub(super) fn one_connection(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(17, figures, &pairs))
 }
 
-/// Starts a node of this program; each call of what comes back is a round.
+/// Starts a node from `binary`. Returns a closure that measures one round.
 pub(super) fn rkv(
     binary: &Path,
     extent: Extent,
@@ -37,7 +38,7 @@ pub(super) fn rkv(
     let node = stage::one_node(binary, "memory", "batch")?;
     round(node.nodes[0].redis, extent)?;
     Ok(move || {
-        // The node ends with this closure.
+        // The closure owns the node and stops it when dropped.
         let running = &node;
         round(running.nodes[0].redis, extent)
     })
@@ -51,7 +52,8 @@ fn round(port: u16, extent: Extent) -> Result<[f64; 2]> {
     Ok([set, get])
 }
 
-/// The p99.9 of so many calls of a command, each with another key and these arguments behind it.
+/// Returns the p99.9 latency in microseconds of `calls` commands, each with a different key
+/// followed by `rest`.
 fn tail_us(redis: &mut Redis, calls: usize, name: &str, rest: &[&str]) -> Result<f64> {
     let mut took = Vec::with_capacity(calls);
     for number in 0..calls {

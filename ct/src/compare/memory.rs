@@ -1,4 +1,4 @@
-//! Case 6: the memory that a key takes, here and in Redis.
+//! Case 6: memory per key, compared with Redis.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -13,12 +13,12 @@ use super::{Extent, in_turns, lines};
 use crate::processes::{PATIENCE, binary};
 use crate::replies::server::RedisServer;
 
-/// Commands that are under way at once while a node is filled.
+/// Pipeline depth while a node is filled.
 const BATCH: usize = 500;
-/// How often memory is looked at until it stands still, and how still that is. A node keeps the log of a strong keyspace for a second or
-/// two.
-const LOOK: Duration = Duration::from_millis(2_500);
-const STILL: f64 = 0.002;
+/// Memory is sampled at this interval until it is stable. A node keeps the log of a strong keyspace
+/// for a second or two.
+const POLL_INTERVAL: Duration = Duration::from_millis(2_500);
+const MAX_RELATIVE_CHANGE: f64 = 0.002;
 
 pub(super) fn per_key(extent: Extent) -> Result<Vec<Line>> {
     if let Some(skipped) = stage::missing(6, &[Tool::Server]) {
@@ -48,16 +48,16 @@ pub(super) fn per_key(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(6, [figure], &pairs))
 }
 
-/// Bytes that a process has more with so many keys than with one, a key.
+/// Returns the memory growth in bytes per key between one key and `keys` keys.
 pub(super) fn grown(
     keys: usize,
     fill: impl Fn(usize) -> Result<()>,
     resident: impl Fn() -> Result<u64>,
 ) -> Result<f64> {
     fill(1)?;
-    let before = at_rest(&resident)?;
+    let before = stable_resident_bytes(&resident)?;
     fill(keys)?;
-    let after = at_rest(&resident)?;
+    let after = stable_resident_bytes(&resident)?;
     Ok(after.saturating_sub(before) as f64 / keys as f64)
 }
 
@@ -85,20 +85,17 @@ pub(super) fn fill(port: u16, keys: usize) -> Result<()> {
     Ok(())
 }
 
-/// Once it no longer changes.
-fn at_rest(resident: &impl Fn() -> Result<u64>) -> Result<u64> {
+/// Returns the resident memory once it has stopped changing.
+fn stable_resident_bytes(resident: &impl Fn() -> Result<u64>) -> Result<u64> {
     let begun = Instant::now();
     let mut last = resident()?;
     loop {
-        std::thread::park_timeout(LOOK);
+        std::thread::park_timeout(POLL_INTERVAL);
         let now = resident()?;
-        if now.abs_diff(last) as f64 <= last as f64 * STILL {
+        if now.abs_diff(last) as f64 <= last as f64 * MAX_RELATIVE_CHANGE {
             return Ok(now);
         }
-        ensure!(
-            begun.elapsed() < PATIENCE,
-            "its memory does not come to rest"
-        );
+        ensure!(begun.elapsed() < PATIENCE, "memory use does not stabilise");
         last = now;
     }
 }

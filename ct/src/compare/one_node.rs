@@ -1,4 +1,4 @@
-//! Cases 1, 2 and 14: one node beside one redis-server.
+//! Cases 1, 2 and 14: one node against one redis-server.
 
 use std::path::Path;
 
@@ -14,20 +14,20 @@ use crate::replies::server::RedisServer;
 /// Commands that a client sends before it waits for replies.
 const PIPELINE: usize = 16;
 
-/// What a round of these cases measures.
+/// The metrics of a round.
 pub(super) const FIGURES: [&str; 4] = ["SET", "GET", "SET, pipeline 16", "GET, pipeline 16"];
 
 /// Engine and durability of case 1.
 pub(super) const IN_MEMORY: (&str, &str) = ("memory", "batch");
-/// Those of case 2.
+/// Engine and durability of case 2.
 pub(super) const DURABLE: (&str, &str) = ("fjall", "always");
 
 pub(super) fn in_memory(extent: Extent) -> Result<Vec<Line>> {
     let against = "redis-server, no log";
     let goals = [1.0, 1.2];
-    let mut all = side_by_side(1, extent, IN_MEMORY, &[], against, goals)?;
+    let mut all = against_redis(1, extent, IN_MEMORY, &[], against, goals)?;
     all.extend(types::counters_and_hashes(goals, extent)?);
-    // A missing peer is named once.
+    // Report a missing redis-server only once.
     all.dedup();
     Ok(all)
 }
@@ -35,19 +35,20 @@ pub(super) fn in_memory(extent: Extent) -> Result<Vec<Line>> {
 pub(super) fn durable(extent: Extent) -> Result<Vec<Line>> {
     let options = ["--appendonly", "yes", "--appendfsync", "always"];
     let against = "redis-server, appendfsync always";
-    side_by_side(2, extent, DURABLE, &options, against, [1.2; 2])
+    against_redis(2, extent, DURABLE, &options, against, [1.2; 2])
 }
 
-/// As both are set up where nobody says more: a killed process loses nothing, a power cut a moment.
+/// Uses the typical settings of both: a crash loses nothing, and a power failure only the latest
+/// writes.
 pub(super) fn as_usual(extent: Extent) -> Result<Vec<Line>> {
     let options = ["--appendonly", "yes", "--appendfsync", "everysec"];
     let against = "redis-server, appendfsync everysec";
     let storage = ("fjall", "batch");
-    side_by_side(14, extent, storage, &options, against, [1.0; 2])
+    against_redis(14, extent, storage, &options, against, [1.0; 2])
 }
 
-/// The last argument has the goals.
-fn side_by_side(
+/// The last argument holds the goals without and with pipelining.
+fn against_redis(
     case: u8,
     extent: Extent,
     storage: (&str, &str),
@@ -69,7 +70,7 @@ fn side_by_side(
     Ok(lines(case, figures, &pairs))
 }
 
-/// Starts a node of this program; each call of what comes back is a round.
+/// Starts a node from `binary`. Returns a closure that measures one round.
 pub(super) fn rkv(
     binary: &Path,
     (backend, durability): (&str, &str),
@@ -78,7 +79,7 @@ pub(super) fn rkv(
     let node = stage::one_node(binary, backend, durability)?;
     fill(benchmark::run, node.nodes[0].redis, extent)?;
     Ok(move || {
-        // The node ends with this closure, and its folder with it.
+        // The closure owns the node and its data directory.
         let running = &node;
         rates(benchmark::run, running.nodes[0].redis, extent)
     })
@@ -87,13 +88,13 @@ pub(super) fn rkv(
 /// [`benchmark::run`], or the same over TLS.
 type Run = fn(u16, usize, usize) -> Result<Rates>;
 
-/// Warms it, so that a GET finds what it looks for.
+/// Warms up a server, so that GETs find their keys.
 pub(super) fn fill(run: Run, port: u16, extent: Extent) -> Result<()> {
     let requests = benchmark::requests(extent, PIPELINE);
     run(port, PIPELINE, requests).map(drop)
 }
 
-/// The [`FIGURES`] of a round.
+/// Measures the [`FIGURES`] of one round.
 pub(super) fn rates(run: Run, port: u16, extent: Extent) -> Result<[f64; 4]> {
     let plain = run(port, 1, benchmark::requests(extent, 1))?;
     let piped = run(port, PIPELINE, benchmark::requests(extent, PIPELINE))?;

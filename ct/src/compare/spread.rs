@@ -2,18 +2,18 @@
 
 use serde::Serialize;
 
-/// The middle of some figures, and how far apart they are.
+/// The median and the range of a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Spread {
-    /// As many lie below as above.
+    /// The median.
     pub median: f64,
-    /// The least.
+    /// The minimum.
     pub lowest: f64,
-    /// The most.
+    /// The maximum.
     pub highest: f64,
 }
 
-/// Of figures that are numbers; none of no figures.
+/// Returns the spread of `figures`, which must not be NaN. `None` if there are none.
 pub fn spread(figures: &[f64]) -> Option<Spread> {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
@@ -30,7 +30,7 @@ pub fn spread(figures: &[f64]) -> Option<Spread> {
     })
 }
 
-/// The value that `share` (0 to 1) of the figures do not exceed.
+/// Returns the nearest-rank quantile for `share`, between 0 and 1. `None` if `figures` is empty.
 pub fn quantile(figures: &mut [f64], share: f64) -> Option<f64> {
     figures.sort_by(f64::total_cmp);
     let at = (share * figures.len() as f64).ceil() as usize;
@@ -42,8 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_is_the_middle_whatever_the_order() {
-        // Without this the ratio that is told is one round's, and a lucky one at that.
+    fn median_is_independent_of_input_order() {
         let five = spread(&[1.4, 0.9, 1.1, 7.0, 1.0]).expect("there are figures");
         assert_eq!((five.lowest, five.median, five.highest), (0.9, 1.1, 7.0));
         let two = spread(&[3.0, 1.0]).expect("there are figures");
@@ -52,8 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_of_values_that_were_there() {
-        // Without this the p99 of a hundred reads is their maximum, or one that nobody saw.
+    fn quantiles_use_the_nearest_rank() {
         let mut hundred: Vec<f64> = (1..=100).rev().map(f64::from).collect();
         assert_eq!(quantile(&mut hundred, 0.99), Some(99.0));
         assert_eq!(quantile(&mut hundred, 1.0), Some(100.0));

@@ -13,19 +13,19 @@ use super::table::Line;
 use crate::processes::{PATIENCE, Processes, Redis, Reply, Shape, eventually, free_ports};
 use crate::replies::server::RedisServer;
 
-/// What `rkv start` has without a configuration, where `config/ct.toml` differs.
+/// The defaults of `rkv start` that `config/ct.toml` overrides.
 const DEFAULTS: [(&str, &str); 3] = [
     ("RKV_RING__PARTITIONS", "64"),
     ("RKV_CLUSTER__GOSSIP_INTERVAL_MS", "100"),
     ("RKV_REQUEST__TIMEOUT_MS", "5000"),
 ];
 
-/// One node whose keys have one copy.
+/// Starts one node with n=1.
 pub fn one_node(binary: &Path, backend: &str, durability: &str) -> Result<Processes> {
     one_node_with(binary, backend, durability, &[])
 }
 
-/// The same with these settings, as environment variables.
+/// Like [`one_node`], with further settings as environment variables.
 pub fn one_node_with(
     binary: &Path,
     backend: &str,
@@ -38,26 +38,26 @@ pub fn one_node_with(
     start(1, binary, (backend, durability), &environment)
 }
 
-/// Nodes that know nothing of each other, n=3, r=w=2 once they do, in memory.
+/// Starts unjoined in-memory nodes, which use n=3 and r=w=2 once joined.
 pub fn single_nodes(count: usize, binary: &Path) -> Result<Processes> {
     start(count, binary, ("memory", "batch"), &DEFAULTS)
 }
 
-/// Three nodes, joined and settled.
+/// Starts three in-memory nodes, joins them and waits until they have settled.
 pub fn three_nodes(binary: &Path) -> Result<Processes> {
     let nodes = single_nodes(3, binary)?;
     nodes.join()?;
     Ok(nodes)
 }
 
-/// The same on disk, as they are set up where nobody says more.
+/// Like [`three_nodes`], with the default storage settings: fjall and `batch`.
 pub fn three_nodes_as_usual(binary: &Path) -> Result<Processes> {
     let nodes = start(3, binary, ("fjall", "batch"), &DEFAULTS)?;
     nodes.join()?;
     Ok(nodes)
 }
 
-/// The same where every write is synced.
+/// Like [`three_nodes`], on fjall with every write synced.
 pub fn three_nodes_on_disk(binary: &Path) -> Result<Processes> {
     let nodes = start(3, binary, ("fjall", "always"), &DEFAULTS)?;
     nodes.join()?;
@@ -81,14 +81,14 @@ fn start(
     Processes::start_shaped(count, shape)
 }
 
-/// Cargo, without the flags that releases are built with.
+/// Returns a Cargo command without the flags of release builds.
 pub(super) fn cargo() -> Command {
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.env_remove("CARGO_ENCODED_RUSTFLAGS");
     cargo
 }
 
-/// Builds the program in this folder beside our sources, which has dependencies that nobody else is to build.
+/// Builds the program in `ct/<folder>`, a separate workspace, and returns its path.
 pub fn build(folder: &str) -> Result<PathBuf> {
     let ct = Path::new(env!("CARGO_MANIFEST_DIR"));
     let target = ct.join("../target").join(folder);
@@ -105,7 +105,7 @@ pub fn build(folder: &str) -> Result<PathBuf> {
     Ok(target.join(format!("release/rkv-ct-{folder}")))
 }
 
-/// What of Redis is not there that a case wants, as lines that say so.
+/// Returns a [`Line::Skipped`] if a Redis tool that the case needs is not installed.
 pub fn missing(case: u8, wants: &[Tool]) -> Option<Vec<Line>> {
     let absent = wants.iter().find(|tool| !tool.is_installed())?;
     let why = format!(
@@ -116,7 +116,7 @@ pub fn missing(case: u8, wants: &[Tool]) -> Option<Vec<Line>> {
     Some(vec![Line::Skipped { case, why }])
 }
 
-/// A program of Redis.
+/// A program of the Redis distribution.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "each is a program")]
 pub enum Tool {
@@ -153,7 +153,8 @@ impl Tool {
     }
 }
 
-/// A Redis Cluster of three masters with a replica each. The first three are not always the masters: ask for the slots.
+/// Starts a Redis Cluster of three masters with one replica each. Use [`slots`] to find the
+/// masters: they are not always the first three.
 pub fn redis_cluster() -> Result<Vec<RedisServer>> {
     let mut servers = Vec::new();
     let mut addresses = Vec::new();
@@ -178,7 +179,7 @@ pub fn redis_cluster() -> Result<Vec<RedisServer>> {
     );
     for server in &servers {
         let mut asking = Redis::connect(server.port)?;
-        eventually("every node of Redis Cluster is well, replicas too", || {
+        eventually("all Redis Cluster nodes and replicas are healthy", || {
             let ok = |reply: Result<Reply>, word: &str| {
                 reply.is_ok_and(|reply| reply.text().contains(word))
             };
@@ -192,7 +193,7 @@ pub fn redis_cluster() -> Result<Vec<RedisServer>> {
     Ok(servers)
 }
 
-/// First and last slot, and the port of the node that a client goes to for them.
+/// Returns the first slot, the last slot and the serving port of each slot range.
 pub fn slots(port: u16) -> Result<Vec<(u16, u16, u16)>> {
     let Reply::Array(rows) = Redis::connect(port)?.call(&["CLUSTER", "SLOTS"])? else {
         bail!("CLUSTER SLOTS answered no array");
@@ -218,7 +219,7 @@ pub fn slots(port: u16) -> Result<Vec<(u16, u16, u16)>> {
     rows.context("CLUSTER SLOTS answered something else")
 }
 
-/// The time that a warm-up or a measured loop takes.
+/// Returns the duration of a warm-up or measurement, capped at the test timeout.
 pub fn seconds(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds).min(PATIENCE)
 }

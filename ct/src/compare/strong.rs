@@ -1,7 +1,7 @@
-//! Case 9: the strong keyspace beside etcd, three nodes each, every write synced.
+//! Case 9: a strong keyspace against etcd, with three nodes each and every write synced.
 //!
-//! Callers of the Rust client on one side; on the other as many callers of `ct/etcd`, a program of its own that speaks gRPC.
-//! Both have one connection a node.
+//! rkv is loaded through the Rust client, and etcd by the same number of callers in `ct/etcd`, a
+//! separate gRPC program. Both use one connection per node.
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -16,12 +16,12 @@ use super::table::{Goal, Line};
 use super::{Extent, in_turns, lines, stage, three_nodes};
 use crate::processes::{binary, eventually, free_ports};
 
-/// Keys that callers draw from.
+/// Size of the key space.
 const KEYS: usize = 100_000;
-/// Callers that warm both sides up.
+/// Number of callers during the warm-up.
 const MANY: usize = 64;
 
-/// What a round measures: its name, the callers, whether they write, and the goal.
+/// The metrics of a round: name, number of callers, whether they write, and goal.
 pub(super) const ROUND: [(&str, usize, bool, f64); 6] = [
     ("strong put, 64 callers", 64, true, 10.0),
     ("strong get, 64 callers", 64, false, 5.0),
@@ -31,7 +31,7 @@ pub(super) const ROUND: [(&str, usize, bool, f64); 6] = [
     ("strong get, 1 caller", 1, false, 1.0),
 ];
 
-/// How long each of them is asked.
+/// Returns the duration of each measurement.
 fn long(extent: Extent) -> Duration {
     Duration::from_millis(extent.of(3_000, 500) as u64)
 }
@@ -58,7 +58,7 @@ pub(super) fn against_etcd(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(9, figures, &pairs))
 }
 
-/// Starts three nodes of this program; each call of what comes back is a round.
+/// Starts three nodes from `binary`. Returns a closure that measures one round.
 pub(super) fn rkv(
     binary: &Path,
     extent: Extent,
@@ -72,7 +72,7 @@ pub(super) fn rkv(
     let keys = client.strong::<String>("strong");
     runtime.block_on(callers(&keys, MANY, true, long / 2))?;
     Ok(move || {
-        // The nodes end with this closure.
+        // The closure owns the nodes and stops them when dropped.
         let _running = &nodes;
         let mut rates = [0.0; ROUND.len()];
         for (rate, (_, count, writes, _)) in rates.iter_mut().zip(ROUND) {
@@ -82,7 +82,7 @@ pub(super) fn rkv(
     })
 }
 
-/// Operations a second of all callers, each with one under way.
+/// Returns the total operations per second of `count` callers, each with one request in flight.
 async fn callers(keys: &Strong<String>, count: usize, writes: bool, long: Duration) -> Result<f64> {
     let begun = Instant::now();
     let mut tasks = JoinSet::new();
@@ -111,7 +111,7 @@ async fn callers(keys: &Strong<String>, count: usize, writes: bool, long: Durati
     Ok(all as f64 / begun.elapsed().as_secs_f64())
 }
 
-/// Three nodes of etcd, ended when dropped.
+/// Three etcd nodes, which are killed on drop.
 struct Etcd {
     nodes: Vec<Child>,
     endpoints: Vec<String>,
@@ -155,7 +155,7 @@ impl Etcd {
         Ok(etcd)
     }
 
-    /// Operations a second of so many callers.
+    /// Returns the total operations per second of `callers` callers.
     fn ask(&self, program: &Path, callers: usize, writes: bool, long: Duration) -> Result<f64> {
         let output = Command::new(program)
             .arg(if writes { "put" } else { "get" })
@@ -163,7 +163,10 @@ impl Etcd {
             .args(&self.endpoints)
             .output()?;
         let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success(), "asking etcd: {said}");
+        ensure!(
+            output.status.success(),
+            "the etcd load generator failed: {said}"
+        );
         let rate = String::from_utf8_lossy(&output.stdout);
         rate.trim().parse().context("the program prints a rate")
     }

@@ -16,7 +16,7 @@ pub struct Case {
     pub what: &'static str,
 }
 
-/// What a ratio is to be.
+/// The target for the ratio of rkv's result to the baseline.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Goal {
@@ -27,7 +27,7 @@ pub enum Goal {
 }
 
 impl Goal {
-    /// Whether a ratio is.
+    /// Returns whether `ratio` meets the goal.
     pub fn is_reached(self, ratio: f64) -> bool {
         match self {
             Goal::AtLeast(goal) => ratio >= goal,
@@ -46,38 +46,38 @@ impl Goal {
 /// One line of the table.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Line {
-    /// Some rounds.
+    /// The results of a metric.
     Measured(Measured),
-    /// None, and why.
+    /// A case that did not run.
     Skipped {
-        /// Of which case.
+        /// The case number.
         case: u8,
         /// What is missing.
         why: String,
     },
 }
 
-/// What some rounds gave.
+/// The results of one metric over all rounds.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Measured {
-    /// Of which case.
+    /// The case number.
     pub case: u8,
     /// What was measured.
     pub what: String,
-    /// The other side.
+    /// The name of the baseline.
     pub against: String,
-    /// Of the figures.
+    /// The unit of the results.
     pub unit: &'static str,
-    /// This side's, round by round.
+    /// rkv's result in each round.
     pub rkv: Vec<f64>,
-    /// The other side's.
+    /// The baseline's result in each round.
     pub peer: Vec<f64>,
-    /// What the ratios' median is to be.
+    /// The target for the median ratio.
     pub goal: Goal,
 }
 
 impl Measured {
-    /// This side's share of the other's, round by round.
+    /// Returns the ratio of rkv's result to the baseline's for each round.
     pub fn ratios(&self) -> Vec<f64> {
         let pairs = self.rkv.iter().zip(&self.peer);
         pairs.map(|(rkv, peer)| rkv / peer).collect()
@@ -89,7 +89,7 @@ impl Measured {
     }
 }
 
-/// The table in Markdown: medians, the ratios' spread, the goals.
+/// Renders the medians, the spread of the ratios and the goals as a Markdown table.
 pub fn markdown(lines: &[Line]) -> String {
     let mut rows = vec![
         [
@@ -159,7 +159,7 @@ fn row(line: &Line) -> [String; 9] {
     std::array::from_fn(|_| fields.next().unwrap_or_else(none))
 }
 
-/// A figure with its unit, as far as it can be trusted: three digits.
+/// Formats a result with its unit, to three significant digits.
 fn figure(value: f64, unit: &str) -> String {
     let (scaled, letter) = match value {
         1e6.. => (value / 1e6, "M"),
@@ -174,7 +174,7 @@ fn figure(value: f64, unit: &str) -> String {
     format!("{scaled:.decimals$}{letter} {unit}")
 }
 
-/// Everything, for programs.
+/// Returns all results as JSON.
 pub fn document(lines: &[Line]) -> Value {
     let line = |line: &Line| match line {
         Line::Skipped { case, why } => json!({"case": case, "skipped": why}),
@@ -229,8 +229,8 @@ mod tests {
     }
 
     #[test]
-    fn the_table_says_figures_ratio_goal_and_what_was_skipped() {
-        // Without this a goal that was missed, or a peer that was never asked, reads as reached.
+    fn table_shows_results_goals_and_skipped_cases() {
+        // A missed goal or a skipped case must not look like a success.
         let expected = "\
 | case | what                                | rkv     | against      | peer    | ratio | lowest-highest | goal   | reached |
 |------|-------------------------------------|---------|--------------|---------|-------|----------------|--------|---------|
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn figures_have_three_digits() {
-        // Without this 7.6k and 8.4k, ten percent apart, both read 8k.
+        // With fewer digits, 7.6k and 8.4k would both read 8k.
         let figures = [8_420.0, 42_150.0, 113_000.0, 1_345_000.0, 97.26, 0.512];
         let texts = figures.map(|value| figure(value, "/s"));
         assert_eq!(
@@ -256,7 +256,6 @@ mod tests {
 
     #[test]
     fn the_document_has_every_round() {
-        // Without this nobody can look again at what the medians were made of.
         let document = document(&lines());
         assert_eq!(document[0]["ratios"], json!([1.2, 0.9, 1.1]));
         assert_eq!(document[0]["ratio"]["lowest"], json!(0.9));

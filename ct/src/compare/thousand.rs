@@ -1,13 +1,14 @@
 //! Case 18: a thousand simulated nodes.
 //!
-//! The simulators of the ring and of gossip are tests of their crates. They are seeded, so one round is enough.
+//! The simulators of the ring and of gossip are tests of their crates. They are seeded, so one
+//! round is enough.
 
 use anyhow::{Context, Result, ensure};
 
 use super::table::{Goal, Line};
 use super::{Extent, lines, stage};
 
-/// What the lines of a simulator begin with that are read here.
+/// The prefix of the simulators' result lines.
 const FIGURE: &str = "figure: ";
 
 pub(super) fn simulated(extent: Extent) -> Result<Vec<Line>> {
@@ -42,7 +43,7 @@ pub(super) fn simulated(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(18, figures, &[(ours, goals)]))
 }
 
-/// Runs a test that is otherwise left out, built as for `cargo test --workspace`; returns its standard error.
+/// Runs an ignored test, built as for `cargo test --workspace`, and returns its standard error.
 fn simulate(test: &[&str]) -> Result<String> {
     let output = stage::cargo()
         .args(["test", "--quiet", "--locked", "--workspace"])
@@ -55,7 +56,7 @@ fn simulate(test: &[&str]) -> Result<String> {
     Ok(said.into_owned())
 }
 
-/// The figure of this name for the last cluster, which is the largest.
+/// Returns the result `name` for the last cluster, which is the largest.
 fn last(printed: &str, name: &str) -> Result<f64> {
     let mut lines = printed.lines().rev();
     let text = lines.find_map(|line| line.strip_prefix(FIGURE)?.strip_prefix(name));

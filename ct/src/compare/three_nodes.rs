@@ -1,7 +1,8 @@
-//! Cases 3 and 4: quorums on three nodes beside Erlang rkv, which runs on riak_core_lite.
+//! Cases 3 and 4: quorum operations on three nodes against Erlang rkv, which runs on
+//! riak_core_lite.
 //!
-//! Erlang rkv is not started. Its figure is scaled: redis-server's figure of the same round without pipelining, times the
-//! share of it that Erlang rkv reached on a machine where both were measured.
+//! Erlang rkv is not started. Its result is estimated: redis-server's unpipelined throughput in the
+//! same round, times the fraction of it that Erlang rkv reached on a host where both were measured.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -18,12 +19,12 @@ use super::{Extent, in_turns, lines};
 use crate::processes::{self, Processes, binary};
 use crate::replies::server::RedisServer;
 
-/// What redis-server did on the machine where Erlang rkv was measured.
+/// redis-server's throughput on the host where Erlang rkv was measured.
 const REDIS: Rates = Rates {
     set: 113_000.0,
     get: 112_000.0,
 };
-/// Three nodes, one replica a key; no pipelining. 0.22 and 0.25 of redis-server.
+/// Three nodes, one replica per key, no pipelining: 0.22 and 0.25 of redis-server.
 const ONE_REPLICA: Rates = Rates {
     set: 25_000.0,
     get: 28_000.0,
@@ -35,12 +36,12 @@ const QUORUM: Rates = Rates {
 };
 /// Callers of the Rust client.
 const CALLERS: usize = 64;
-/// Keys that they draw from, as redis-benchmark does.
+/// Size of the key space, as with redis-benchmark.
 const KEYS: usize = 100_000;
-/// The time that one of their operations has.
+/// Timeout of one operation.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Erlang rkv's figure, scaled to a machine where redis-server does `redis`.
+/// Scales Erlang rkv's result to a host on which redis-server achieves `redis`.
 fn scaled(erlang: Rates, redis: Rates) -> Rates {
     Rates {
         set: redis.set * erlang.set / REDIS.set,
@@ -48,10 +49,10 @@ fn scaled(erlang: Rates, redis: Rates) -> Rates {
     }
 }
 
-/// What a round of case 3 measures.
+/// The metrics of case 3.
 pub(super) const PLAIN: [&str; 2] = ["SET through one node", "GET through one node"];
 
-/// What a round of case 4 measures: rates, then what a call costs all processes together.
+/// The metrics of case 4: rates, then the CPU time per call over all processes.
 pub(super) const MANY_AT_ONCE: [&str; 6] = [
     "SET through one node, pipeline 16",
     "GET through one node, pipeline 16",
@@ -60,9 +61,9 @@ pub(super) const MANY_AT_ONCE: [&str; 6] = [
     "processor time of a put_quorum",
     "processor time of a get_quorum",
 ];
-/// So many of them are rates.
+/// Number of leading metrics that are rates.
 pub(super) const RATES: usize = 4;
-/// What a call is to cost, in microseconds.
+/// The goal for CPU time per call, in microseconds.
 const COST_US: f64 = 7.0;
 
 pub(super) fn plain(extent: Extent) -> Result<Vec<Line>> {
@@ -82,7 +83,7 @@ pub(super) fn plain(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(3, figures, &pairs))
 }
 
-/// Starts three nodes of this program; each call of what comes back is a round.
+/// Starts three nodes from `binary`. Returns a closure that measures one round.
 pub(super) fn plain_rkv(
     binary: &Path,
     extent: Extent,
@@ -118,13 +119,13 @@ pub(super) fn many_at_once(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(4, figures, &pairs))
 }
 
-/// Starts three nodes of this program; each call of what comes back is a round.
+/// Starts three nodes from `binary`. Returns a closure that measures one round.
 pub(super) fn many_at_once_rkv(
     binary: &Path,
     extent: Extent,
 ) -> Result<impl FnMut() -> Result<[f64; 6]> + use<>> {
     let nodes = stage::three_nodes(binary)?;
-    // One thread: what the nodes get of the machine is theirs.
+    // One thread, to leave the rest of the host to the nodes.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .on_thread_park(rkv_client::let_others_go)
@@ -150,7 +151,7 @@ pub(super) fn many_at_once_rkv(
     })
 }
 
-/// The time that the nodes and this process, which calls them, have had of processors.
+/// Returns the CPU seconds used by the nodes and by this process, their client.
 fn processor_seconds(nodes: &Processes) -> Result<f64> {
     let mut all = processes::processor_seconds(std::process::id())?;
     for node in &nodes.nodes {
@@ -163,7 +164,7 @@ pub(super) async fn client(nodes: &Processes) -> Result<Client> {
     let seeds = nodes.nodes.iter();
     let seeds = seeds.map(|node| format!("127.0.0.1:{}", node.peer));
     let client = Client::builder().seeds(seeds).build().await;
-    client.context("the client meets the cluster")
+    client.context("the client failed to connect")
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -172,7 +173,7 @@ enum Operation {
     Get,
 }
 
-/// How much all callers do in this time, each with one call under way.
+/// Returns the number of operations that all callers complete in `long`, each with one in flight.
 async fn callers(client: &Client, long: Duration, operation: Operation) -> Result<u64> {
     let value: Arc<[u8]> = vec![b'v'; 100].into();
     let begun = Instant::now();
@@ -212,7 +213,7 @@ mod tests {
 
     #[test]
     fn erlang_rkv_is_scaled_to_this_machine() {
-        // Without this a machine twice as fast makes rkv look twice as good.
+        // A faster host must not make rkv look better.
         let twice = Rates {
             set: 2.0 * REDIS.set,
             get: 2.0 * REDIS.get,

@@ -1,4 +1,4 @@
-//! Case 10: Redis's data types on database 1 of one node in memory, beside redis-server.
+//! Case 10: Redis data types on database 1 of one in-memory node, against redis-server.
 
 use anyhow::Result;
 
@@ -14,7 +14,7 @@ const HASH: &[&str] = &["HSET", "hash", "field:__rand_int__", "some value"];
 const SORTED: &[&str] = &["ZADD", "sorted", "__rand_int__", "member:__rand_int__"];
 const SCRIPT: &[&str] = &["EVAL", "return redis.call('get', KEYS[1])", "1", "key"];
 
-/// A command: what it is called alone and in pipelines, and its words.
+/// A command: its labels without and with pipelining, and its arguments.
 type Named = (&'static str, &'static str, &'static [&'static str]);
 
 const ASKED: [Named; 9] = [
@@ -50,7 +50,7 @@ pub(super) fn on_database_1(extent: Extent) -> Result<Vec<Line>> {
     beside_redis(10, ASKED, [0.9, 0.7], extent)
 }
 
-/// What case 1 has of them, with these goals alone and in pipelines.
+/// Measures the commands that case 1 includes, with `goals` without and with pipelining.
 pub(super) fn counters_and_hashes(goals: [f64; 2], extent: Extent) -> Result<Vec<Line>> {
     let commands = [
         (
@@ -84,7 +84,8 @@ fn beside_redis<const N: usize>(
     for (pipeline, goal) in [1, 16].into_iter().zip(goals) {
         fill(ours)?;
         fill(theirs)?;
-        // Command by command: the two rates of a ratio are taken within a second or two.
+        // Measure one command at a time, so that the two rates of a ratio are a second or two apart
+        // at most.
         for (alone, piped, words) in commands {
             let ask = |side| Ok([rate(side, words, pipeline, extent)?]);
             // The first round warms both up.
@@ -97,7 +98,7 @@ fn beside_redis<const N: usize>(
     Ok(all)
 }
 
-/// Empties the database but for a list of a hundred.
+/// Empties the database and creates a list of 100 elements.
 fn fill((port, database): (u16, u8)) -> Result<()> {
     let mut redis = Redis::connect(port)?;
     redis.call(&["SELECT", &database.to_string()])?;

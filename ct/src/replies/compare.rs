@@ -1,4 +1,4 @@
-//! Compares two replies as a script's line asks for.
+//! Compares two replies in the way that a script line specifies.
 
 use bytes::BytesMut;
 use rkv_resp::command::by_text;
@@ -7,17 +7,17 @@ use rkv_resp::{Reply, ReplyLimits, ReplyParser};
 
 use super::script::{How, Line};
 
-/// How much of a reply is shown.
-const SHOWN: usize = 600;
+/// Maximum number of bytes of a reply in a report.
+const MAX_SHOWN_BYTES: usize = 600;
 
-/// What came of a line.
+/// The result of one line.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// They agree.
+    /// The replies match.
     Same,
-    /// They are not compared.
+    /// The replies are not compared.
     Skipped,
-    /// They do not.
+    /// The replies differ, as described.
     Differs(String),
 }
 
@@ -27,7 +27,7 @@ pub fn compare(line: &Line, expected: &[u8], got: &[u8]) -> Verdict {
         How::NotCompared => return Verdict::Skipped,
         How::Differs if is_listed(line) => return Verdict::Skipped,
         How::Differs => {
-            let why = "says that it differs, and the table of commands does not say how";
+            let why = "marked [differs], but the command table lists no difference";
             return Verdict::Differs(why.to_owned());
         }
         How::Exact => expected == got,
@@ -53,7 +53,7 @@ pub fn compare(line: &Line, expected: &[u8], got: &[u8]) -> Verdict {
     }
 }
 
-/// Whether the table of commands tells how the line's command differs.
+/// Returns whether the command table documents a difference for the line's command.
 fn is_listed(line: &Line) -> bool {
     let Some(name) = line.words.first() else {
         return false;
@@ -70,8 +70,8 @@ fn parsed(reply: &[u8]) -> Option<Reply> {
     parser.next(&mut BytesMut::from(reply)).ok().flatten()
 }
 
-/// The reply with everything in it in one order. RESP2 has no maps: there, names and values are sorted alike on both
-/// sides.
+/// Returns the reply as text with all aggregates sorted. RESP2 has no maps, so names and values are
+/// sorted together there, alike on both sides.
 fn sorted(reply: Option<Reply>) -> Option<String> {
     fn text(reply: &Reply) -> String {
         let all = |items: &[Reply]| {
@@ -95,7 +95,7 @@ fn sorted(reply: Option<Reply>) -> Option<String> {
     reply.as_ref().map(text)
 }
 
-/// Types, and how long arrays are.
+/// Returns the types in a reply and the lengths of its arrays.
 fn shape(reply: &Option<Reply>) -> Option<String> {
     fn of(reply: &Reply) -> String {
         let all = |items: &[Reply]| items.iter().map(of).collect::<Vec<_>>().join(" ");
@@ -121,7 +121,7 @@ fn shape(reply: &Option<Reply>) -> Option<String> {
 }
 
 fn shown(reply: &[u8]) -> String {
-    let text = String::from_utf8_lossy(&reply[..reply.len().min(SHOWN)]);
+    let text = String::from_utf8_lossy(&reply[..reply.len().min(MAX_SHOWN_BYTES)]);
     format!("{text:?}")
 }
 
@@ -136,8 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_are_compared_as_the_line_says() {
-        // Lost without it: a comparison that finds every reply equal.
+    fn comparison_follows_the_marker_of_the_line() {
         assert!(verdict("PING", "+PONG\r\n", "+PONG\r\n"));
         assert!(!verdict("PING", "+PONG\r\n", "$4\r\nPONG\r\n"));
         let (ab, ba) = (
@@ -156,7 +155,7 @@ mod tests {
         assert!(verdict("[fields a,bc] INFO", info, info));
         assert!(!verdict("[fields a,c] INFO", info, info));
         let unlisted = Script::parse("t", "[differs] GET a").unwrap();
-        let told = compare(&unlisted.lines[0], b"", b"");
-        assert!(matches!(told, Verdict::Differs(_)), "{told:?}");
+        let result = compare(&unlisted.lines[0], b"", b"");
+        assert!(matches!(result, Verdict::Differs(_)), "{result:?}");
     }
 }

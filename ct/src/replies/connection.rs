@@ -9,7 +9,7 @@ use rkv_resp::reply::{write_bulk, write_length};
 
 use crate::processes::PATIENCE;
 
-/// What a connection agrees on before its first line.
+/// The protocol version of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[allow(missing_docs, reason = "each is a protocol")]
 pub enum Protocol {
@@ -17,13 +17,13 @@ pub enum Protocol {
     Resp3,
 }
 
-/// A connection that keeps replies as they came.
+/// A connection that returns replies as raw bytes.
 pub struct Connection {
     reader: BufReader<TcpStream>,
 }
 
 impl Connection {
-    /// Connects to a port of this machine, proves itself if a password is wanted, and agrees on the protocol.
+    /// Connects to a loopback port. For RESP3, sends HELLO, with `password` if given.
     pub fn open(port: u16, protocol: Protocol, password: Option<&str>) -> Result<Connection> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
@@ -36,12 +36,13 @@ impl Connection {
             let auth = password.map(|word| format!(" AUTH default {word}"));
             let hello = format!("HELLO 3{}\r\n", auth.unwrap_or_default());
             let reply = connection.say(hello.as_bytes())?;
-            ensure!(reply.starts_with(b"%"), "HELLO 3 is refused");
+            ensure!(reply.starts_with(b"%"), "HELLO 3 was rejected");
         }
         Ok(connection)
     }
 
-    /// Sends bytes and reads one reply; empty when the other side closed instead.
+    /// Sends `bytes` and reads one reply. Returns an empty reply if the server closed the
+    /// connection.
     pub fn say(&mut self, bytes: &[u8]) -> Result<Vec<u8>> {
         let mut reply = Vec::new();
         if self.reader.get_mut().write_all(bytes).is_ok() {

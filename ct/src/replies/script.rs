@@ -1,19 +1,20 @@
 //! Parses the scripts of commands.
 //!
-//! A command as people type it, words in double quotes with `\r`, `\n`, `\x00` and `\"` in them. In front of it, in
-//! brackets, may stand how its replies are compared:
+//! Each line is an inline command. Arguments in double quotes may contain `\r`, `\n`, `\x00` and
+//! `\"`. An optional prefix in brackets specifies how the replies are compared:
 //!
-//! - nothing: byte by byte
-//! - `[unordered]` arrays, sets and maps whatever their order
-//! - `[shape]` types and lengths of arrays, not what is in them: times, ids
-//! - `[fields a,b]` a text that has these fields, `name:value` a line
-//! - `[differs]` not compared: the table of commands says how it differs
-//! - `[newer]` not compared: the reference does not know it yet
-//! - `[quiet]` not compared: it only prepares
-//! - `[raw]` these very bytes, compared byte by byte
+//! - no prefix: byte for byte
+//! - `[unordered]` arrays, sets and maps in any order
+//! - `[shape]` types and lengths of arrays, but not contents such as times and IDs
+//! - `[fields a,b]` a text with these fields, one `name:value` per line
+//! - `[differs]` not compared: the command table documents the difference
+//! - `[newer]` not compared: the installed redis-server is too old
+//! - `[quiet]` not compared: a setup command
+//! - `[raw]` sent verbatim and compared byte for byte
 //!
-//! Lines of `#` are for people. Lines of `@` are for the runner: `@cluster` compares with a redis-server in cluster mode,
-//! `@password WORD` starts both sides with one, `@fresh` goes on with a new connection.
+//! Lines that start with `#` are comments. Lines that start with `@` are directives: `@cluster`
+//! compares with a redis-server in cluster mode, `@password WORD` starts both servers with that
+//! password, and `@fresh` opens a new connection.
 
 use std::path::Path;
 
@@ -24,9 +25,9 @@ use anyhow::{Context, Result, bail, ensure};
 pub struct Script {
     /// The file's name.
     pub name: String,
-    /// The reference is in cluster mode.
+    /// Whether redis-server runs in cluster mode.
     pub is_for_cluster: bool,
-    /// Both sides want it.
+    /// The password that both servers require, if any.
     pub password: Option<String>,
     /// The commands.
     pub lines: Vec<Line>,
@@ -35,23 +36,26 @@ pub struct Script {
 /// One command.
 #[derive(Debug)]
 pub struct Line {
-    /// Its number in the file.
+    /// The line number.
     pub number: usize,
-    /// As it stands there.
+    /// The text of the line.
     pub text: String,
-    /// What is sent.
+    /// The bytes to send.
     pub bytes: Vec<u8>,
-    /// The command's words; none of a raw line.
+    /// The command and its arguments; empty for a raw line.
     pub words: Vec<Vec<u8>>,
     /// How replies are compared.
     pub how: How,
-    /// `@fresh` stood before it.
+    /// Whether `@fresh` precedes the line.
     pub is_on_a_new_connection: bool,
 }
 
 /// How two replies are compared.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the file's head says what each is")]
+#[allow(
+    missing_docs,
+    reason = "the module documentation describes each variant"
+)]
 pub enum How {
     Exact,
     Unordered,
@@ -62,14 +66,14 @@ pub enum How {
 }
 
 impl Script {
-    /// Reads a file.
+    /// Reads and parses a script file.
     pub fn read(path: &Path) -> Result<Script> {
         let text = std::fs::read_to_string(path)?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         Script::parse(&name, &text).with_context(|| path.display().to_string())
     }
 
-    /// Reads a text.
+    /// Parses the text of a script.
     pub fn parse(name: &str, text: &str) -> Result<Script> {
         let mut script = Script {
             name: name.to_owned(),
@@ -113,7 +117,7 @@ fn line(number: usize, text: &str, is_on_a_new_connection: bool) -> Result<Line>
         ("fields", names) => How::Fields(names.split(',').map(str::to_owned).collect()),
         ("differs", "") => How::Differs,
         ("newer" | "quiet", "") => How::NotCompared,
-        _ => bail!("[{mark}] is no way to compare"),
+        _ => bail!("unknown marker [{mark}]"),
     };
     let mut words = words(command)?;
     let bytes = if mark == "raw" {
@@ -171,7 +175,7 @@ fn quoted(bytes: &mut impl Iterator<Item = u8>) -> Result<Vec<u8>> {
                 b'n' => word.push(b'\n'),
                 b'x' => {
                     let digits: Vec<u8> = bytes.by_ref().take(2).collect();
-                    ensure!(digits.len() == 2, "\\x wants two digits");
+                    ensure!(digits.len() == 2, "\\x needs two hex digits");
                     let digits = std::str::from_utf8(&digits)?;
                     word.push(u8::from_str_radix(digits, 16)?);
                 }
@@ -187,8 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_say_what_is_sent_and_how_it_is_compared() {
-        // Lost without it: a script that compares nothing would pass.
+    fn parses_commands_markers_and_directives() {
         let text = "# for people\n@cluster\nSET a \"\\x00 b\\r\"\n\n@fresh\n[shape] TIME\n[raw] \"PING\\r\\n\" \"\\r\\n\"\n[fields a,b] INFO";
         let script = Script::parse("t", text).unwrap();
         assert!(script.is_for_cluster);

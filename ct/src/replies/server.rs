@@ -9,22 +9,23 @@ use tempfile::TempDir;
 use super::connection::{Connection, Protocol};
 use crate::processes::{eventually, free_ports, processor_seconds, resident_bytes};
 
-/// A redis-server of this machine, ended when dropped.
+/// A local redis-server, which is killed on drop.
 pub struct RedisServer {
-    /// Where it listens.
+    /// Its port.
     pub port: u16,
     child: Child,
     _folder: TempDir,
 }
 
 impl RedisServer {
-    /// Whether one is installed.
+    /// Returns whether redis-server is installed.
     pub fn is_installed() -> bool {
         let version = Command::new("redis-server").arg("--version").output();
         version.is_ok_and(|output| output.status.success())
     }
 
-    /// Starts one on a free port, in a temporary folder, alone or in cluster mode with all slots.
+    /// Starts a server on a free port in a temporary directory, standalone or in cluster mode with
+    /// all slots.
     pub fn start(is_cluster: bool, password: Option<&str>) -> Result<RedisServer> {
         let [bus, ..] = free_ports()?;
         let bus = bus.to_string();
@@ -42,7 +43,8 @@ impl RedisServer {
         Ok(server)
     }
 
-    /// Starts one with options of its command line besides port and folder. It keeps nothing on disk unless they say so.
+    /// Starts a server with additional command-line options. Persistence is off unless they enable
+    /// it.
     pub fn start_with(options: &[&str]) -> Result<RedisServer> {
         let folder = tempfile::tempdir()?;
         let [port, ..] = free_ports()?;
@@ -71,19 +73,19 @@ impl RedisServer {
     fn takes_all_slots(&self) -> Result<()> {
         let mut connection = Connection::open(self.port, Protocol::Resp2, None)?;
         let reply = connection.say(b"CLUSTER ADDSLOTSRANGE 0 16383\r\n")?;
-        ensure!(reply == b"+OK\r\n", "redis-server takes no slots");
-        eventually("redis-server's cluster is well", || {
+        ensure!(reply == b"+OK\r\n", "redis-server rejected the slots");
+        eventually("redis-server reports cluster_state:ok", || {
             let info = connection.say(b"CLUSTER INFO\r\n").unwrap_or_default();
             String::from_utf8_lossy(&info).contains("cluster_state:ok")
         })
     }
 
-    /// Memory that it has in use.
+    /// Returns the resident memory of the process in bytes.
     pub fn resident_bytes(&self) -> Result<u64> {
         resident_bytes(self.child.id())
     }
 
-    /// The time that it has had of processors.
+    /// Returns the CPU time that the process has used.
     pub fn processor_seconds(&self) -> Result<f64> {
         processor_seconds(self.child.id())
     }

@@ -1,4 +1,4 @@
-//! Members are found where they are: after they came back elsewhere, by names, and by lists of seeds.
+//! Member discovery: changed addresses, host names and seed lists.
 
 use std::net::UdpSocket;
 use std::process::{Command, Stdio};
@@ -12,7 +12,7 @@ fn keys() -> impl Iterator<Item = (String, String)> {
     (0..200).map(|i| (format!("key{i}"), format!("value{i}")))
 }
 
-/// The ports of Redis listeners that a node sends clients of the cluster to.
+/// Returns the Redis ports that `node` lists in CLUSTER SLOTS.
 fn slots(node: &Node) -> Result<Vec<i64>> {
     fn ports(reply: &Reply, found: &mut Vec<i64>) {
         if let Reply::Array(items) = reply {
@@ -30,7 +30,7 @@ fn slots(node: &Node) -> Result<Vec<i64>> {
     Ok(found)
 }
 
-fn all_tell(cluster: &Processes) -> Result<()> {
+fn wait_for_slot_ports(cluster: &Processes) -> Result<()> {
     let mut wanted: Vec<i64> = cluster.nodes.iter().map(|node| node.redis.into()).collect();
     wanted.sort_unstable();
     for node in &cluster.nodes {
@@ -40,15 +40,14 @@ fn all_tell(cluster: &Processes) -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: in containers, which have another address after each restart, clients of the cluster are sent to the old
-/// one for ever.
+/// Containers get a new address on every restart.
 #[test]
-fn a_member_that_comes_back_elsewhere_is_told_of_there() -> Result<()> {
+fn restarted_member_is_advertised_at_its_new_address() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;
-    all_tell(&cluster)?;
+    wait_for_slot_ports(&cluster)?;
     set_all(&mut cluster.nodes[0].redis()?, keys())?;
-    // The claimant as well as others, in order and by a crash.
+    // Covers the claimant and another member, and both a crash and a clean stop.
     for (at, is_crash) in [(2, false), (0, true)] {
         let node = &mut cluster.nodes[at];
         match is_crash {
@@ -58,7 +57,7 @@ fn a_member_that_comes_back_elsewhere_is_told_of_there() -> Result<()> {
         node.move_away()?;
         node.start()?;
         let begun = Instant::now();
-        all_tell(&cluster)?;
+        wait_for_slot_ports(&cluster)?;
         let took = begun.elapsed();
         ensure!(took < Duration::from_secs(20), "that took {took:?}");
         cluster.settle()?;
@@ -80,9 +79,8 @@ fn a_member_that_comes_back_elsewhere_is_told_of_there() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: nodes of which some listen on IPv4 and some on IPv6 join, and then nothing moves and nothing is said.
 #[test]
-fn nodes_of_both_families_form_a_cluster() -> Result<()> {
+fn ipv4_and_ipv6_nodes_form_a_cluster() -> Result<()> {
     if UdpSocket::bind("[::1]:0").is_err() {
         eprintln!("this machine has no IPv6");
         return Ok(());
@@ -103,7 +101,7 @@ fn nodes_of_both_families_form_a_cluster() -> Result<()> {
     expect_all(&mut cluster.nodes[2].redis()?, keys())
 }
 
-/// Three new nodes that have the same list of seeds, and were not started yet.
+/// Returns three new, stopped nodes that share one seed list.
 fn seeded() -> Result<Processes> {
     let mut cluster = Processes::start(3, "memory", "batch")?;
     let all = cluster
@@ -120,10 +118,9 @@ fn seeded() -> Result<Processes> {
     Ok(cluster)
 }
 
-/// Lost without it: the others have found each other, the first of the list waits for them, and they for a commit that nobody makes.
 #[test]
 #[ignore = "the others wait ten seconds for the first"]
-fn the_first_of_the_seeds_may_come_late() -> Result<()> {
+fn first_seed_joins_the_others_if_it_starts_late() -> Result<()> {
     let mut cluster = seeded()?;
     cluster.nodes[2].start()?;
     cluster.nodes[1].start()?;
@@ -131,35 +128,34 @@ fn the_first_of_the_seeds_may_come_late() -> Result<()> {
         let status = node.cli(&["status"]).unwrap_or_default();
         status["joining"].as_str().map(str::to_owned)
     };
-    eventually("the third has asked the second", || {
+    eventually("the third node has requested to join the second", || {
         asked(&cluster.nodes[2]).is_some_and(|name| name == cluster.nodes[1].name)
     })?;
     cluster.nodes[0].start()?;
-    eventually("so has the first", || {
+    eventually("the first node has requested to join the second", || {
         asked(&cluster.nodes[0]).is_some_and(|name| name == cluster.nodes[1].name)
     })?;
     cluster.nodes[1].cli(&["cluster", "commit"])?;
     cluster.settle()
 }
 
-/// Lost without it: with the same list on all machines the first node asks another, and no cluster comes about.
 #[test]
-fn one_list_of_seeds_serves_all_machines() -> Result<()> {
+fn identical_seed_lists_form_one_cluster() -> Result<()> {
     let mut cluster = seeded()?;
-    // The first of the list comes last.
+    // The first seed starts last.
     for node in cluster.nodes.iter_mut().rev() {
         node.start()?;
     }
     let [first, second, _] = &cluster.nodes[..] else {
         unreachable!("three were started");
     };
-    eventually("both others have asked the first", || {
+    eventually("both joins are staged at the first node", || {
         let plan = first.cli(&["cluster", "plan"]).unwrap_or_default();
         plan["changes"]
             .as_array()
             .is_some_and(|changes| changes.len() == 2)
     })?;
-    eventually("the second says whom it has asked", || {
+    eventually("the second node reports its join target", || {
         let status = second.cli(&["status"]).unwrap_or_default();
         status["joining"] == first.name.as_str()
     })?;
@@ -175,13 +171,16 @@ fn one_list_of_seeds_serves_all_machines() -> Result<()> {
     let warning = log
         .lines()
         .find(|line| line.contains("WARN") && line.contains("join"));
-    ensure!(warning.is_none(), "the first warns of itself: {warning:?}");
+    ensure!(
+        warning.is_none(),
+        "the first node warns about joining itself: {warning:?}"
+    );
     Ok(())
 }
 
-/// Lost without it: a container that is made anew on its old volume, with another host name, does not start.
+/// A container that is recreated on its old volume has a different host name.
 #[test]
-fn a_folder_keeps_its_name() -> Result<()> {
+fn data_directory_keeps_its_node_name() -> Result<()> {
     let mut cluster = Processes::start(1, "fjall", "batch")?;
     let node = &mut cluster.nodes[0];
     set_all(&mut node.redis()?, keys())?;
@@ -196,24 +195,23 @@ fn a_folder_keeps_its_name() -> Result<()> {
         *name == node.name.as_str(),
         "without a configured name it is {name}"
     );
-    // Only a name that somebody wished for is another one.
+    // Only an explicitly configured name conflicts with the stored one.
     node.sets = vec!["node.name=somebody".to_owned()];
     let refused = node.start();
-    ensure!(refused.is_err(), "it took the name of another");
+    ensure!(refused.is_err(), "the node started under a different name");
     Ok(())
 }
 
-/// Lost without it: who mistypes a port waits for six seconds to hear of it, and then reads of a parser.
 #[test]
-fn a_wrong_port_is_named_at_once() -> Result<()> {
+fn wrong_port_fails_fast_with_a_clear_error() -> Result<()> {
     let cluster = Processes::start(1, "memory", "batch")?;
     let node = &cluster.nodes[0];
     let begun = Instant::now();
-    let (code, said) = node.cli_raw(&["cluster", "join", "127.0.0.1:1"])?;
+    let (code, message) = node.cli_raw(&["cluster", "join", "127.0.0.1:1"])?;
     let took = begun.elapsed();
     ensure!(
-        code == Some(4) && said["error"]["reason"] == "not_reachable",
-        "{said}"
+        code == Some(4) && message["error"]["reason"] == "not_reachable",
+        "{message}"
     );
     ensure!(
         took < Duration::from_secs(3),
@@ -224,9 +222,12 @@ fn a_wrong_port_is_named_at_once() -> Result<()> {
         let output = Command::new(binary())
             .args(["--node", &url, "status"])
             .output()?;
-        let said = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.code() == Some(3), "{said}");
-        ensure!(said.contains(key) && said.contains("listen.http"), "{said}");
+        let message = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.code() == Some(3), "{message}");
+        ensure!(
+            message.contains(key) && message.contains("listen.http"),
+            "{message}"
+        );
     }
     Ok(())
 }

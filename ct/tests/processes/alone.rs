@@ -1,12 +1,12 @@
-//! What the program says, and its exit codes, when no node runs.
+//! Output and exit codes of the command line when no node is running.
 
 use std::process::{Command, Output};
 
 use rkv_ct::processes::binary;
 use serde_json::Value;
 
-/// Nothing listens there: it is the port that nobody may be given.
-const NOBODY: &str = "http://127.0.0.1:1";
+/// Nothing listens here: port 1 is never assigned as an ephemeral port.
+const CLOSED_URL: &str = "http://127.0.0.1:1";
 
 fn rkv(arguments: &[&str]) -> Output {
     let mut command = Command::new(binary());
@@ -14,11 +14,10 @@ fn rkv(arguments: &[&str]) -> Output {
     command.output().unwrap()
 }
 
-/// Lost without it: a script cannot tell that it called wrongly from a node that is gone, or from a cluster that said no.
 #[test]
-fn it_ends_as_its_help_says() {
+fn exit_codes_distinguish_usage_errors_from_unreachable_nodes() {
     let missing = "/nowhere/rkv.toml";
-    for (arguments, code, says) in [
+    for (arguments, code, expected) in [
         (&["frobnicate"][..], 2, "unrecognized subcommand"),
         (&["put", "only-a-key"], 2, "<VALUE>"),
         (
@@ -28,29 +27,27 @@ fn it_ends_as_its_help_says() {
         ),
         (&["start", "--config", missing], 2, missing),
         (&["config", "check", "--config", missing], 2, missing),
-        (&["--node", NOBODY, "status"], 3, NOBODY),
-        (&["--node", NOBODY, "cluster", "plan"], 3, NOBODY),
+        (&["--node", CLOSED_URL, "status"], 3, CLOSED_URL),
+        (&["--node", CLOSED_URL, "cluster", "plan"], 3, CLOSED_URL),
     ] {
         let output = rkv(arguments);
-        let (said, printed) = (text(&output.stderr), text(&output.stdout));
-        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {said}");
-        assert!(said.contains(says), "{arguments:?}: {said}");
+        let (message, printed) = (text(&output.stderr), text(&output.stdout));
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {message}");
+        assert!(message.contains(expected), "{arguments:?}: {message}");
         assert_eq!(printed, "", "{arguments:?}");
     }
 }
 
-/// Lost without it: who asked for JSON gets prose, or nothing, just when something is wrong.
 #[test]
-fn its_errors_are_json_for_who_asked_for_it() {
-    let output = rkv(&["--json", "--node", NOBODY, "get", "k"]);
+fn errors_are_json_with_the_json_flag() {
+    let output = rkv(&["--json", "--node", CLOSED_URL, "get", "k"]);
     assert_eq!(output.status.code(), Some(3));
     let document: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(document["error"]["kind"], "unreachable", "{document}");
 }
 
-/// Lost without it: a shell loads a script that does not know the commands.
 #[test]
-fn it_completes_itself_in_every_shell() {
+fn completions_list_the_commands_for_every_shell() {
     for shell in ["bash", "zsh", "fish"] {
         let output = rkv(&["completions", shell]);
         assert!(output.status.success(), "{shell}");

@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Redis, Reply, set_all};
 
-/// Says commands, which all succeed.
-fn say(redis: &mut Redis, lines: &[&str]) -> Result<()> {
+/// Runs commands and fails if any of them returns an error.
+fn run_all(redis: &mut Redis, lines: &[&str]) -> Result<()> {
     for line in lines {
         let words: Vec<&str> = line.split(' ').collect();
         let reply = redis.call(&words)?;
@@ -15,10 +15,10 @@ fn say(redis: &mut Redis, lines: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// What a node shows of keys of every type.
-fn shown(node: &Node, database: &str) -> Result<Vec<Reply>> {
+/// Returns the replies to reads of a key of every type.
+fn read_all_types(node: &Node, database: &str) -> Result<Vec<Reply>> {
     let mut redis = node.redis()?;
-    say(&mut redis, &[&format!("SELECT {database}")])?;
+    run_all(&mut redis, &[&format!("SELECT {database}")])?;
     let on_both = [
         "GET text",
         "PEXPIRETIME text",
@@ -34,26 +34,26 @@ fn shown(node: &Node, database: &str) -> Result<Vec<Reply>> {
         "XPENDING stream workers",
     ];
     let more = if database == "1" { &on_strong[..] } else { &[] };
-    let looks = on_both.iter().chain(more);
-    looks
+    let reads = on_both.iter().chain(more);
+    reads
         .map(|line| redis.call(&line.split(' ').collect::<Vec<_>>()))
         .collect()
 }
 
 fn text(path: &Path) -> Result<&str> {
-    path.to_str().context("a path that is text")
+    path.to_str().context("the path is not UTF-8")
 }
 
-/// Lost without it: a backup that lacks a type, a deadline or a keyspace, that takes a changed byte for right, or that only fits the
-/// cluster it was taken from.
+/// Verifies that a backup covers every type, expiry time and keyspace, that it fits a cluster of
+/// another size, and that a corrupt file is detected.
 #[test]
-fn three_nodes_are_restored_into_one() -> Result<()> {
+fn backup_of_three_nodes_restores_into_one() -> Result<()> {
     let mut cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     let other = cluster.another("other")?;
     for database in ["0", "1"] {
         let mut redis = cluster.nodes[1].redis()?;
-        say(&mut redis, &[&format!("SELECT {database}")])?;
+        run_all(&mut redis, &[&format!("SELECT {database}")])?;
         let keys = (0..2_000).map(|it| (format!("key{it}"), format!("{database}-{it}")));
         set_all(&mut redis, keys)?;
         let mut lines = vec![
@@ -71,29 +71,29 @@ fn three_nodes_are_restored_into_one() -> Result<()> {
             lines.push("XGROUP CREATE stream workers 0".to_owned());
             lines.push("XREADGROUP GROUP workers ann COUNT 5 STREAMS stream >".to_owned());
         }
-        say(
+        run_all(
             &mut redis,
             &lines.iter().map(String::as_str).collect::<Vec<_>>(),
         )?;
     }
     let node = &cluster.nodes[0];
     node.cli(&["keyspace", "create", "carts", "rule=siblings"])?;
-    say(
+    run_all(
         &mut node.redis()?,
         &["RKV.USE carts", "RKV.PUT cart pear", "RKV.PUT cart plum"],
     )?;
     let dir = tempfile::tempdir()?;
-    let folder = dir.path().join("backup");
-    let folder = text(&folder)?;
-    let first = node.cli(&["backup", folder])?;
+    let backup_dir = dir.path().join("backup");
+    let backup_dir = text(&backup_dir)?;
+    let first = node.cli(&["backup", backup_dir])?;
     ensure!(
         first["keyspaces"].as_array().context("keyspaces")?.len() == 3,
         "{first}"
     );
 
     let mut redis = node.redis()?;
-    say(&mut redis, &["DEL key7", "SET key8 changed"])?;
-    let second = node.cli(&["backup", folder])?;
+    run_all(&mut redis, &["DEL key7", "SET key8 changed"])?;
+    let second = node.cli(&["backup", backup_dir])?;
     let written = |of: &serde_json::Value| of["keyspaces"][0]["written_bytes"].as_u64();
     ensure!(
         written(&second) < Some(500) && written(&first) > Some(50_000),
@@ -101,12 +101,12 @@ fn three_nodes_are_restored_into_one() -> Result<()> {
     );
     cluster.nodes[2].kill()?;
 
-    let restored = other.cli(&["restore", folder])?;
+    let restored = other.cli(&["restore", backup_dir])?;
     ensure!(restored["ok"] == true, "{restored}");
     for database in ["0", "1"] {
         let (before, after) = (
-            shown(&cluster.nodes[0], database)?,
-            shown(&other, database)?,
+            read_all_types(&cluster.nodes[0], database)?,
+            read_all_types(&other, database)?,
         );
         ensure!(before == after, "{database}: {before:?} became {after:?}");
     }
@@ -121,19 +121,26 @@ fn three_nodes_are_restored_into_one() -> Result<()> {
     ensure!(there.call(&["GET", "key7"])? == Reply::Bulk(None));
     ensure!(there.call(&["GET", "key8"])?.text() == "changed");
 
-    let again = other.cli_raw(&["restore", folder])?;
+    let again = other.cli_raw(&["restore", backup_dir])?;
     ensure!(
         again.0 == Some(4) && again.1["error"]["reason"] == "has_keys",
         "{again:?}"
     );
-    other.cli(&["restore", folder, "--overwrite"])?;
+    other.cli(&["restore", backup_dir, "--overwrite"])?;
     ensure!(there.call(&["DBSIZE"])? == redis.call(&["DBSIZE"])?);
-    let copy = ["restore", folder, "--keyspace", "strong", "--as", "copy"];
+    let copy = [
+        "restore",
+        backup_dir,
+        "--keyspace",
+        "strong",
+        "--as",
+        "copy",
+    ];
     other.cli(&copy)?;
-    say(&mut there, &["RKV.USE copy"])?;
+    run_all(&mut there, &["RKV.USE copy"])?;
     ensure!(there.call(&["LLEN", "list"])? == Reply::Integer(300));
 
-    let files = std::fs::read_dir(folder)?
+    let files = std::fs::read_dir(backup_dir)?
         .flatten()
         .map(|entry| entry.path());
     let file = files.filter(|path| path.extension().is_some_and(|it| it == "jsonl"));
@@ -142,20 +149,19 @@ fn three_nodes_are_restored_into_one() -> Result<()> {
     let mut bytes = std::fs::read(&file)?;
     bytes[1_000] ^= 1;
     std::fs::write(&file, bytes)?;
-    let (code, error) = other.cli_raw(&["restore", folder, "--overwrite"])?;
+    let (code, error) = other.cli_raw(&["restore", backup_dir, "--overwrite"])?;
     let message = error["error"]["message"].as_str().unwrap_or_default();
     ensure!(code == Some(4) && message.contains(text(&file)?), "{error}");
     Ok(())
 }
 
-/// Lost without it: people cannot come from a Redis, or leave with what they have.
 #[test]
-fn keys_come_from_a_redis_and_from_files() -> Result<()> {
+fn import_and_export_work_with_redis_and_files() -> Result<()> {
     let cluster = Processes::start(2, "memory", "batch")?;
     let (from, to) = (&cluster.nodes[0], &cluster.nodes[1]);
-    // Database 1 of a node is a Redis as far as its clients can tell.
+    // To a client, database 1 of a node behaves like a Redis server.
     let mut redis = from.redis()?;
-    say(
+    run_all(
         &mut redis,
         &[
             "SELECT 1",
@@ -166,7 +172,7 @@ fn keys_come_from_a_redis_and_from_files() -> Result<()> {
             "RPUSH list a b a",
         ],
     )?;
-    say(
+    run_all(
         &mut redis,
         &["XADD stream 1-0 f v", "XGROUP CREATE stream workers 0"],
     )?;
@@ -178,7 +184,7 @@ fn keys_come_from_a_redis_and_from_files() -> Result<()> {
     from.cli(&["export", "--keyspace", "strong", text(&one)?])?;
     to.cli(&["export", "--keyspace", "strong", text(&other)?])?;
     let lines = |path: &Path| -> Result<Vec<String>> {
-        // When the text ends is a millisecond off: Redis tells what is left of its time.
+        // The expiry time of `text` may be 1 ms off, because Redis reports the remaining TTL.
         let all = std::fs::read_to_string(path)?;
         Ok(all
             .lines()

@@ -1,4 +1,4 @@
-//! A short chaos run: `cargo run -p rkv-ct -- chaos` is the long one.
+//! A short chaos run. `cargo run -p rkv-ct -- chaos` runs a long one.
 
 use std::time::Duration;
 
@@ -9,9 +9,8 @@ use rkv_ct::chaos::progress::{Progress, REPORT_INTERVAL};
 use rkv_ct::chaos::{Chaos, verify};
 use rkv_ct::processes::{Processes, Reply, eventually, expect_equal_copies};
 
-/// Lost without it: what only shows when nodes fail, come and go at once, under clients that note what was acknowledged.
 #[test]
-fn nothing_is_lost_while_nodes_fail_come_and_go() -> Result<()> {
+fn no_acknowledged_write_is_lost_under_faults_and_membership_changes() -> Result<()> {
     let chaos = Chaos {
         lasts: Duration::from_secs(8),
         nodes: 4,
@@ -25,11 +24,14 @@ fn nothing_is_lost_while_nodes_fail_come_and_go() -> Result<()> {
     let (told, findings, keys) = chaos.run()?;
     println!("{told}");
     ensure!(findings.is_clean(), "{findings:#?}");
-    ensure!(keys > 1_000, "{keys} keys show little");
+    ensure!(keys > 1_000, "too few keys: {keys}");
     ensure!(told.sum("acknowledged") > 200, "{told}");
     ensure!(told.how_often("strong: answered") > 50, "{told}");
-    ensure!(told.sum("member: ") > 0, "no member came or went: {told}");
-    ensure!(told.how_often("reads of what nobody wrote") == 0, "{told}");
+    ensure!(
+        told.sum("member: ") > 0,
+        "no membership change occurred: {told}"
+    );
+    ensure!(told.how_often("reads of unwritten values") == 0, "{told}");
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! A node whose clock is wrong, among nodes whose clocks are right: what it and the others show of keys that end.
+//! Key expiry in a cluster in which one node has a wrong clock.
 
 use std::time::{Duration, Instant};
 
@@ -10,12 +10,12 @@ use rkv_ct::processes::{
 
 const HOUR_MS: i64 = 3_600_000;
 const SESSIONS: usize = 100;
-/// How long a session has left.
-const LEFT_S: i64 = 1_500;
-/// Longer than a copy rests before it lets go of what has ended.
+/// TTL of a session key, in seconds.
+const SESSION_TTL_S: i64 = 1_500;
+/// Longer than the delay before a replica sweeps expired keys.
 const SWEPT_WITHIN: Duration = Duration::from_secs(7);
 
-const A_MOMENT: Duration = Duration::from_secs(1);
+const BRIEF_WATCH: Duration = Duration::from_secs(1);
 
 fn start(clock: &WrongClock, nodes: usize) -> Result<Processes> {
     let shape = Shape {
@@ -39,32 +39,34 @@ fn set_until(redis: &mut Redis, key: &str, value: &str, left: [&str; 2]) -> Resu
     Ok(())
 }
 
-/// Whether a node shows all sessions with the time that they have left, and nothing that has ended.
+/// Checks that a node serves all sessions with the correct TTL, and does not serve the expired key.
 fn expect_true_time(redis: &mut Redis) -> Result<()> {
     expect_all(redis, sessions())?;
     let ended = redis.call(&["GET", "ended"])?;
-    ensure!(ended == Reply::Bulk(None), "what has ended is {ended:?}");
+    ensure!(
+        ended == Reply::Bulk(None),
+        "the expired key reads as {ended:?}"
+    );
     let Reply::Integer(left_s) = redis.call(&["TTL", "session0"])? else {
-        anyhow::bail!("TTL is a number");
+        anyhow::bail!("TTL did not return a number");
     };
     ensure!(
-        (LEFT_S - 120..=LEFT_S + 2).contains(&left_s),
+        (SESSION_TTL_S - 120..=SESSION_TTL_S + 2).contains(&left_s),
         "{left_s} s are left"
     );
     Ok(())
 }
 
-/// Lost without it: a node an hour ahead ends everybody's sessions, and lets go of them; an hour behind it serves what has ended.
 #[test]
-fn a_wrong_clock_ends_nothing_and_revives_nothing() -> Result<()> {
+fn wrong_clock_neither_expires_nor_revives_keys() -> Result<()> {
     let clock = WrongClock::new()?;
     let mut cluster = start(&clock, 3)?;
     let mut right = cluster.nodes[0].redis()?;
     for (key, value) in sessions() {
-        set_until(&mut right, &key, &value, ["EX", &LEFT_S.to_string()])?;
+        set_until(&mut right, &key, &value, ["EX", &SESSION_TTL_S.to_string()])?;
     }
     set_until(&mut right, "ended", "x", ["PX", "100"])?;
-    eventually("it has ended", || {
+    eventually("the key has expired", || {
         right
             .call(&["GET", "ended"])
             .is_ok_and(|reply| reply == Reply::Bulk(None))
@@ -79,11 +81,11 @@ fn a_wrong_clock_ends_nothing_and_revives_nothing() -> Result<()> {
             let mut wrong = cluster.nodes[2].redis()?;
             let refuses =
                 |reply: Reply| matches!(reply, Reply::Error(why) if why.starts_with("TRYAGAIN"));
-            eventually("it knows that its clock is off", || {
+            eventually("the node detects its clock offset", || {
                 wrong.call(&["SET", "k", "v"]).is_ok_and(refuses)
             })?;
             let begun = Instant::now();
-            let watched = if restarts { SWEPT_WITHIN } else { A_MOMENT };
+            let watched = if restarts { SWEPT_WITHIN } else { BRIEF_WATCH };
             while begun.elapsed() < watched {
                 for redis in [&mut wrong, &mut right] {
                     expect_true_time(redis)?;
@@ -104,14 +106,14 @@ fn a_wrong_clock_ends_nothing_and_revives_nothing() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: of two nodes that differ the one that is right would follow the other, and let go of what lives.
+/// Neither node can tell which clock is right, so neither may follow the other.
 #[test]
-fn of_two_clocks_nobody_knows_which_is_right() -> Result<()> {
+fn two_nodes_with_different_clocks_reject_writes_and_keep_keys() -> Result<()> {
     let clock = WrongClock::new()?;
     let cluster = start(&clock, 2)?;
     let mut right = cluster.nodes[0].redis()?;
     for (key, value) in sessions() {
-        set_until(&mut right, &key, &value, ["EX", &LEFT_S.to_string()])?;
+        set_until(&mut right, &key, &value, ["EX", &SESSION_TTL_S.to_string()])?;
     }
     clock.set(&[("node2", HOUR_MS)])?;
     eventually("neither writes", || {
@@ -129,7 +131,7 @@ fn of_two_clocks_nobody_knows_which_is_right() -> Result<()> {
     }
     clock.set(&[])?;
     let mut other = cluster.nodes[1].redis()?;
-    eventually("all is there again", || {
+    eventually("all sessions are readable again", || {
         expect_all(&mut other, sessions()).is_ok()
     })
 }

@@ -4,39 +4,38 @@ use std::time::Duration;
 
 use rkv_ct::crowd::Crowd;
 
-/// What a node takes besides when it begins to work, whoever works it: its threads' heaps.
-const BESIDES: u64 = 12 << 20;
+/// Fixed cost of serving any load at all, in bytes: the heaps of the node's threads.
+const BASELINE_BYTES: u64 = 12 << 20;
 
-fn bounded(crowd: Crowd, idle_kib: u64, busy_kib: u64) {
-    let held = crowd.come().unwrap();
+fn assert_memory_per_client(crowd: Crowd, idle_kib: u64, busy_kib: u64) {
+    let usage = crowd.come().unwrap();
     let each = |more: u64, less: u64, count: usize| {
-        more.saturating_sub(less + BESIDES) / count as u64 / 1024
+        more.saturating_sub(less + BASELINE_BYTES) / count as u64 / 1024
     };
-    let idle = each(held.used, held.alone, crowd.idle);
-    let busy = each(held.busy, held.used, crowd.busy);
-    assert!(idle <= idle_kib, "{idle} KiB for an idle client: {held:?}");
-    assert!(busy <= busy_kib, "{busy} KiB for a busy client: {held:?}");
+    let idle = each(usage.used, usage.alone, crowd.idle);
+    let busy = each(usage.busy, usage.used, crowd.busy);
+    assert!(idle <= idle_kib, "{idle} KiB for an idle client: {usage:?}");
+    assert!(busy <= busy_kib, "{busy} KiB for a busy client: {usage:?}");
 }
 
-/// Lost without it: a change of the connection's buffers that only shows when many are there.
 #[test]
-fn a_small_crowd_is_held() {
+fn memory_per_connection_is_bounded() {
     let crowd = Crowd {
         idle: 2_000,
         busy: 200,
         busy_for: Duration::from_millis(500),
     };
-    bounded(crowd, 8, 64);
+    assert_memory_per_client(crowd, 8, 64);
 }
 
-/// Lost without it: the figure that MEASURED.md states.
+/// Verifies the result that MEASURED.md states.
 #[test]
 #[ignore = "opens 11,000 sockets in each of two processes: their hard limit must be above that"]
-fn ten_thousand_idle_and_a_thousand_busy_clients_are_held() {
+fn memory_is_bounded_with_ten_thousand_idle_and_a_thousand_busy_clients() {
     let crowd = Crowd {
         idle: 10_000,
         busy: 1_000,
         busy_for: Duration::from_secs(5),
     };
-    bounded(crowd, 8, 32);
+    assert_memory_per_client(crowd, 8, 32);
 }

@@ -3,8 +3,8 @@
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, Reply, eventually, set_all};
 
-/// Whether `node` takes exactly `gone` for unreachable.
-fn misses(node: &Node, gone: &[&str]) -> bool {
+/// Returns whether `node` reports exactly the nodes in `gone` as unreachable.
+fn reports_unreachable(node: &Node, gone: &[&str]) -> bool {
     let status = node.cli(&["cluster", "status"]).unwrap_or_default();
     let names = status["unreachable"].as_array().cloned();
     names.is_some_and(|names| {
@@ -15,22 +15,21 @@ fn misses(node: &Node, gone: &[&str]) -> bool {
     })
 }
 
-fn all_miss(nodes: &[Node], gone: &[&str]) -> Result<()> {
-    eventually(&format!("{gone:?} is missed by all"), || {
-        nodes.iter().all(|node| misses(node, gone))
+fn wait_for_unreachable(nodes: &[Node], gone: &[&str]) -> Result<()> {
+    eventually(&format!("all nodes report {gone:?} as unreachable"), || {
+        nodes.iter().all(|node| reports_unreachable(node, gone))
     })
 }
 
-/// How often `node` took somebody for dead.
+/// Returns how many times `node` has reported a peer as down.
 fn suspicions(node: &Node) -> Result<usize> {
     let log = std::fs::read_to_string(node.data().with_extension("log"))?;
     Ok(log.matches("seems to be down").count() + log.matches("is gone:").count())
 }
 
-/// Lost without it: a dead node that is asked for ever, one that is back and never asked again, or requests that wait for
-/// a replica that stands still though others have answered.
+/// Also verifies that requests do not wait for a paused replica once they have their quorum.
 #[test]
-fn a_node_that_dies_or_stands_still_is_missed_and_found_again() -> Result<()> {
+fn killed_or_paused_node_is_detected_and_recovers() -> Result<()> {
     let mut cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     let key = |i: usize| format!("key{i}");
@@ -38,38 +37,38 @@ fn a_node_that_dies_or_stands_still_is_missed_and_found_again() -> Result<()> {
     set_all(&mut redis, (0..50).map(|i| (key(i), "1".to_owned())))?;
 
     cluster.nodes[2].pause()?;
-    // Nobody suspects it yet, and nobody waits for it.
+    // The node is not suspected yet, but no request waits for it.
     for i in 0..50 {
         let put = redis.call(&["SET", &key(i), "2"])?;
         ensure!(put == Reply::Simple("OK".to_owned()), "{put:?}");
         let got = redis.call(&["GET", &key(i)])?;
         ensure!(got == Reply::Bulk(Some(b"2".to_vec())), "{got:?}");
     }
-    all_miss(&cluster.nodes[..2], &["node3"])?;
+    wait_for_unreachable(&cluster.nodes[..2], &["node3"])?;
     let members = cluster.nodes[0].cli(&["cluster", "members"])?;
     let third = members["members"].as_array().context("there are members")?;
     ensure!(third[2]["reachable"] == false, "{members}");
     cluster.nodes[2].resume()?;
-    all_miss(&cluster.nodes, &[])?;
+    wait_for_unreachable(&cluster.nodes, &[])?;
 
     cluster.nodes[2].kill()?;
-    all_miss(&cluster.nodes[..2], &["node3"])?;
+    wait_for_unreachable(&cluster.nodes[..2], &["node3"])?;
     let log = std::fs::read_to_string(cluster.nodes[0].data().with_extension("log"))?;
     ensure!(
         log.contains("nobody listens at its address"),
-        "found out by gossip alone"
+        "the failure was detected only by gossip"
     );
     cluster.nodes[2].start()?;
-    all_miss(&cluster.nodes, &[])?;
+    wait_for_unreachable(&cluster.nodes, &[])?;
     cluster.settle()
 }
 
-/// Lost without it: load makes a node look dead, and each such error costs fallbacks, hints and moves.
+/// Every false suspicion causes fallbacks, hints and transfers.
 #[test]
-fn nobody_is_missed_who_is_only_busy() -> Result<()> {
+fn busy_node_is_not_suspected() -> Result<()> {
     let cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
-    all_miss(&cluster.nodes, &[])?;
+    wait_for_unreachable(&cluster.nodes, &[])?;
     let before: usize = cluster
         .nodes
         .iter()
@@ -91,7 +90,11 @@ fn nobody_is_missed_who_is_only_busy() -> Result<()> {
         Ok(())
     })?;
     for node in &cluster.nodes {
-        ensure!(misses(node, &[]), "{} misses somebody", node.name);
+        ensure!(
+            reports_unreachable(node, &[]),
+            "{} reports an unreachable peer",
+            node.name
+        );
     }
     let after: usize = cluster
         .nodes

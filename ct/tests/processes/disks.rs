@@ -1,4 +1,4 @@
-//! Disks and memories that are slow, failing or full, on real nodes.
+//! Slow, failing and full disks, and full memory, on real nodes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use rkv_ct::processes::{Node, PATIENCE, Processes, Redis, Reply, Shape, eventual
 
 const WRITERS: usize = 32;
 const VALUE_BYTES: usize = 16_000;
-/// Fills a log of a node, so that what is in it goes to the engine's tables.
+/// Enough values to fill a WAL file, so that its contents are flushed to the engine's tables.
 const LOG_VALUES: usize = 5_000;
-/// What a node may take in all, whatever its disk does.
-const MOST_RESIDENT: u64 = 1 << 30;
+/// Maximum resident memory of a node, regardless of its disk.
+const MAX_RESIDENT_BYTES: u64 = 1 << 30;
 
 fn start(count: usize, backend: &str, disk: &BadDisk) -> Result<Processes> {
     Processes::start_shaped(
@@ -26,7 +26,7 @@ fn start(count: usize, backend: &str, disk: &BadDisk) -> Result<Processes> {
     )
 }
 
-/// A text that cannot be compressed by much, another for each number.
+/// Returns a poorly compressible value that is distinct for each number.
 fn value(number: usize) -> String {
     let mut state = number as u64 + 1;
     let mut text = Vec::with_capacity(VALUE_BYTES);
@@ -45,11 +45,11 @@ fn set(redis: &mut Redis, number: usize) -> Result<Reply> {
     redis.call(&["SET", &format!("key{number}"), &value(number)])
 }
 
-/// Fills more than one log.
+/// Writes enough to fill more than one WAL file.
 fn fill(node: &Node) -> Result<()> {
     let mut redis = node.redis()?;
     for first in (0..LOG_VALUES).step_by(50) {
-        eventually("writes to be taken", || {
+        eventually("writes to be accepted", || {
             let set = |at| vec!["SET".to_owned(), format!("key{at}"), value(at)];
             let commands: Vec<_> = (first..first + 50).map(set).collect();
             let replies = redis.pipeline(&commands).unwrap_or_default();
@@ -60,25 +60,29 @@ fn fill(node: &Node) -> Result<()> {
 }
 
 fn expect(redis: &mut Redis, number: usize) -> Result<()> {
-    let held = redis.call(&["GET", &format!("key{number}")])?;
-    ensure!(held.text() == value(number), "key{number} is another");
+    let read = redis.call(&["GET", &format!("key{number}")])?;
+    ensure!(
+        read.text() == value(number),
+        "key{number} has the wrong value"
+    );
     Ok(())
 }
 
-/// How many lines of a node's log hold this.
+/// Returns the number of lines in the node's log that contain `text`.
 fn logged(node: &Node, text: &str) -> Result<usize> {
     let log = std::fs::read_to_string(node.log())?;
     Ok(log.lines().filter(|line| line.contains(text)).count())
 }
 
-/// Writes for so long at least to a node whose tables take `slow_ms` longer each; says what memory it had at most.
+/// Writes for at least `span` to a node on which every table sync is delayed by `slow_ms`. Returns
+/// the node's peak resident memory in bytes.
 fn write_to_a_slow_disk(slow_ms: u64, span: Duration) -> Result<u64> {
     let disk = BadDisk::new()?;
     let cluster = start(1, "fjall", &disk)?;
     let node = &cluster.nodes[0];
     disk.set(&format!("slow {slow_ms} /tables/"))?;
     let is_over = AtomicBool::new(false);
-    let (mut most, begun) = (0, Instant::now());
+    let (mut peak, begun) = (0, Instant::now());
     let acknowledged = std::thread::scope(|scope| -> Result<Vec<usize>> {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
@@ -107,10 +111,10 @@ fn write_to_a_slow_disk(slow_ms: u64, span: Duration) -> Result<u64> {
                 })
             })
             .collect();
-        // On a busy machine it takes longer to write so much that the disk falls behind.
+        // On a busy host it takes longer to write enough for the disk to fall behind.
         let is_behind = || logged(node, "the disk is slow").is_ok_and(|lines| lines > 0);
         while begun.elapsed() < span || !is_behind() && begun.elapsed() < span + PATIENCE {
-            most = most.max(node.resident_bytes()?);
+            peak = peak.max(node.resident_bytes()?);
             std::thread::park_timeout(Duration::from_millis(50));
         }
         is_over.store(true, Ordering::Relaxed);
@@ -120,45 +124,45 @@ fn write_to_a_slow_disk(slow_ms: u64, span: Duration) -> Result<u64> {
         }
         Ok(all)
     })?;
-    eprintln!("{} writes, {} MiB at most", acknowledged.len(), most >> 20);
-    let told = logged(node, "the disk is slow")?;
-    ensure!(told == 1, "{told} lines tell it");
+    eprintln!("{} writes, {} MiB at most", acknowledged.len(), peak >> 20);
+    let reports = logged(node, "the disk is slow")?;
+    ensure!(reports == 1, "the slow disk was logged {reports} times");
     disk.mend()?;
     let mut redis = node.redis()?;
-    eventually("writes to go on", || {
+    eventually("writes to resume", || {
         set(&mut redis, 0).is_ok_and(|reply| reply.text() == "OK")
     })?;
     for number in acknowledged.iter().step_by(97) {
         expect(&mut redis, *number)?;
     }
-    Ok(most)
+    Ok(peak)
 }
 
-/// Lost without it: a disk that is slow for a while takes all memory, and then the system ends the node.
 #[test]
-fn a_slow_disk_takes_no_memory() -> Result<()> {
-    let most = write_to_a_slow_disk(10_000, Duration::from_secs(25))?;
-    ensure!(most < MOST_RESIDENT, "{} MiB", most >> 20);
+fn slow_disk_keeps_memory_bounded() -> Result<()> {
+    let peak = write_to_a_slow_disk(10_000, Duration::from_secs(25))?;
+    ensure!(peak < MAX_RESIDENT_BYTES, "{} MiB", peak >> 20);
     Ok(())
 }
 
 #[test]
 #[ignore = "a minute"]
-fn a_slow_disk_takes_no_memory_in_a_minute() -> Result<()> {
-    let most = write_to_a_slow_disk(1_000, Duration::from_secs(60))?;
-    ensure!(most < MOST_RESIDENT, "{} MiB", most >> 20);
+fn slow_disk_keeps_memory_bounded_for_a_minute() -> Result<()> {
+    let peak = write_to_a_slow_disk(1_000, Duration::from_secs(60))?;
+    ensure!(peak < MAX_RESIDENT_BYTES, "{} MiB", peak >> 20);
     Ok(())
 }
 
-/// Lost without it: a disk that fails for a while costs a node all its reads, and each write closes the engine once more.
+/// Fails one node's disk for `span`. Reads must keep working, and the engine must be reopened only
+/// once.
 fn fail_for(span: Duration) -> Result<()> {
     let disk = BadDisk::new()?;
     let cluster = start(3, "fjall", &disk)?;
     cluster.join()?;
     let node = &cluster.nodes[0];
     disk.set("fail 0 node1/storage/fjall")?;
-    fill(&cluster.nodes[1]).context("two of three are well")?;
-    eventually("the disk to be missed", || {
+    fill(&cluster.nodes[1]).context("two of three nodes are healthy")?;
+    eventually("the disk failure to be detected", || {
         logged(node, "the storage failed").is_ok_and(|lines| lines == 1)
     })?;
     let (begun, mut slowest) = (Instant::now(), Duration::ZERO);
@@ -169,7 +173,7 @@ fn fail_for(span: Duration) -> Result<()> {
             disk.mend()?;
         }
         let asked = Instant::now();
-        expect(&mut redis, at % LOG_VALUES).context("others have it")?;
+        expect(&mut redis, at % LOG_VALUES).context("other replicas have the key")?;
         slowest = slowest.max(asked.elapsed());
         let number = LOG_VALUES + at % 100;
         let stored = set(&mut redis, number)?;
@@ -184,53 +188,59 @@ fn fail_for(span: Duration) -> Result<()> {
 }
 
 #[test]
-fn a_failing_disk_is_replaced_once_and_others_are_asked() -> Result<()> {
+fn failing_disk_reopens_the_engine_once_and_reads_use_other_replicas() -> Result<()> {
     fail_for(Duration::from_secs(3))
 }
 
 #[test]
 #[ignore = "half a minute"]
-fn a_disk_that_fails_for_long_is_replaced_once() -> Result<()> {
+fn long_disk_failure_reopens_the_engine_once() -> Result<()> {
     fail_for(Duration::from_secs(12))
 }
 
-/// A node that was killed with a full log, not started again.
+/// Returns a node that was killed with a full WAL file and has not been restarted.
 fn killed(disk: &BadDisk) -> Result<Processes> {
     let mut cluster = start(1, "fjall", disk)?;
-    // The engine syncs nothing, so it does not have the full log when the node dies.
+    // The engine's syncs are blocked, so it has not persisted the WAL's contents when the node
+    // dies.
     disk.set("slow 600000 /fjall/")?;
     fill(&cluster.nodes[0])?;
     cluster.nodes[0].kill()?;
     Ok(cluster)
 }
 
-/// It tries for a minute, some of it twice, and on a busy machine all that takes several times as long.
-const ENDS_WITHIN: Duration = Duration::from_secs(500);
+/// The node retries for a minute, in some steps twice, and a busy host multiplies that time.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(500);
 
-/// Starts a node that cannot, and says how it ended.
-fn ends(node: &mut Node) -> Result<Option<i32>> {
+/// Starts a node whose startup must fail, and returns its exit code.
+fn start_and_wait_for_exit(node: &mut Node) -> Result<Option<i32>> {
     let _stdout = node.launch()?;
     let begun = Instant::now();
     loop {
         if let Some(status) = node.ended() {
             return Ok(status.code());
         }
-        ensure!(begun.elapsed() < ENDS_WITHIN, "it neither starts nor ends");
+        ensure!(
+            begun.elapsed() < EXIT_TIMEOUT,
+            "the node neither starts nor exits"
+        );
         std::thread::park_timeout(Duration::from_millis(50));
     }
 }
 
-/// Lost without it: a node whose disk refuses to take what its logs hold waits for ever, without a word.
 #[test]
-fn a_node_that_cannot_replay_its_logs_ends() -> Result<()> {
+fn node_exits_if_it_cannot_replay_its_wal() -> Result<()> {
     let disk = BadDisk::new()?;
     let mut cluster = killed(&disk)?;
     let node = &mut cluster.nodes[0];
     disk.set("fail 0 /tables/")?;
-    ensure!(ends(node)? == Some(1), "it ended well");
+    ensure!(
+        start_and_wait_for_exit(node)? == Some(1),
+        "expected exit code 1"
+    );
     let log = std::fs::read_to_string(node.log())?;
     let last = log.lines().last().unwrap_or_default();
-    ensure!(last.contains("storage"), "it did not say why: {last}");
+    ensure!(last.contains("storage"), "the log gives no reason: {last}");
     disk.mend()?;
     node.kill()?;
     node.start()?;
@@ -242,61 +252,63 @@ fn a_node_that_cannot_replay_its_logs_ends() -> Result<()> {
 
 #[test]
 #[ignore = "more than a minute"]
-fn a_node_whose_disk_does_not_answer_ends() -> Result<()> {
+fn node_exits_if_its_disk_hangs_at_startup() -> Result<()> {
     let disk = BadDisk::new()?;
     let mut cluster = killed(&disk)?;
     let node = &mut cluster.nodes[0];
     disk.set("slow 600000 /tables/")?;
-    ensure!(ends(node)? == Some(1), "it ended well");
+    ensure!(
+        start_and_wait_for_exit(node)? == Some(1),
+        "expected exit code 1"
+    );
     let log = std::fs::read_to_string(node.log())?;
-    ensure!(log.contains("for a minute"), "it did not say why");
+    ensure!(log.contains("for a minute"), "the log gives no reason");
     Ok(())
 }
 
-/// A node that is full says so, reads, deletes, and goes on when there is room.
+/// Checks that a full node names the cause, serves reads and deletes, and accepts writes again once
+/// there is space.
 fn expect_full(
     node: &Node,
     word: &str,
-    make_room: impl FnOnce(&mut Redis) -> Result<()>,
+    free_space: impl FnOnce(&mut Redis) -> Result<()>,
 ) -> Result<()> {
     let mut redis = node.redis()?;
-    let mut refusal = String::new();
+    let mut rejection = String::new();
     eventually("a refusal", || {
-        refusal = set(&mut redis, 1)
+        rejection = set(&mut redis, 1)
             .map(|reply| reply.text())
             .unwrap_or_default();
-        // Of several nodes one may take the first before it finds that it is full too.
-        refusal != "OK" && !refusal.starts_with("UNKNOWN ")
+        // With several nodes, one may accept the first write before it detects that it is full too.
+        rejection != "OK" && !rejection.starts_with("UNKNOWN ")
     })?;
     ensure!(
-        refusal.starts_with("OOM ") && refusal.contains(word),
-        "{refusal}"
+        rejection.starts_with("OOM ") && rejection.contains(word),
+        "{rejection}"
     );
     expect(&mut redis, 0)?;
     let deleted = redis.call(&["DEL", "key0"])?;
     ensure!(deleted == Reply::Integer(1), "{deleted:?}");
-    let held = redis.call(&["GET", "key0"])?;
-    ensure!(held == Reply::Bulk(None), "{held:?}");
-    // What was deleted has made room for one, at most.
-    let mut refused = 0;
+    let read = redis.call(&["GET", "key0"])?;
+    ensure!(read == Reply::Bulk(None), "{read:?}");
+    // The delete has freed space for at most one value.
+    let mut rejected = 0;
     for number in 0..200 {
         let reply = set(&mut redis, 20_000 + number)?.text();
-        refused += usize::from(reply.contains(word));
+        rejected += usize::from(reply.contains(word));
         std::thread::park_timeout(Duration::from_millis(5));
     }
-    ensure!(refused >= 198, "{refused} of 200 were refused");
-    make_room(&mut redis)?;
-    eventually("room", || {
+    ensure!(rejected >= 198, "{rejected} of 200 were refused");
+    free_space(&mut redis)?;
+    eventually("writes to resume", || {
         set(&mut redis, 1).is_ok_and(|reply| reply.text() == "OK")
     })?;
-    ensure!(logged(node, word)? == 1, "one line tells it");
+    ensure!(logged(node, word)? == 1, "expected exactly one log line");
     Ok(())
 }
 
-/// Lost without it: a client learns that two of three did not answer, and not that the disk is full; or nothing can be deleted
-/// to make room.
 #[test]
-fn a_full_disk_is_named_and_takes_deletes() -> Result<()> {
+fn full_disk_is_reported_and_accepts_deletes() -> Result<()> {
     for (count, backend) in [(1, "sled"), (3, "fjall")] {
         let disk = BadDisk::new()?;
         let cluster = start(count, backend, &disk)?;
@@ -304,16 +316,18 @@ fn a_full_disk_is_named_and_takes_deletes() -> Result<()> {
             cluster.join()?;
         }
         let node = &cluster.nodes[0];
-        ensure!(set(&mut node.redis()?, 0)?.text() == "OK", "there is room");
+        ensure!(
+            set(&mut node.redis()?, 0)?.text() == "OK",
+            "the first write failed"
+        );
         disk.set("free 1000000 /node")?;
         expect_full(node, "the disk is full", |_| disk.mend())?;
     }
     Ok(())
 }
 
-/// Lost without it: a node in memory takes values until the system ends it, and then all are gone.
 #[test]
-fn a_full_memory_is_named_and_takes_deletes() -> Result<()> {
+fn full_memory_is_reported_and_accepts_deletes() -> Result<()> {
     let limit = ("RKV_LIMITS__MEMORY_BYTES", "20000000");
     let cluster = Processes::start_with(1, "memory", "batch", &[limit])?;
     let node = &cluster.nodes[0];
@@ -330,9 +344,8 @@ fn a_full_memory_is_named_and_takes_deletes() -> Result<()> {
     })
 }
 
-/// Lost without it: a write is acknowledged before it is on the disk.
 #[test]
-fn whoever_writes_waits_for_the_disk() -> Result<()> {
+fn write_is_acknowledged_only_after_the_sync() -> Result<()> {
     const SYNC: Duration = Duration::from_millis(300);
     for count in [1, 3] {
         let disk = BadDisk::new()?;
@@ -343,22 +356,24 @@ fn whoever_writes_waits_for_the_disk() -> Result<()> {
         let mut redis = cluster.nodes[0].redis()?;
         ensure!(set(&mut redis, 0)?.text() == "OK");
         disk.set(&format!("slow {} .log", SYNC.as_millis()))?;
-        for together in [1, 20] {
+        for pipeline_depth in [1, 20] {
             let words = |at| vec!["SET".to_owned(), format!("key{at}"), "value".to_owned()];
-            let commands: Vec<_> = (0..together).map(words).collect();
+            let commands: Vec<_> = (0..pipeline_depth).map(words).collect();
             let begun = Instant::now();
             let replies = redis.pipeline(&commands)?;
             let took = begun.elapsed();
             ensure!(replies.iter().all(|reply| reply.text() == "OK"));
-            ensure!(took >= SYNC, "{count} nodes, {together} SETs: {took:?}");
+            ensure!(
+                took >= SYNC,
+                "{count} nodes, {pipeline_depth} SETs: {took:?}"
+            );
         }
     }
     Ok(())
 }
 
-/// Lost without it: a disk that stands still holds clients for as long, or one is told OK for what was never written.
 #[test]
-fn nobody_waits_longer_than_a_request_may_take() -> Result<()> {
+fn stalled_disk_times_writes_out_as_unknown() -> Result<()> {
     let disk = BadDisk::new()?;
     let mut environment = disk.environment();
     environment.push(("RKV_REQUEST__TIMEOUT_MS".into(), "500".into()));
@@ -387,7 +402,7 @@ fn nobody_waits_longer_than_a_request_may_take() -> Result<()> {
     );
     ensure!(took < Duration::from_secs(4), "it took {took:?}");
     disk.mend()?;
-    eventually("writes to go on", || {
+    eventually("writes to resume", || {
         set(&mut redis, 1).is_ok_and(|reply| reply.text() == "OK")
     })
 }

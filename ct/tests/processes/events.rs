@@ -8,7 +8,7 @@ use super::messages::{strong, texts};
 
 const SETTING: &str = "notify-keyspace-events";
 
-/// Commands that write, also where they change nothing, fail, begin a key or empty it.
+/// Write commands, including those that change nothing, fail, create a key or empty it.
 const COMMANDS: &str = "
     SET a 1; SET a 2 NX; SET a 2 XX EX 100; SET a 3 KEEPTTL; PERSIST a; PERSIST a; SETEX b 100 ex; PSETEX b 100000 1; SETNX b 1; GETSET b 2;
     MSET a 1 c 2 c 3; MSETNX a 1 d 1; INCR a; DECRBY d 2; INCRBYFLOAT a 0.5; INCR a; APPEND a x; SETRANGE a 1 y; GET a; GETEX a; GETEX a EX 100;
@@ -27,15 +27,15 @@ const COMMANDS: &str = "
     XGROUP SETID x g 1; XGROUP CREATECONSUMER x g c; XGROUP DELCONSUMER x g c; XGROUP DESTROY x g; XGROUP DESTROY x g;
     MULTI; SET a 1; DEL a; EXEC; EVAL redis.call('set','a',1)redis.call('del','a') 0; FLUSHDB";
 
-/// What a subscriber hears of each of the [`COMMANDS`].
-fn heard(port: u16, classes: &str) -> Result<Vec<(&'static str, Vec<String>)>> {
+/// Returns the events that a subscriber receives for each of the [`COMMANDS`].
+fn received(port: u16, classes: &str) -> Result<Vec<(&'static str, Vec<String>)>> {
     let (mut writer, mut marker, mut listener) = (strong(port)?, strong(port)?, strong(port)?);
     ensure!(writer.call(&["CONFIG", "SET", SETTING, classes])?.text() == "OK");
     listener.call(&["PSUBSCRIBE", "*"])?;
     let mut all = Vec::new();
     for command in COMMANDS.split(';') {
         writer.call(&command.split_whitespace().collect::<Vec<_>>())?;
-        // Behind another entry of the log all events of this one are published.
+        // Once a later log entry is applied, all events of this one have been published.
         marker.call(&["DEL", "none"])?;
         marker.call(&["PUBLISH", "the", "end"])?;
         let mut events = Vec::new();
@@ -47,14 +47,13 @@ fn heard(port: u16, classes: &str) -> Result<Vec<(&'static str, Vec<String>)>> {
     Ok(all)
 }
 
-/// Channel and text of the next message.
+/// Returns the channel and the payload of the next message.
 fn next(listener: &mut Redis) -> Result<String> {
     Ok(texts(&listener.reply()?)[2..].join(" "))
 }
 
-/// Lost without it: an application waits for an event that has another name here, or hears of a change that was none.
 #[test]
-fn events_are_those_of_redis() -> Result<()> {
+fn events_match_those_of_redis() -> Result<()> {
     if !RedisServer::is_installed() {
         eprintln!("skipped: redis-server is not installed");
         return Ok(());
@@ -62,17 +61,16 @@ fn events_are_those_of_redis() -> Result<()> {
     let cluster = Processes::start(1, "memory", "batch")?;
     let redis = RedisServer::start_with(&[])?;
     for classes in ["KAn", "Eg$s", "KEls", "Ezl$", "Eh", "A", ""] {
-        let ours = heard(cluster.nodes[0].redis, classes)?.into_iter();
-        let both = ours.zip(heard(redis.port, classes)?);
+        let ours = received(cluster.nodes[0].redis, classes)?.into_iter();
+        let both = ours.zip(received(redis.port, classes)?);
         let different: Vec<_> = both.filter(|(ours, theirs)| ours != theirs).collect();
         ensure!(different.is_empty(), "{classes}: {different:?}");
     }
     Ok(())
 }
 
-/// Lost without it: sessions end unheard on other nodes than the leader, or once that has changed; or are heard of once for each replica.
 #[test]
-fn all_nodes_hear_of_a_key_once_whoever_leads() -> Result<()> {
+fn every_node_publishes_each_event_once_across_leader_changes() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;
     let mut first = strong(cluster.nodes[0].redis)?;
@@ -85,7 +83,7 @@ fn all_nodes_hear_of_a_key_once_whoever_leads() -> Result<()> {
     );
     first.call(&["CONFIG", "SET", SETTING, "Ex$"])?;
     for victim in 0..3 {
-        super::strong::is_whole(&cluster)?;
+        super::strong::wait_for_voters(&cluster)?;
         for node in &cluster.nodes {
             let mut redis = strong(node.redis)?;
             eventually("each node has the setting", || {
@@ -100,18 +98,18 @@ fn all_nodes_hear_of_a_key_once_whoever_leads() -> Result<()> {
             listener.call(&["PSUBSCRIBE", "*"])?;
         }
         let mut writer = strong(one)?;
-        // There is a leader again when this is answered.
+        // The reply proves that there is a leader again.
         writer.call(&["DEL", "none"])?;
         writer.call(&["SET", "session", "1", "PX", "50"])?;
         for listener in &mut listeners {
-            let heard = [next(listener)?, next(listener)?];
+            let received = [next(listener)?, next(listener)?];
             ensure!(
-                heard
+                received
                     == [
                         "__keyevent@1__:set session",
                         "__keyevent@1__:expired session"
                     ],
-                "{heard:?}"
+                "{received:?}"
             );
         }
         cluster.nodes[victim].start()?;

@@ -3,24 +3,22 @@
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Processes, Reply, expect_all, set_all};
 
-/// Lost without it: a machine on which no suite can run would look like a product that fails.
+/// Distinguishes a broken test setup from a failure of the product.
 #[test]
-fn simple_test() {
+fn node_binary_exists() {
     assert!(rkv_ct::processes::binary().exists());
 }
 
-/// Lost without it: a fresh node that answers something for a key nobody wrote.
 #[test]
-fn get_not_found() -> Result<()> {
+fn unwritten_key_is_not_found() -> Result<()> {
     let nodes = Processes::start(1, "memory", "batch")?;
     let got = nodes.nodes[0].cli(&["get", "k1"])?;
     ensure!(got["found"] == false, "{got}");
     Ok(())
 }
 
-/// Lost without it: three nodes that do not become one store.
 #[test]
-fn cluster_join() -> Result<()> {
+fn three_nodes_join_into_one_store() -> Result<()> {
     let cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;
     for node in &cluster.nodes {
@@ -70,9 +68,8 @@ fn cluster_join() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: keys that nodes had of their own vanish when they join.
 #[test]
-fn keys_of_three_single_nodes_are_all_there_after_they_join() -> Result<()> {
+fn keys_of_single_nodes_survive_their_join() -> Result<()> {
     let cluster = Processes::start(3, "fjall", "batch")?;
     let keys = |from: usize| (from..from + 100).map(|i| (format!("k{i}"), i.to_string()));
     for (at, node) in cluster.nodes.iter().enumerate() {
@@ -86,9 +83,8 @@ fn keys_of_three_single_nodes_are_all_there_after_they_join() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: who got the secret wrong is told that nobody answers, or is let in.
 #[test]
-fn a_node_with_another_secret_does_not_join_and_hears_why() -> Result<()> {
+fn join_with_a_wrong_secret_is_rejected_with_the_reason() -> Result<()> {
     let mut cluster = Processes::start(2, "memory", "batch")?;
     let node = &mut cluster.nodes[1];
     node.stop()?;

@@ -1,4 +1,4 @@
-//! FLUSHALL on real nodes, one of them absent; and the counts of keys.
+//! FLUSHALL while a node is down, and key counts.
 
 use std::time::Instant;
 
@@ -19,7 +19,7 @@ fn expect_none(redis: &mut Redis, from: usize, to: usize) -> Result<()> {
         let mut command = vec!["EXISTS".to_owned()];
         command.extend_from_slice(some);
         let found = redis.pipeline(&[command])?.remove(0).text();
-        ensure!(found == "0", "{found} keys came back");
+        ensure!(found == "0", "{found} flushed keys reappeared");
     }
     Ok(())
 }
@@ -36,8 +36,8 @@ fn states(redis: &mut Redis, key: &str) -> Result<Vec<String>> {
     Ok(replicas.iter().map(state).collect())
 }
 
-/// Kills node3, flushes without it, writes anew, and brings it back.
-fn nothing_comes_back(backend: &str) -> Result<()> {
+/// Kills node3, flushes without it, writes new keys and restarts it.
+fn check_flush_survives_rejoin(backend: &str) -> Result<()> {
     let mut cluster = Processes::start(3, backend, "batch")?;
     cluster.join()?;
     let mut redis = cluster.nodes[0].redis()?;
@@ -45,7 +45,7 @@ fn nothing_comes_back(backend: &str) -> Result<()> {
     cluster.settle()?;
     ensure!(size(&mut redis)? == "2000", "{}", size(&mut redis)?);
     cluster.nodes[2].kill()?;
-    // While nobody knows yet that it is gone, the flush waits for it.
+    // The flush waits for node3 until it is detected as down.
     eventually("a flush without node3", || {
         redis
             .call(&["FLUSHALL"])
@@ -62,7 +62,8 @@ fn nothing_comes_back(backend: &str) -> Result<()> {
         eventually("500 keys", || {
             size(&mut redis).is_ok_and(|size| size == "500")
         })?;
-        // A node that was just started may be filling, or not be seen by all; what it must not do is to hold it.
+        // A restarted node may still be rebuilding or appear unreachable, but it must not store the
+        // key.
         let flushed = states(&mut redis, "key3")?;
         let holds = |state: &String| state == "value" || state == "tombstone";
         ensure!(!flushed.iter().any(holds), "key3 is {flushed:?}");
@@ -76,21 +77,18 @@ fn nothing_comes_back(backend: &str) -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a flush that a node takes back which was dead meanwhile, on the durable engine.
 #[test]
-fn a_flush_outlives_a_dead_node() -> Result<()> {
-    nothing_comes_back("fjall")
+fn flush_survives_the_rejoin_of_a_node_on_fjall() -> Result<()> {
+    check_flush_survives_rejoin("fjall")
 }
 
-/// Lost without it: the same on an engine that forgets, whose node fills itself from the others.
 #[test]
-fn a_flush_outlives_a_node_that_forgot() -> Result<()> {
-    nothing_comes_back("memory")
+fn flush_survives_the_rebuild_of_a_node_in_memory() -> Result<()> {
+    check_flush_survives_rejoin("memory")
 }
 
-/// Lost without it: counts that no tool can go by.
 #[test]
-fn keys_are_counted_over_the_cluster() -> Result<()> {
+fn key_counts_cover_the_whole_cluster() -> Result<()> {
     let cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     let mut redis = cluster.nodes[1].redis()?;
@@ -104,8 +102,8 @@ fn keys_are_counted_over_the_cluster() -> Result<()> {
     )?;
     redis.call(&["DEL", "{t}0"])?;
     redis.call(&["SET", "{t}1", "v", "PXAT", "1"])?;
-    eventually("the counts to be taken anew", || {
-        // One that has expired counts until it is swept.
+    eventually("the key count to be updated", || {
+        // An expired key is counted until it is swept.
         size(&mut redis).is_ok_and(|size| size == "299")
     })?;
     let slot = "15891";
@@ -128,10 +126,10 @@ fn keys_are_counted_over_the_cluster() -> Result<()> {
         vec!["SET".into(), "{t}9".into(), "x".into()],
         vec!["GET".into(), "{t}9".into()],
     ])?;
-    let said: Vec<String> = replies.iter().map(Reply::text).collect();
+    let texts: Vec<String> = replies.iter().map(Reply::text).collect();
     ensure!(
-        said == ["OK", "OK", "", "OK", "x"],
-        "{said:?} in {:?}",
+        texts == ["OK", "OK", "", "OK", "x"],
+        "{texts:?} in {:?}",
         began.elapsed()
     );
     Ok(())

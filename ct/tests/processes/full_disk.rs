@@ -1,5 +1,5 @@
-//! The disk of one node of five is full while the ring changes, and has space again later: the others go on meanwhile, and it
-//! follows by itself.
+//! Ring changes while the disk of one of five nodes is full. The other nodes continue, and the full
+//! node catches up by itself once it has space.
 
 use std::time::{Duration, Instant};
 
@@ -9,18 +9,18 @@ use rkv_ct::processes::{
 };
 use serde_json::json;
 
-/// Whose disk fills; not the one that commands are given to.
+/// Index of the node that gets a full disk. Admin commands go to another node.
 const VICTIM: usize = 2;
-/// How long a FLUSHALL may take.
-const FLUSHED_WITHIN: Duration = Duration::from_secs(15);
-/// Lines that a node may log while its disk is full and afterwards.
-const LINES: usize = 60;
+/// Maximum duration of a FLUSHALL.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
+/// Maximum number of lines that the node may log during and after the fault.
+const MAX_LOG_LINES: usize = 60;
 
 fn keys(from: usize, to: usize) -> impl Iterator<Item = (String, String)> {
     (from..to).map(|i| (format!("key{i}"), format!("value{i}")))
 }
 
-/// How the ring is made to change.
+/// The operation that changes the ring.
 #[derive(Debug, Clone, Copy)]
 enum Change {
     Join,
@@ -38,16 +38,16 @@ const CHANGES: [Change; 5] = [
     Change::Flush,
 ];
 
-/// Five nodes of which one has a full disk, or had.
-struct Scene {
+/// Five nodes, one of which gets a full disk.
+struct Scenario {
     cluster: Processes,
-    /// What was acknowledged while two of them could not write.
+    /// Writes that were acknowledged while two nodes could not write.
     written: Vec<(String, String)>,
     newcomer: Option<Node>,
 }
 
-impl Scene {
-    fn new(backend: &str) -> Result<Scene> {
+impl Scenario {
+    fn new(backend: &str) -> Result<Scenario> {
         let shape = Shape {
             backend: backend.to_owned(),
             durability: "batch".to_owned(),
@@ -56,12 +56,12 @@ impl Scene {
         };
         let cluster = Processes::start_shaped(5, shape)?;
         cluster.join()?;
-        // Again, where a busy machine made a node answer too late.
-        eventually("all is written", || {
+        // Retry, because a node on a busy host may time out.
+        eventually("all keys are written", || {
             let redis = cluster.nodes[0].redis();
             redis.is_ok_and(|mut redis| set_all(&mut redis, keys(0, 400)).is_ok())
         })?;
-        Ok(Scene {
+        Ok(Scenario {
             cluster,
             written: Vec::new(),
             newcomer: None,
@@ -72,24 +72,25 @@ impl Scene {
         &self.cluster.nodes[VICTIM]
     }
 
-    /// Asks until it is agreed on: the victim may hold the claimant's office, which passes to another.
-    fn ask(&self, args: &[&str]) -> Result<()> {
+    /// Retries a command until it is agreed. The victim may be the claimant, in which case another
+    /// node has to take over first.
+    fn retry_cli(&self, args: &[&str]) -> Result<()> {
         let mut last = String::new();
-        let asked = eventually("it is agreed on", || {
+        let result = eventually("the command is agreed", || {
             match self.cluster.nodes[0].cli(args) {
                 Ok(_) => true,
                 Err(error) => {
                     last = error.to_string();
-                    // An earlier request that was not answered in time may have come true.
+                    // An earlier attempt that timed out may have taken effect.
                     last.contains("nothing_planned")
                 }
             }
         });
-        ensure!(asked.is_ok(), "{args:?}: {last}");
+        ensure!(result.is_ok(), "{args:?}: {last}");
         Ok(())
     }
 
-    /// Has the ring changed by the nodes whose disks are well.
+    /// Changes the ring through the nodes with healthy disks.
     fn change(&mut self, change: Change) -> Result<()> {
         match change {
             Change::Join => {
@@ -99,29 +100,29 @@ impl Scene {
                     newcomer.cli(&["cluster", "join", &first]).is_ok()
                 })?;
                 self.newcomer = Some(newcomer);
-                self.ask(&["cluster", "commit"])
+                self.retry_cli(&["cluster", "commit"])
             }
             Change::Leave => {
-                self.ask(&["cluster", "leave", "node5"])?;
-                self.ask(&["cluster", "commit"])
+                self.retry_cli(&["cluster", "leave", "node5"])?;
+                self.retry_cli(&["cluster", "commit"])
             }
             Change::Weight => {
-                self.ask(&["cluster", "weight", "node2", "2"])?;
-                self.ask(&["cluster", "commit"])
+                self.retry_cli(&["cluster", "weight", "node2", "2"])?;
+                self.retry_cli(&["cluster", "commit"])
             }
             Change::Pause => {
-                self.ask(&["cluster", "handoff", "pause"])?;
-                self.ask(&["cluster", "handoff", "resume"])
+                self.retry_cli(&["cluster", "handoff", "pause"])?;
+                self.retry_cli(&["cluster", "handoff", "resume"])
             }
             Change::Flush => {
                 for at in [0, VICTIM] {
                     let begun = Instant::now();
                     let reply = self.cluster.nodes[at].redis()?.call(&["FLUSHALL"])?.text();
                     let took = begun.elapsed();
-                    ensure!(took < FLUSHED_WITHIN, "FLUSHALL took {took:?}: {reply}");
+                    ensure!(took < FLUSH_TIMEOUT, "FLUSHALL took {took:?}: {reply}");
                     ensure!(
                         reply.contains("node3") || (at == VICTIM && reply.contains("ring")),
-                        "FLUSHALL does not say who is missing: {reply:?}"
+                        "FLUSHALL does not name the failed node: {reply:?}"
                     );
                 }
                 Ok(())
@@ -129,21 +130,25 @@ impl Scene {
         }
     }
 
-    /// A healthy node that was away gets what it missed, though another cannot follow the ring.
+    /// Checks that a restarted healthy node receives its hints although the victim has an old ring.
     fn hints_arrive(&mut self) -> Result<()> {
         self.cluster.nodes[3].kill()?;
-        eventually("node4 is missed", || {
+        eventually("node4 is detected as down", || {
             let status = self.cluster.nodes[0].cli(&["cluster", "status"]);
             status.is_ok_and(|status| status["unreachable"].to_string().contains("node4"))
         })?;
-        // A row in which both stand takes no write.
+        // A replica set that contains both nodes rejects writes.
         let mut redis = self.cluster.nodes[0].redis()?;
         for (key, value) in keys(400, 430) {
             if redis.call(&["SET", &key, &value])?.text() == "OK" {
                 self.written.push((key, value));
             }
         }
-        ensure!(self.written.len() > 9, "only {} were", self.written.len());
+        ensure!(
+            self.written.len() > 9,
+            "only {} writes succeeded",
+            self.written.len()
+        );
         self.cluster.nodes[3].start()?;
         eventually("node4 has its hints", || {
             let all = self.cluster.nodes[0].cli(&["cluster", "transfers"]);
@@ -166,49 +171,53 @@ fn lines(node: &Node) -> Result<usize> {
     Ok(std::fs::read_to_string(node.log())?.lines().count())
 }
 
-/// The disk of one node fills `after` the change has begun, or before it, and has space again some seconds later.
-fn ride_out(backend: &str, change: Change, after: Option<Duration>) -> Result<()> {
-    let mut scene = Scene::new(backend)?;
-    let before = lines(scene.victim())?;
+/// Fills the victim's disk `after` the change has begun, or beforehand if `None`, and frees it some
+/// seconds later.
+fn run_scenario(backend: &str, change: Change, after: Option<Duration>) -> Result<()> {
+    let mut scenario = Scenario::new(backend)?;
+    let before = lines(scenario.victim())?;
     let full = json!({"disk": "full"});
     match after {
         None => {
-            scene.victim().set_faults(&full)?;
-            scene.change(change)?;
+            scenario.victim().set_faults(&full)?;
+            scenario.change(change)?;
         }
         Some(after) => {
-            let victim = format!("http://127.0.0.1:{}/v1/faults", scene.victim().http);
+            let victim = format!("http://127.0.0.1:{}/v1/faults", scenario.victim().http);
             let fills = std::thread::spawn(move || {
                 std::thread::sleep(after);
                 ureq::post(&victim).send_json(&full).map(drop)
             });
             if matches!(change, Change::Flush) {
-                let _ = scene.cluster.nodes[0].redis()?.call(&["FLUSHALL"])?;
+                let _ = scenario.cluster.nodes[0].redis()?.call(&["FLUSHALL"])?;
             } else {
-                scene.change(change)?;
+                scenario.change(change)?;
             }
             fills.join().expect("it does not panic")?;
         }
     }
     if !matches!(change, Change::Leave) {
-        scene.hints_arrive()?;
+        scenario.hints_arrive()?;
     }
-    scene.victim().set_faults(&json!({}))?;
+    scenario.victim().set_faults(&json!({}))?;
     let freed = Instant::now();
-    scene.cluster.settle()?;
-    eventually("it has the others' ring", || {
-        scene.epoch(0) == scene.epoch(VICTIM)
+    scenario.cluster.settle()?;
+    eventually("the victim has the current ring", || {
+        scenario.epoch(0) == scenario.epoch(VICTIM)
     })?;
     println!(
         "{backend} {change:?} {after:?}: settled {:?} after there was space",
         freed.elapsed()
     );
     ensure!(freed.elapsed() < PATIENCE);
-    let said = lines(scene.victim())? - before;
-    ensure!(said <= LINES, "{said} lines in the log of the full node");
+    let logged = lines(scenario.victim())? - before;
+    ensure!(
+        logged <= MAX_LOG_LINES,
+        "{logged} lines in the log of the full node"
+    );
     let before = keys(0, 400).filter(|_| !matches!(change, Change::Flush));
-    let all: Vec<(String, String)> = before.chain(scene.written.clone()).collect();
-    let mut redis = scene.victim().redis()?;
+    let all: Vec<(String, String)> = before.chain(scenario.written.clone()).collect();
+    let mut redis = scenario.victim().redis()?;
     expect_all(&mut redis, all.iter().cloned())?;
     for (key, _) in all.iter().step_by(20) {
         expect_equal_copies(&mut redis, key)?;
@@ -216,29 +225,26 @@ fn ride_out(backend: &str, change: Change, after: Option<Duration>) -> Result<()
     Ok(())
 }
 
-/// Lost without it: a disk that was full for a moment keeps its node at an old ring until somebody restarts it, and with it all
-/// that waits for that node.
 #[test]
-fn a_node_whose_disk_was_full_follows_the_ring_by_itself() -> Result<()> {
-    ride_out("fjall", Change::Weight, None)
+fn node_adopts_the_ring_without_a_restart_once_its_disk_has_space() -> Result<()> {
+    run_scenario("fjall", Change::Weight, None)
 }
 
-/// Lost without it: FLUSHALL never answers while one disk is full.
 #[test]
-fn a_flush_says_whose_disk_is_full() -> Result<()> {
-    ride_out("fjall", Change::Flush, None)
+fn flush_names_the_node_with_the_full_disk() -> Result<()> {
+    run_scenario("fjall", Change::Flush, None)
 }
 
-/// The same for each change on each backend, each time with the disk filling at another moment.
+/// Covers every backend, and varies the moment at which the disk fills.
 #[test]
 #[ignore = "takes half an hour"]
-fn each_change_rides_out_a_full_disk() -> Result<()> {
+fn every_change_survives_a_full_disk() -> Result<()> {
     for backend in ["fjall", "sled", "memory"] {
         for round in 0..20 {
             let change = CHANGES[round % CHANGES.len()];
             let after = Duration::from_millis(round as u64 * 130 % 1_700);
             let after = (round >= CHANGES.len()).then_some(after);
-            ride_out(backend, change, after)
+            run_scenario(backend, change, after)
                 .map_err(|error| error.context(format!("{backend} {change:?} {after:?}")))?;
         }
     }

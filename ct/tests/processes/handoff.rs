@@ -1,14 +1,12 @@
-//! Paused transfers, and hints on nodes that die, with real processes.
+//! Paused transfers, and the durability of hints.
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Processes, eventually, expect_all, expect_equal_copies, set_all};
 
 const PAUSED: &str = "paused: rkv cluster handoff resume";
 
-/// Lost without it: a restart, or another node, goes on with transfers that an operator holds; or nobody says that they
-/// are held.
 #[test]
-fn transfers_that_are_held_stay_so_and_say_so() -> Result<()> {
+fn paused_transfers_stay_paused_after_a_restart_and_are_reported() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     let all = || (0..2_000).map(|i| (format!("key{i}"), format!("value{i}")));
     set_all(&mut cluster.nodes[0].redis()?, all())?;
@@ -23,7 +21,7 @@ fn transfers_that_are_held_stay_so_and_say_so() -> Result<()> {
     cluster.nodes[0].kill()?;
     cluster.nodes[0].start()?;
     for node in &cluster.nodes {
-        eventually("every node goes by the same", || {
+        eventually("every node has the same setting", || {
             let held = node.cli(&["cluster", "handoff"]).unwrap_or_default();
             held["paused"] == true
         })?;
@@ -37,8 +35,8 @@ fn transfers_that_are_held_stay_so_and_say_so() -> Result<()> {
         .as_array()
         .cloned()
         .unwrap_or_default();
-    let is_held = |it: &serde_json::Value| it["waiting_for"] == PAUSED && it["keys_done"] == 0;
-    ensure!(waiting.iter().any(is_held), "{transfers}");
+    let is_paused = |it: &serde_json::Value| it["waiting_for"] == PAUSED && it["keys_done"] == 0;
+    ensure!(waiting.iter().any(is_paused), "{transfers}");
     ensure!(
         waiting.iter().all(|it| it["state"] == "waiting"),
         "{transfers}"
@@ -58,21 +56,22 @@ fn transfers_that_are_held_stay_so_and_say_so() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: hints die with the node that holds them, and an owner that was away lacks what was written meanwhile.
 #[test]
-fn hints_outlive_the_node_that_holds_them() -> Result<()> {
+fn hints_survive_a_crash_of_the_node_that_stores_them() -> Result<()> {
     for backend in ["fjall", "sled"] {
         let mut cluster = Processes::start(3, backend, "batch")?;
         cluster.join()?;
         cluster.nodes[2].kill()?;
         let status = |cluster: &Processes| cluster.nodes[1].cli(&["cluster", "status"]);
-        let others_miss_it = |cluster: &Processes| {
+        let is_detected_as_down = |cluster: &Processes| {
             let alone = cluster.nodes[..2].iter();
             let seen = alone.map(|node| node.cli(&["cluster", "status"]).unwrap_or_default());
             seen.into_iter()
                 .all(|status| status["unreachable"] == serde_json::json!(["node3"]))
         };
-        eventually("node3 is missed", || others_miss_it(&cluster))?;
+        eventually("node3 is detected as down", || {
+            is_detected_as_down(&cluster)
+        })?;
         let all = || (0..500).map(|i| (format!("key{i}"), format!("value{i}")));
         set_all(&mut cluster.nodes[0].redis()?, all())?;
         let held = status(&cluster)?["hints"].as_u64();
@@ -80,7 +79,7 @@ fn hints_outlive_the_node_that_holds_them() -> Result<()> {
         for at in [0, 1] {
             cluster.nodes[at].kill()?;
             cluster.nodes[at].start()?;
-            eventually("all hints are there again", || {
+            eventually("all hints are recovered", || {
                 let now = status(&cluster).unwrap_or_default();
                 now["hints"].as_u64() == held
             })?;

@@ -1,10 +1,10 @@
-//! Keyspaces on real nodes: created, used through each, kept over a restart, dropped while one is away.
+//! Keyspaces on real nodes: creation, use, restarts, and a drop while a node is down.
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Node, Processes, Redis, eventually};
 use serde_json::Value;
 
-/// Says a command, and expects this reply.
+/// Runs a command and checks its reply.
 fn expect(redis: &mut Redis, line: &str, expected: &str) -> Result<()> {
     let words: Vec<&str> = line.split(' ').collect();
     let reply = redis.call(&words)?.text();
@@ -12,25 +12,24 @@ fn expect(redis: &mut Redis, line: &str, expected: &str) -> Result<()> {
     Ok(())
 }
 
-/// The exit code and the reason word of `rkv ...`, where that is refused.
-fn refused(node: &Node, line: &str) -> Result<(Option<i32>, String)> {
+/// Runs `rkv` and returns its exit code and the `reason` of its error, if any.
+fn exit_and_reason(node: &Node, line: &str) -> Result<(Option<i32>, String)> {
     let args: Vec<&str> = line.split(' ').collect();
     let (code, document) = node.cli_raw(&args)?;
     let reason = document["error"]["reason"].as_str();
     Ok((code, reason.unwrap_or_default().to_owned()))
 }
 
-/// Whether a node's copies have so many entries, traces among them.
-fn holds(node: &Node, entries: u64) -> bool {
+/// Returns whether the node's replicas store exactly `entries` entries, including tombstones.
+fn has_entries(node: &Node, entries: u64) -> bool {
     let line = format!("rkv_copies_entries {entries}");
     let metrics = node.metrics().unwrap_or_default();
     metrics.lines().any(|it| it == line)
 }
 
-/// Lost without it: a keyspace that some node does not know, forgets, or mixes with another; and data of a dropped one that comes
-/// back with a node that was away.
+/// Also verifies that a node that missed the drop does not bring the data back.
 #[test]
-fn a_keyspace_is_the_same_on_all_nodes_until_it_is_dropped() -> Result<()> {
+fn keyspace_is_consistent_on_all_nodes_until_dropped() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;
     let create = ["keyspace", "create", "orders", "w=2", "ttl_ms=3600000"];
@@ -60,9 +59,9 @@ fn a_keyspace_is_the_same_on_all_nodes_until_it_is_dropped() -> Result<()> {
     cluster.nodes[2].kill()?;
     eventually("a drop without node3", || {
         let one = &cluster.nodes[0];
-        // Its answer may be late; what counts is that the keyspace is gone.
+        // The command may time out. Only the result matters.
         let _ = one.cli_raw(&["keyspace", "drop", "orders", "--yes"]);
-        let shown = refused(one, "keyspace show orders");
+        let shown = exit_and_reason(one, "keyspace show orders");
         shown.is_ok_and(|(_, reason)| reason == "no_such_keyspace")
     })?;
     cluster.nodes[2].start()?;
@@ -74,14 +73,13 @@ fn a_keyspace_is_the_same_on_all_nodes_until_it_is_dropped() -> Result<()> {
         expect(&mut redis, "RKV.USE orders", "OK")?;
         expect(&mut redis, "GET k1", "")?;
         expect(&mut redis, "DBSIZE", "0")?;
-        eventually("only the keys of default are left", || holds(node, 3))?;
+        eventually("only the keys of default are left", || has_entries(node, 3))?;
     }
     Ok(())
 }
 
-/// Lost without it: a mistake changes something, or is told in a way that nobody can act on.
 #[test]
-fn mistakes_are_told_and_change_nothing() -> Result<()> {
+fn invalid_keyspace_commands_give_a_reason_and_change_nothing() -> Result<()> {
     let cluster = Processes::start(2, "memory", "batch")?;
     let (one, other) = (&cluster.nodes[0], &cluster.nodes[1]);
     one.cli(&["keyspace", "create", "orders"])?;
@@ -98,45 +96,52 @@ fn mistakes_are_told_and_change_nothing() -> Result<()> {
         ("drop nowhere --yes", 2, "no_such_keyspace"),
         ("drop default --yes", 4, "built_in"),
     ] {
-        let told = refused(one, &format!("keyspace {line}"))?;
-        ensure!(told == (Some(code), reason.to_owned()), "{line}: {told:?}");
+        let outcome = exit_and_reason(one, &format!("keyspace {line}"))?;
+        ensure!(
+            outcome == (Some(code), reason.to_owned()),
+            "{line}: {outcome:?}"
+        );
     }
     let after = one.cli(&["cluster", "status"])?;
     let is_same = before["ring_digest"] == after["ring_digest"];
     ensure!(is_same, "{before} became {after}");
-    // What lies in a keyspace of its own would mix with one of the same number.
+    // The data of a custom keyspace would mix with that of a keyspace with the same number.
     let mut redis = one.redis()?;
     expect(&mut redis, "RKV.USE orders", "OK")?;
     expect(&mut redis, "SET k v", "OK")?;
     let join = format!("cluster join 127.0.0.1:{}", other.peer);
-    let told = refused(one, &join)?;
+    let outcome = exit_and_reason(one, &join)?;
     let expected = (Some(4), "has_keyspace_data".to_owned());
-    ensure!(told == expected, "{told:?}");
+    ensure!(outcome == expected, "{outcome:?}");
     one.cli(&["keyspace", "drop", "orders", "--yes"])?;
     // Two histories of one strong keyspace do not merge.
     expect(&mut redis, "SELECT 1", "OK")?;
     expect(&mut redis, "SET k v", "OK")?;
-    let told = refused(one, &join)?;
-    ensure!(told == (Some(4), "has_strong_data".to_owned()), "{told:?}");
+    let outcome = exit_and_reason(one, &join)?;
+    ensure!(
+        outcome == (Some(4), "has_strong_data".to_owned()),
+        "{outcome:?}"
+    );
     expect(&mut redis, "APPEND k w", "2")?;
     expect(&mut redis, "FLUSHDB", "OK")?;
     // A node without any data would reject reads too.
     expect(&mut one.redis()?, "SET own v", "OK")?;
-    let told = refused(one, &join)?;
-    ensure!(told.0 == Some(0), "{told:?}");
-    // What is written until it is a member there would be lost.
+    let outcome = exit_and_reason(one, &join)?;
+    ensure!(outcome.0 == Some(0), "{outcome:?}");
+    // Writes accepted before the join is committed would be lost.
     let reply = redis.call(&["SET", "k", "v"])?.text();
     ensure!(reply.starts_with("TRYAGAIN"), "{reply}");
     expect(&mut redis, "GET k", "")?;
     other.cli(&["cluster", "clear"])?;
-    eventually("it stays, and takes writes", || {
-        expect(&mut redis, "SET k v", "OK").is_ok()
-    })
+    eventually(
+        "the node accepts writes after the join is cancelled",
+        || expect(&mut redis, "SET k v", "OK").is_ok(),
+    )
 }
 
-/// Lost without it: a node of the released version loses its voice when somebody creates a keyspace.
+/// The old member could no longer take part in ring agreement afterwards.
 #[test]
-fn a_released_member_is_named_before_anything_is_written() -> Result<()> {
+fn keyspace_creation_is_rejected_while_a_member_is_too_old() -> Result<()> {
     let Some(released) = std::env::var_os("RKV_OLD_BIN") else {
         println!("skipped: RKV_OLD_BIN names no released binary");
         return Ok(());
@@ -147,8 +152,8 @@ fn a_released_member_is_named_before_anything_is_written() -> Result<()> {
     cluster.nodes[2].start()?;
     cluster.join()?;
     eventually("node3 is named", || {
-        let told = refused(&cluster.nodes[0], "keyspace create orders");
-        told.is_ok_and(|(_, reason)| reason == "too_old")
+        let outcome = exit_and_reason(&cluster.nodes[0], "keyspace create orders");
+        outcome.is_ok_and(|(_, reason)| reason == "too_old")
     })?;
     let digest = |node: &Node| -> Result<Value> {
         Ok(node.cli(&["cluster", "status"])?["ring_digest"].clone())
@@ -159,8 +164,8 @@ fn a_released_member_is_named_before_anything_is_written() -> Result<()> {
     cluster.nodes[2].program = None;
     cluster.nodes[2].start()?;
     eventually("a keyspace once all are new", || {
-        let told = refused(&cluster.nodes[0], "keyspace create orders");
-        told.is_ok_and(|(code, _)| code == Some(0))
+        let outcome = exit_and_reason(&cluster.nodes[0], "keyspace create orders");
+        outcome.is_ok_and(|(code, _)| code == Some(0))
     })?;
     let status = cluster.nodes[2].cli(&["status"])?;
     ensure!(status["ring_version"] == 2, "{status}");

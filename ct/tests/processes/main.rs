@@ -1,7 +1,7 @@
-//! Clusters of real processes: what their users see on good days and bad ones.
+//! End-to-end tests on clusters of real processes, with and without faults.
 //!
-//! One binary for all files: these tests mostly wait, so several run at a time. One file's tests alone:
-//! `cargo test -p rkv-ct --test processes nemesis::`.
+//! All files share one binary, because these tests mostly wait and can run concurrently. To run the
+//! tests of one file: `cargo test -p rkv-ct --test processes nemesis::`.
 
 mod addresses;
 mod alone;

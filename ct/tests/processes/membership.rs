@@ -1,4 +1,4 @@
-//! The life of a member, with real processes: weight, zone, replacement, a lost disk, a lost majority.
+//! Membership changes on real nodes: weight, zone, replacement, a lost disk and a lost majority.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ fn keys(count: usize) -> impl Iterator<Item = (String, String)> {
     (0..count).map(|i| (format!("key{i}"), format!("value{i}")))
 }
 
-/// A counter in database 1, which every node serves whenever it is asked.
+/// A counter in database 1, which every node must serve at all times.
 #[derive(Default)]
 struct Visits(i64);
 
@@ -38,7 +38,7 @@ impl Visits {
     }
 }
 
-/// Whether the node has a copy of database 1.
+/// Returns whether the node has a replica of database 1.
 fn has_visits(node: &Node) -> bool {
     let info = || node.redis()?.call(&["INFO", "cluster"]);
     info().is_ok_and(|info| info.text().contains("strong_replicas:1"))
@@ -48,10 +48,10 @@ fn peer(node: &Node) -> String {
     format!("127.0.0.1:{}", node.peer)
 }
 
-/// Carries out what is staged, as it was shown, and waits until that is done. What was shown.
+/// Commits the staged plan, waits until the cluster has settled, and returns the plan.
 fn commit(cluster: &Processes) -> Result<Value> {
     let plan = cluster.nodes[0].cli(&["cluster", "plan"])?;
-    let id = plan["plan"].as_str().context("something is staged")?;
+    let id = plan["plan"].as_str().context("no plan is staged")?;
     cluster.nodes[0].cli(&["cluster", "commit", "--plan", id])?;
     cluster.settle()?;
     Ok(plan)
@@ -62,7 +62,7 @@ fn staged(cluster: &Processes, args: &[&str]) -> Result<Value> {
     commit(cluster)
 }
 
-/// A member, as all are shown.
+/// Returns the entry of `name` in `rkv cluster members`.
 fn member(cluster: &Processes, name: &str) -> Result<Value> {
     let shown = cluster.nodes[0].cli(&["cluster", "members"])?;
     let all = shown["members"].as_array().cloned().unwrap_or_default();
@@ -70,36 +70,39 @@ fn member(cluster: &Processes, name: &str) -> Result<Value> {
     named.next().with_context(|| format!("{name} is a member"))
 }
 
-fn copies(cluster: &Processes, name: &str) -> Result<u64> {
+fn replica_count(cluster: &Processes, name: &str) -> Result<u64> {
     let member = member(cluster, name)?;
-    member["vnodes"].as_u64().context("copies are counted")
+    member["vnodes"].as_u64().context("no replica count")
 }
 
-fn rows(cluster: &Processes) -> Result<Vec<BTreeSet<String>>> {
+fn replica_sets(cluster: &Processes) -> Result<Vec<BTreeSet<String>>> {
     let ring = cluster.nodes[0].cli(&["cluster", "ring"])?;
     Ok(serde_json::from_value(ring["owners"].clone())?)
 }
 
-fn ends(node: &mut Node) -> Result<()> {
-    let mut how = None;
-    eventually("it ends by itself", || {
-        how = node.ended();
-        how.is_some()
+fn expect_clean_exit(node: &mut Node) -> Result<()> {
+    let mut exit_status = None;
+    eventually("the node exits by itself", || {
+        exit_status = node.ended();
+        exit_status.is_some()
     })?;
-    let how = how.context("it ended")?;
-    ensure!(how.success(), "{} ended with {how}", node.name);
+    let exit_status = exit_status.context("the node did not exit")?;
+    ensure!(
+        exit_status.success(),
+        "{} exited with {exit_status}",
+        node.name
+    );
     Ok(())
 }
 
-fn is_missed(cluster: &Processes, name: &str) -> Result<()> {
-    eventually("it is missed", || {
+fn wait_until_down(cluster: &Processes, name: &str) -> Result<()> {
+    eventually("the node is detected as down", || {
         member(cluster, name).is_ok_and(|member| member["reachable"] == false)
     })
 }
 
-/// Lost without it: a change that is planned well and carried out otherwise, or loses keys on the way.
 #[test]
-fn a_member_lives_through_every_change() -> Result<()> {
+fn every_membership_change_follows_its_plan_and_keeps_all_keys() -> Result<()> {
     let mut cluster = Processes::start(4, "fjall", "batch")?;
     cluster.join()?;
     set_all(&mut cluster.nodes[0].redis()?, keys(400))?;
@@ -107,9 +110,15 @@ fn a_member_lives_through_every_change() -> Result<()> {
     visits.count_all(&cluster)?;
 
     staged(&cluster, &["weight", "node1", "2"])?;
-    ensure!(copies(&cluster, "node1")? == 16, "all that a node can have");
+    ensure!(
+        replica_count(&cluster, "node1")? == 16,
+        "expected a replica of every partition"
+    );
     staged(&cluster, &["weight", "node1", "1"])?;
-    ensure!(copies(&cluster, "node1")? == 12, "a fourth of all");
+    ensure!(
+        replica_count(&cluster, "node1")? == 12,
+        "expected a quarter of the replicas"
+    );
 
     for (node, zone) in [
         ("node1", "a"),
@@ -125,39 +134,48 @@ fn a_member_lives_through_every_change() -> Result<()> {
         "three in two zones: {warnings}"
     );
     let zone_a = BTreeSet::from(["node1".to_owned(), "node2".to_owned()]);
-    for row in rows(&cluster)? {
-        let in_a = row.intersection(&zone_a).count();
-        ensure!(row.len() == 3 && (1..=2).contains(&in_a), "{row:?}");
+    for replicas in replica_sets(&cluster)? {
+        let in_a = replicas.intersection(&zone_a).count();
+        ensure!(
+            replicas.len() == 3 && (1..=2).contains(&in_a),
+            "{replicas:?}"
+        );
     }
 
-    // node5 gets what node4 has, and node4 goes.
-    let before = rows(&cluster)?;
+    // node5 takes over the replicas of node4, which then exits.
+    let before = replica_sets(&cluster)?;
     let fifth = cluster.another("node5")?;
     fifth.cli(&["cluster", "join", &peer(&cluster.nodes[0])])?;
     cluster.nodes[0].cli(&["cluster", "zone", "node5", "b"])?;
     staged(&cluster, &["replace", "node4", "node5"])?;
-    let renamed = |row: &BTreeSet<String>| -> BTreeSet<String> {
-        row.iter().map(|name| name.replace('4', "5")).collect()
+    let renamed = |replicas: &BTreeSet<String>| -> BTreeSet<String> {
+        replicas.iter().map(|name| name.replace('4', "5")).collect()
     };
     let expected: Vec<_> = before.iter().map(renamed).collect();
-    ensure!(rows(&cluster)? == expected, "others have moved too");
-    ends(&mut cluster.nodes[3])?;
+    ensure!(
+        replica_sets(&cluster)? == expected,
+        "other replicas have moved too"
+    );
+    expect_clean_exit(&mut cluster.nodes[3])?;
     cluster.nodes[3] = fifth;
     visits.count_all(&cluster)?;
 
-    // It comes back under its name without its disk, and has its places as before.
+    // The node rejoins under its name with an empty disk, and keeps its replica positions.
     cluster.nodes[3].kill()?;
     cluster.nodes[3].wipe()?;
     cluster.nodes[3].start()?;
     cluster.nodes[3].cli(&["cluster", "join", &peer(&cluster.nodes[0])])?;
     commit(&cluster)?;
     visits.count_all(&cluster)?;
-    ensure!(rows(&cluster)? == expected, "places were moved");
+    ensure!(
+        replica_sets(&cluster)? == expected,
+        "replica positions have changed"
+    );
     expect_all(&mut cluster.nodes[3].redis()?, keys(400))?;
 
-    // Lost for good, and replaced from the copies that are left.
+    // The node is lost permanently, and its replacement is rebuilt from the remaining replicas.
     cluster.nodes[3].kill()?;
-    is_missed(&cluster, "node5")?;
+    wait_until_down(&cluster, "node5")?;
     let sixth = cluster.another("node6")?;
     sixth.cli(&["cluster", "join", &peer(&cluster.nodes[0])])?;
     staged(&cluster, &["replace", "node5", "node6", "--force"])?;
@@ -165,16 +183,19 @@ fn a_member_lives_through_every_change() -> Result<()> {
     visits.count_all(&cluster)?;
     expect_all(&mut cluster.nodes[3].redis()?, keys(400))?;
 
-    // Lost for good, and not replaced.
+    // The node is lost permanently and is not replaced.
     cluster.nodes[3].kill()?;
-    is_missed(&cluster, "node6")?;
+    wait_until_down(&cluster, "node6")?;
     staged(&cluster, &["remove", "node6"])?;
-    ensure!(copies(&cluster, "node1")? == 16, "three have all");
+    ensure!(
+        replica_count(&cluster, "node1")? == 16,
+        "each of three nodes must have every partition"
+    );
     cluster.nodes.truncate(3);
     visits.count_all(&cluster)?;
     ensure!(
         cluster.nodes.iter().all(has_visits),
-        "so it is with strong copies"
+        "each node must have a replica of database 1"
     );
     let mut redis = cluster.nodes[1].redis()?;
     expect_all(&mut redis, keys(400))?;
@@ -184,48 +205,50 @@ fn a_member_lives_through_every_change() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: transfers that cannot be called off, or that leave copies on the wrong side when they are.
 #[test]
-fn what_is_on_its_way_is_called_off() -> Result<()> {
+fn cancel_stops_transfers_in_progress_and_keeps_all_keys() -> Result<()> {
     let slow = [("RKV_TRANSFERS__BYTES_PER_S", "20000")];
     let mut cluster = Processes::start_with(3, "fjall", "batch", &slow)?;
     let third = cluster.nodes.pop().context("three were started")?;
     cluster.join()?;
     set_all(&mut cluster.nodes[0].redis()?, keys(4_000))?;
-    let before = rows(&cluster)?;
+    let before = replica_sets(&cluster)?;
     third.cli(&["cluster", "join", &peer(&cluster.nodes[0])])?;
     cluster.nodes[0].cli(&["cluster", "commit"])?;
-    eventually("something is on its way", || {
+    eventually("a transfer is in progress", || {
         let status = cluster.nodes[0].cli(&["cluster", "status"]);
         status.unwrap_or_default()["transfers_active"].as_u64() > Some(0)
     })?;
     cluster.nodes[0].cli(&["cluster", "cancel"])?;
     let begun = Instant::now();
     cluster.settle()?;
-    ensure!(begun.elapsed() < Duration::from_secs(20), "they went on");
-    let moved = rows(&cluster)?
+    ensure!(
+        begun.elapsed() < Duration::from_secs(20),
+        "the transfers continued"
+    );
+    let moved = replica_sets(&cluster)?
         .iter()
         .zip(&before)
         .filter(|(now, then)| now != then)
         .count();
-    ensure!(moved < 16, "all was moved before it could be called off");
+    ensure!(moved < 16, "all transfers completed before the cancel");
     for node in [&cluster.nodes[0], &cluster.nodes[1], &third] {
         expect_all(&mut node.redis()?, keys(4_000))?;
     }
     Ok(())
 }
 
-/// Lost without it: a cluster that lost its majority is lost, goes on without a person having seen the price, or takes in
-/// nothing of what the others bring when they turn up after all.
+/// Verifies that recovery requires the operator to accept the data loss, and that the data of lost
+/// nodes is merged if they return.
 #[test]
-fn a_lost_majority_is_left_behind() -> Result<()> {
+fn cluster_recovers_from_a_lost_majority() -> Result<()> {
     let mut cluster = Processes::start(5, "fjall", "batch")?;
     cluster.join()?;
     let mut visits = Visits::default();
     visits.count_all(&cluster)?;
     cluster.settle()?;
     set_all(&mut cluster.nodes[0].redis()?, keys(400))?;
-    // Of the three copies of database 1 one is left.
+    // Only one of the three replicas of database 1 survives.
     cluster.nodes.sort_by_key(|node| !has_visits(node));
     cluster.nodes.swap(1, 3);
     let names: Vec<String> = cluster.nodes.iter().map(|node| node.name.clone()).collect();
@@ -233,7 +256,7 @@ fn a_lost_majority_is_left_behind() -> Result<()> {
         cluster.nodes[lost].kill()?;
     }
     for lost in &names[2..] {
-        is_missed(&cluster, lost)?;
+        wait_until_down(&cluster, lost)?;
     }
     let lost = names[2..].iter().map(String::as_str);
     let recover: Vec<&str> = ["cluster", "recover", "--without"]
@@ -245,26 +268,26 @@ fn a_lost_majority_is_left_behind() -> Result<()> {
         code == Some(4) && shown["error"]["reason"] == "data_loss",
         "{code:?} {shown}"
     );
-    let is_told = shown["error"].to_string().contains("keyspace strong");
-    ensure!(is_told, "what of database 1 may be lost: {shown}");
+    let names_keyspace = shown["error"].to_string().contains("keyspace strong");
+    ensure!(names_keyspace, "no warning about database 1: {shown}");
     cluster.nodes[0].cli(&[&recover[..], &["--accept-data-loss"]].concat())?;
     visits.count(&cluster.nodes[1])?;
     cluster.settle()?;
-    for row in rows(&cluster)? {
+    for replicas in replica_sets(&cluster)? {
         let two = names[..2].iter().cloned().collect();
-        ensure!(row == two, "{row:?}");
+        ensure!(replicas == two, "{replicas:?}");
     }
     set_all(
         &mut cluster.nodes[1].redis()?,
         [("after".into(), "1".into())].into_iter(),
     )?;
 
-    // Who comes back brings what it has, and goes.
+    // The lost nodes restart, hand off their data and exit.
     for lost in 2..5 {
         cluster.nodes[lost].start()?;
     }
     for lost in 2..5 {
-        ends(&mut cluster.nodes[lost])?;
+        expect_clean_exit(&mut cluster.nodes[lost])?;
     }
     cluster.settle()?;
     for at in [0, 1] {
@@ -274,8 +297,8 @@ fn a_lost_majority_is_left_behind() -> Result<()> {
     Ok(())
 }
 
-/// How many entries were mended in reads and by comparisons, at all nodes.
-fn mended(cluster: &Processes) -> Result<f64> {
+/// Returns the number of entries repaired by read repair and anti-entropy on all nodes.
+fn repairs(cluster: &Processes) -> Result<f64> {
     let names = ["rkv_anti_entropy_repairs_total", "rkv_read_repairs_total"];
     let mut sum = 0.0;
     for node in &cluster.nodes {
@@ -289,14 +312,14 @@ fn mended(cluster: &Processes) -> Result<f64> {
     Ok(sum)
 }
 
-/// A node is away for `away` of writes and deletes, and back.
-fn away_and_back(away: Duration) -> Result<()> {
+/// Keeps a node down for `downtime` under writes and deletes, then checks that it catches up.
+fn check_catch_up(downtime: Duration) -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;
     set_all(&mut cluster.nodes[0].redis()?, keys(1_000))?;
     cluster.nodes[2].kill()?;
     let (mut redis, begun, mut round) = (cluster.nodes[0].redis()?, Instant::now(), 0);
-    while begun.elapsed() < away {
+    while begun.elapsed() < downtime {
         round += 1;
         let some = (0..1_000).filter(|i| i % 3 == round % 3);
         let value = format!("round{round}");
@@ -310,10 +333,10 @@ fn away_and_back(away: Duration) -> Result<()> {
     }
     cluster.nodes[2].start()?;
     cluster.settle()?;
-    // Nobody reads: what is mended from here on is mended by what the nodes do by themselves.
-    let (mut before, mut since) = (mended(&cluster)?, Instant::now());
-    eventually("nothing is mended for three seconds", || {
-        let now = mended(&cluster).unwrap_or(-1.0);
+    // There are no reads, so all repairs from here on are background repairs.
+    let (mut before, mut since) = (repairs(&cluster)?, Instant::now());
+    eventually("no repair occurs for three seconds", || {
+        let now = repairs(&cluster).unwrap_or(-1.0);
         if now != before {
             (before, since) = (now, Instant::now());
         }
@@ -322,24 +345,21 @@ fn away_and_back(away: Duration) -> Result<()> {
     for i in 0..1_000 {
         expect_equal_copies(&mut redis, &format!("key{i}"))?;
     }
-    ensure!(mended(&cluster)? == before, "reads found something to mend");
+    ensure!(repairs(&cluster)? == before, "reads triggered repairs");
     Ok(())
 }
 
-/// Lost without it: what a node missed, deletes above all, is made good only when somebody reads it, or never stops being.
 #[test]
-fn who_was_away_becomes_like_the_others_though_nobody_reads() -> Result<()> {
-    away_and_back(Duration::from_secs(3))
+fn restarted_node_catches_up_without_reads() -> Result<()> {
+    check_catch_up(Duration::from_secs(3))
 }
 
-/// The same for a minute.
 #[test]
 #[ignore = "takes more than a minute"]
-fn who_was_away_for_a_minute_becomes_like_the_others() -> Result<()> {
-    away_and_back(Duration::from_secs(60))
+fn restarted_node_catches_up_after_a_minute() -> Result<()> {
+    check_catch_up(Duration::from_secs(60))
 }
 
-/// Lost without it: many that join in one plan take for ever, or never come to rest.
 #[test]
 #[ignore = "starts ten nodes"]
 fn ten_nodes_join_in_one_plan() -> Result<()> {
@@ -347,10 +367,10 @@ fn ten_nodes_join_in_one_plan() -> Result<()> {
     set_all(&mut cluster.nodes[0].redis()?, keys(10_000))?;
     let begun = Instant::now();
     cluster.join()?;
-    println!("ten nodes are one after {:?}", begun.elapsed());
+    println!("ten nodes joined in {:?}", begun.elapsed());
     ensure!(
         begun.elapsed() < Duration::from_secs(60),
-        "it takes a minute"
+        "the join took over a minute"
     );
     expect_all(&mut cluster.nodes[9].redis()?, keys(10_000))?;
     cluster.nodes[9].stop().map(drop)

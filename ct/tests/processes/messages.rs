@@ -1,4 +1,4 @@
-//! PUBLISH, and scripts, where subscribers and callers are on different nodes.
+//! Pub/Sub and scripts with clients on different nodes.
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Processes, Redis, Reply, eventually};
@@ -16,10 +16,10 @@ pub(super) fn strong(port: u16) -> Result<Redis> {
     Ok(redis)
 }
 
-/// Lost without it: scripts of a pipeline overtake its other commands, what they publish is lost or taken for a reply, or statistics
-/// name another command than the client has sent.
+/// Also verifies that messages published by scripts are delivered, and that statistics name the
+/// command that the client sent.
 #[test]
-fn scripts_keep_their_place_in_a_pipeline() -> Result<()> {
+fn scripts_keep_their_order_in_a_pipeline() -> Result<()> {
     let cluster = Processes::start(1, "memory", "batch")?;
     let port = cluster.nodes[0].redis;
     let (mut redis, mut listener) = (strong(port)?, strong(port)?);
@@ -55,10 +55,9 @@ fn scripts_keep_their_place_in_a_pipeline() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: whoever is connected to another node than the publisher hears nothing, or before what was written with the
-/// message can be read.
+/// Also verifies that writes made before a message are readable when it arrives.
 #[test]
-fn subscribers_of_all_nodes_hear_what_any_node_is_told() -> Result<()> {
+fn subscribers_on_all_nodes_receive_messages_from_any_node() -> Result<()> {
     let cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     let port = |node: usize| cluster.nodes[node].redis;
@@ -79,8 +78,8 @@ fn subscribers_of_all_nodes_hear_what_any_node_is_told() -> Result<()> {
     publisher.call(&["SET", "result", "done"])?;
     publisher.call(&["PUBLISH", "news", "together"])?;
     publisher.call(&["GET", "result"])?;
-    let told = texts(&publisher.call(&["EXEC"])?);
-    ensure!(told == ["OK", "3", "done"], "{told:?}");
+    let result = texts(&publisher.call(&["EXEC"])?);
+    ensure!(result == ["OK", "3", "done"], "{result:?}");
     let script =
         "redis.call('SET', 'script', 'done') redis.call('PUBLISH', 'news', ARGV[1]) return 1";
     publisher.call(&["EVAL", script, "0", "script"])?;
@@ -96,20 +95,25 @@ fn subscribers_of_all_nodes_hear_what_any_node_is_told() -> Result<()> {
     ];
     for (node, listener) in listeners.iter_mut().enumerate() {
         for (kind, text) in expected {
-            let heard = texts(&listener.reply()?);
-            ensure!(heard == [kind, "news", text], "node {node}: {heard:?}");
+            let received = texts(&listener.reply()?);
+            ensure!(
+                received == [kind, "news", text],
+                "node {node}: {received:?}"
+            );
             if ["script", "behind"].contains(&text) {
                 let found = strong(port(node))?.call(&["GET", text])?.text();
-                ensure!(found == "done", "node {node} finds {found:?} behind {text}");
+                ensure!(
+                    found == "done",
+                    "node {node} reads {found:?} after message {text}"
+                );
             }
         }
     }
     Ok(())
 }
 
-/// Lost without it: a client that has loaded a script is told NOSCRIPT after it has gone to another node.
 #[test]
-fn a_loaded_script_outlives_its_node() -> Result<()> {
+fn loaded_script_survives_the_loss_of_its_node() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;
     strong(cluster.nodes[1].redis)?.call(&["SET", "a", "b"])?;
@@ -125,11 +129,11 @@ fn a_loaded_script_outlives_its_node() -> Result<()> {
     ensure!(run(cluster.nodes[2].redis)? == "b");
     cluster.nodes[0].kill()?;
     for node in &cluster.nodes[1..] {
-        let told = run(node.redis)?;
-        ensure!(told == "b", "{}: {told}", node.name);
+        let result = run(node.redis)?;
+        ensure!(result == "b", "{}: {result}", node.name);
     }
     cluster.nodes[0].start()?;
     eventually("it finds the script again", || {
-        run(cluster.nodes[0].redis).is_ok_and(|told| told == "b")
+        run(cluster.nodes[0].redis).is_ok_and(|result| result == "b")
     })
 }

@@ -1,4 +1,4 @@
-//! Two machines are given one `node.name`: who is a member stays one, and the other is told.
+//! Duplicate `node.name`: the existing member stays, and the second node reports the conflict.
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::{Node, Processes, eventually, expect_all, set_all};
@@ -14,8 +14,8 @@ fn peer(node: &Node) -> String {
     format!("127.0.0.1:{}", node.peer)
 }
 
-/// Status and log of the second node both name what is wrong.
-fn is_told(second: &Node) -> Result<()> {
+/// Waits until both the status and the log of the second node report the conflict.
+fn expect_conflict_report(second: &Node) -> Result<()> {
     eventually("its status says why", || {
         let shown = second.cli(&["status"]).unwrap_or_default();
         shown.to_string().contains(TAKEN)
@@ -26,36 +26,35 @@ fn is_told(second: &Node) -> Result<()> {
     })
 }
 
-/// What is staged, and where the members are.
+/// Returns the staged plan and the members' addresses.
 fn state(cluster: &Processes) -> Result<[Value; 2]> {
     let one = &cluster.nodes[0];
     let plan = one.cli(&["cluster", "plan"])?["plan"].clone();
     let members = one.cli(&["cluster", "members"])?;
     let members = members["members"].as_array().into_iter().flatten();
-    let places = members.map(|member| member["peer"].clone()).collect();
-    Ok([plan, places])
+    let addresses = members.map(|member| member["peer"].clone()).collect();
+    Ok([plan, addresses])
 }
 
-/// Lost without it: who gave two machines one name is told that a majority is gone, or nothing at all, and mends what is whole.
 #[test]
-fn a_second_node_of_a_members_name_is_told_so() -> Result<()> {
+fn join_with_a_duplicate_name_is_rejected() -> Result<()> {
     let cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     set_all(&mut cluster.nodes[0].redis()?, keys())?;
     let before = state(&cluster)?;
-    // The claimant, the member of that name itself, and another.
-    for asked in &cluster.nodes {
+    // Join through the claimant, the member with that name, and a third member.
+    for contact in &cluster.nodes {
         let others = Processes::start(2, "memory", "batch")?;
         let second = &others.nodes[1];
-        let (code, answer) = second.cli_raw(&["cluster", "join", &peer(asked)])?;
+        let (code, answer) = second.cli_raw(&["cluster", "join", &peer(contact)])?;
         let error = &answer["error"];
-        let says = error["message"].as_str().unwrap_or_default();
+        let message = error["message"].as_str().unwrap_or_default();
         ensure!(
-            code == Some(4) && error["reason"] == "duplicate_name" && says.contains(TAKEN),
+            code == Some(4) && error["reason"] == "duplicate_name" && message.contains(TAKEN),
             "{} answers {code:?}: {answer}",
-            asked.name
+            contact.name
         );
-        is_told(second)?;
+        expect_conflict_report(second)?;
     }
     let after = state(&cluster)?;
     ensure!(before == after, "{before:?} became {after:?}");
@@ -65,9 +64,8 @@ fn a_second_node_of_a_members_name_is_told_so() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a machine that was given a name twice takes a member's place, since that one was being restarted when it asked.
 #[test]
-fn who_returns_keeps_its_place_from_a_second_node_of_its_name() -> Result<()> {
+fn restarting_member_is_not_displaced_by_a_duplicate_name() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;
     set_all(&mut cluster.nodes[0].redis()?, keys())?;
@@ -78,7 +76,7 @@ fn who_returns_keeps_its_place_from_a_second_node_of_its_name() -> Result<()> {
     let first = peer(&cluster.nodes[0]);
     second.cli(&["cluster", "join", &first])?;
     cluster.nodes[1].start()?;
-    is_told(second)?;
+    expect_conflict_report(second)?;
     eventually("nothing is staged", || {
         let plan = cluster.nodes[0].cli(&["cluster", "plan"]);
         plan.is_ok_and(|plan| plan["plan"] == before[0])

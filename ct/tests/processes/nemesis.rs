@@ -1,4 +1,4 @@
-//! Nodes that join, die and come back while clients go on.
+//! Joins, crashes and restarts under client load.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use rkv_ct::processes::{
     Node, Processes, Redis, Reply, eventually, expect_all, expect_equal_copies, set_all,
 };
 
-/// One writer of its own keys, which reads them back: what it was told, and when it was told an error.
+/// The results of one client that writes its own keys and reads them back.
 struct Load {
     written: BTreeMap<String, String>,
     errors: Vec<(Instant, String)>,
@@ -76,7 +76,7 @@ fn join_under_load(backend: &str, keys: usize) -> Result<()> {
     cluster.settle()?;
     for load in &loads {
         ensure!(load.errors.is_empty(), "{:?}", load.errors.first());
-        ensure!(load.requests > 0, "a load that asks nothing shows nothing");
+        ensure!(load.requests > 0, "the client sent no requests");
     }
     for node in &cluster.nodes {
         let mut redis = node.redis()?;
@@ -95,58 +95,53 @@ fn join_under_load(backend: &str, keys: usize) -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a write that a membership change loses, on the durable engine.
 #[test]
 fn two_nodes_join_under_load_on_fjall() -> Result<()> {
     join_under_load("fjall", 5_000)
 }
 
-/// Lost without it: the same on sled.
 #[test]
 fn two_nodes_join_under_load_on_sled() -> Result<()> {
     join_under_load("sled", 5_000)
 }
 
-/// Lost without it: the same in memory.
 #[test]
 fn two_nodes_join_under_load_in_memory() -> Result<()> {
     join_under_load("memory", 5_000)
 }
 
-/// The full size of the promise; `cargo test -p rkv-ct --test processes nemesis:: -- --ignored`.
+/// Run with `cargo test -p rkv-ct --test processes nemesis:: -- --ignored`.
 #[test]
 #[ignore = "takes minutes: 100,000 keys on each engine"]
-fn a_hundred_thousand_keys_move_under_load() -> Result<()> {
+fn hundred_thousand_keys_move_under_load() -> Result<()> {
     ["fjall", "sled", "memory"]
         .into_iter()
         .try_for_each(|backend| join_under_load(backend, 100_000))
 }
 
-/// Lost without it: a node's death that clients see as more than a moment, or hints that never drain.
 #[test]
-fn any_of_three_nodes_may_die_under_load() -> Result<()> {
-    each_dies("fjall", Duration::ZERO)
+fn node_crash_causes_only_brief_errors_and_hints_drain() -> Result<()> {
+    kill_each_node("fjall", Duration::ZERO)
 }
 
-/// Half a minute after each death in which nobody may see an error.
 #[test]
 #[ignore = "takes minutes: 35 s for each of three nodes on each engine"]
-fn half_a_minute_after_a_death_is_quiet() -> Result<()> {
+fn no_errors_occur_during_half_a_minute_of_downtime() -> Result<()> {
     ["fjall", "sled", "memory"]
         .into_iter()
-        .try_for_each(|backend| each_dies(backend, Duration::from_secs(33)))
+        .try_for_each(|backend| kill_each_node(backend, Duration::from_secs(33)))
 }
 
-fn each_dies(backend: &str, away: Duration) -> Result<()> {
+fn kill_each_node(backend: &str, downtime: Duration) -> Result<()> {
     let mut cluster = Processes::start(3, backend, "batch")?;
     cluster.join()?;
     (0..3).try_for_each(|victim| {
-        kill_one(&mut cluster, victim, away)
+        kill_one(&mut cluster, victim, downtime)
             .with_context(|| format!("node{} of three on {backend}", victim + 1))
     })
 }
 
-fn kill_one(cluster: &mut Processes, victim: usize, away: Duration) -> Result<()> {
+fn kill_one(cluster: &mut Processes, victim: usize, downtime: Duration) -> Result<()> {
     let survivors: Vec<u16> = (0..3)
         .filter(|at| *at != victim)
         .map(|at| cluster.nodes[at].redis)
@@ -160,7 +155,7 @@ fn kill_one(cluster: &mut Processes, victim: usize, away: Duration) -> Result<()
             .map(|(port, prefix)| scope.spawn(move || load(*port, own_keys(prefix, 100), stop)))
             .collect();
         let at = (victim + 1) % 3;
-        let ran = die_and_return(&mut cluster.nodes, victim, at, away);
+        let ran = kill_and_restart(&mut cluster.nodes, victim, at, downtime);
         stop.store(true, Ordering::Relaxed);
         let loads = writers
             .into_iter()
@@ -188,15 +183,23 @@ fn kill_one(cluster: &mut Processes, victim: usize, away: Duration) -> Result<()
     Ok(())
 }
 
-/// Kills a node, waits until it is missed, has been `away` for so long and hints are held for it, and starts it again.
-fn die_and_return(nodes: &mut [Node], victim: usize, at: usize, away: Duration) -> Result<Instant> {
+/// Kills a node and restarts it once it is detected as down, `downtime` has elapsed and hints are
+/// stored for it. Returns the time of the kill.
+fn kill_and_restart(
+    nodes: &mut [Node],
+    victim: usize,
+    at: usize,
+    downtime: Duration,
+) -> Result<Instant> {
     nodes[victim].kill()?;
     let killed_at = Instant::now();
     let status = |node: &Node| node.cli(&["cluster", "status"]);
-    eventually("the dead node is missed and hints are held", || {
+    eventually("the node is detected as down and hints are stored", || {
         status(&nodes[at]).is_ok_and(|status| {
             let unreachable = status["unreachable"].as_array().map_or(0, Vec::len);
-            killed_at.elapsed() >= away && unreachable == 1 && status["hints"].as_u64() > Some(50)
+            killed_at.elapsed() >= downtime
+                && unreachable == 1
+                && status["hints"].as_u64() > Some(50)
         })
     })?;
     nodes[victim].start()?;

@@ -1,4 +1,4 @@
-//! More than a node can take, on real nodes: peers that stand still while clients go on.
+//! Overload on real nodes: clients keep writing while peers are paused.
 
 use std::time::Duration;
 
@@ -7,23 +7,24 @@ use rkv_ct::processes::{Processes, Reply, eventually, expect_equal_copies};
 
 const CLIENTS: usize = 8;
 const ROUNDS: usize = 40;
-/// Commands of a round.
+/// Commands per round.
 const PIPELINE: usize = 100;
 const KEYS: usize = 200;
 const VALUE_BYTES: usize = 4096;
-/// What a node may hold of requests that wait for somebody who does not answer, besides its data.
-const WAITING_BYTES: u64 = 384 << 20;
+/// Maximum memory growth of a node while its requests wait for unresponsive peers.
+const MAX_PENDING_BYTES: u64 = 384 << 20;
 
 fn key(client: usize, at: usize) -> String {
     format!("key{client}-{}", at % KEYS)
 }
 
-/// Values tell which write they are of.
+/// Returns a value that identifies write number `at`.
 fn value(at: usize) -> String {
     format!("{at:0VALUE_BYTES$}")
 }
 
-/// One client's writes, in rounds; by key, the last write and whether it was acknowledged.
+/// Runs one client's writes. Returns the number of each key's last write, or `None` if that write
+/// was not acknowledged.
 fn write(port: u16, client: usize) -> Result<Vec<Option<usize>>> {
     let mut redis = rkv_ct::processes::Redis::connect(port)?;
     let mut acknowledged = vec![None; KEYS];
@@ -37,9 +38,9 @@ fn write(port: u16, client: usize) -> Result<Vec<Option<usize>>> {
             acknowledged[at % KEYS] = match &reply {
                 Reply::Simple(ok) if ok == "OK" => Some(at),
                 Reply::Error(text) => {
-                    let remedies = ["UNKNOWN", "TRYAGAIN", "BUSY", "CLUSTERDOWN", "NOREPLICAS"];
+                    let codes = ["UNKNOWN", "TRYAGAIN", "BUSY", "CLUSTERDOWN", "NOREPLICAS"];
                     let code = text.split(' ').next().unwrap_or_default();
-                    ensure!(remedies.contains(&code), "{text}");
+                    ensure!(codes.contains(&code), "{text}");
                     None
                 }
                 other => anyhow::bail!("no reply to a SET: {}", other.text()),
@@ -49,8 +50,9 @@ fn write(port: u16, client: usize) -> Result<Vec<Option<usize>>> {
     Ok(acknowledged)
 }
 
-/// Stops some of three nodes, writes at the first, lets them go on; what was acknowledged last is everywhere.
-fn stand_still(stopped: std::ops::Range<usize>) -> Result<usize> {
+/// Pauses some of three nodes, writes through the first and resumes them. Checks the keys with an
+/// acknowledged last write, and returns their number.
+fn write_while_paused(stopped: std::ops::Range<usize>) -> Result<usize> {
     let cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     let first = &cluster.nodes[0];
@@ -62,19 +64,19 @@ fn stand_still(stopped: std::ops::Range<usize>) -> Result<usize> {
     let writers: Vec<_> = (0..CLIENTS)
         .map(|client| std::thread::spawn(move || write(port, client)))
         .collect();
-    let mut most = before;
+    let mut peak = before;
     while !writers.iter().all(std::thread::JoinHandle::is_finished) {
-        most = most.max(first.resident_bytes()?);
+        peak = peak.max(first.resident_bytes()?);
         std::thread::park_timeout(Duration::from_millis(20));
     }
-    let grown = most.saturating_sub(before);
-    ensure!(grown < WAITING_BYTES, "{grown} bytes more than before");
+    let grown = peak.saturating_sub(before);
+    ensure!(grown < MAX_PENDING_BYTES, "{grown} bytes more than before");
     for node in &cluster.nodes[stopped] {
         node.resume()?;
     }
     let mut count = 0;
     let mut redis = first.redis()?;
-    eventually("writes to be taken again", || {
+    eventually("writes to be accepted again", || {
         redis
             .call(&["SET", "after", "it"])
             .is_ok_and(|reply| reply.text() == "OK")
@@ -85,15 +87,15 @@ fn stand_still(stopped: std::ops::Range<usize>) -> Result<usize> {
         for (at, last) in acknowledged.into_iter().enumerate() {
             let Some(last) = last else { continue };
             count += 1;
-            let held = redis.call(&["GET", &key(client, at)])?.text();
+            let read = redis.call(&["GET", &key(client, at)])?.text();
             ensure!(
-                held == value(last),
+                read == value(last),
                 "{} is not write {last}",
                 key(client, at)
             );
             if at % 50 == 0 {
-                // Who stood still may have to be dialled once more.
-                eventually("copies to be equal", || {
+                // The connection to a paused node may have to be reopened.
+                eventually("replicas to be equal", || {
                     expect_equal_copies(&mut redis, &key(client, at)).is_ok()
                 })?;
             }
@@ -102,10 +104,9 @@ fn stand_still(stopped: std::ops::Range<usize>) -> Result<usize> {
     Ok(count)
 }
 
-/// Lost without it: one node that hangs takes the memory of those that go on, or what they acknowledged meanwhile.
 #[test]
-fn a_stopped_node_costs_bounded_memory_and_no_write() -> Result<()> {
-    let acknowledged = stand_still(2..3)?;
+fn paused_node_costs_bounded_memory_and_no_writes() -> Result<()> {
+    let acknowledged = write_while_paused(2..3)?;
     ensure!(
         acknowledged == CLIENTS * KEYS,
         "{acknowledged} acknowledged"
@@ -113,10 +114,8 @@ fn a_stopped_node_costs_bounded_memory_and_no_write() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a node without its quorum fills its memory, leaves clients without an answer, or does not go on when
-/// the others do.
 #[test]
-fn a_node_that_is_left_alone_answers_and_goes_on() -> Result<()> {
-    stand_still(1..3)?;
+fn node_without_a_quorum_replies_with_bounded_memory_and_recovers() -> Result<()> {
+    write_while_paused(1..3)?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! A service of one's own: three processes of an example program that is a node.
+//! User-defined services and state machines, on an example program that embeds a node.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +20,7 @@ const CALLS: u64 = 50;
 const KEYS: u64 = 4;
 
 fn limiters(count: usize) -> Result<Processes> {
-    // Who is killed has forgotten everything.
+    // A killed node loses all its data.
     programs(count, "memory")
 }
 
@@ -42,7 +42,7 @@ async fn client(cluster: &Processes) -> Result<Client> {
     Ok(Client::connect(seeds).await?)
 }
 
-/// What callers know of the example's machine.
+/// Client-side stub of the `limiter` example's state machine.
 #[derive(Default, Serialize, Deserialize)]
 struct Limiter;
 
@@ -61,41 +61,45 @@ impl Machine for Limiter {
     }
 }
 
-/// Asks to be let through once; how often that was so by now.
+/// Takes one permit and returns the number taken so far.
 async fn call(client: &Client, who: &str) -> Result<u64, rkv_client::Error> {
     let limiter = client.machines::<Limiter>("limiter").at(who);
-    // One window, from 1970 on.
+    // A single window that starts at the Unix epoch.
     let left = limiter.write((LIMIT, u64::MAX)).await?;
     Ok(LIMIT - left.unwrap_or(0))
 }
 
-/// Calls, and tells of each whether it was acknowledged (else it may have been carried out).
-async fn calls(client: Client, number: u64, tell: UnboundedSender<(u64, bool)>) -> Result<()> {
+/// Makes calls and reports whether each was acknowledged. An unacknowledged call may have been
+/// executed.
+async fn calls(
+    client: Client,
+    number: u64,
+    outcome_tx: UnboundedSender<(u64, bool)>,
+) -> Result<()> {
     for n in 0..CALLS {
         let key = (number + n) % KEYS;
         match call(&client, &format!("who{key}")).await {
-            Ok(_) => tell.send((key, true))?,
-            Err(error) if error.was_maybe_applied() => tell.send((key, false))?,
+            Ok(_) => outcome_tx.send((key, true))?,
+            Err(error) if error.was_maybe_applied() => outcome_tx.send((key, false))?,
             Err(error) => return Err(error.into()),
         }
     }
     Ok(())
 }
 
-/// Lost without it: a service of one's own acknowledges what one node alone has, and that node dies.
 #[test]
-fn a_killed_node_forgets_no_acknowledged_call() -> Result<()> {
+fn killed_node_loses_no_acknowledged_call() -> Result<()> {
     let mut cluster = limiters(3)?;
     let runtime = Runtime::new()?;
     let client = runtime.block_on(client(&cluster))?;
     let (mut acknowledged, mut unknown) = (BTreeMap::new(), 0);
     for node in 0..3 {
-        let (tell, mut told) = unbounded_channel();
-        let callers = (0..CALLERS).map(|number| calls(client.clone(), number, tell.clone()));
+        let (outcome_tx, mut outcome_rx) = unbounded_channel();
+        let callers = (0..CALLERS).map(|number| calls(client.clone(), number, outcome_tx.clone()));
         let callers: Vec<_> = callers.map(|caller| runtime.spawn(caller)).collect();
-        drop(tell);
+        drop(outcome_tx);
         let mut count = 0;
-        while let Some((key, is_acknowledged)) = told.blocking_recv() {
+        while let Some((key, is_acknowledged)) = outcome_rx.blocking_recv() {
             count += 1;
             match is_acknowledged {
                 true => *acknowledged.entry(key).or_insert(0) += 1,
@@ -120,7 +124,7 @@ fn a_killed_node_forgets_no_acknowledged_call() -> Result<()> {
         cluster.nodes[node].start()?;
         cluster.settle()?;
     }
-    // A test in which most calls are unknown shows nothing.
+    // The test proves nothing if most outcomes are unknown.
     ensure!(
         unknown <= 3 * CALLERS * CALLS / 10,
         "{unknown} calls are unknown"
@@ -128,9 +132,8 @@ fn a_killed_node_forgets_no_acknowledged_call() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a member whose program lacks a service holds up its own join, or calls that reach it.
 #[test]
-fn who_lacks_the_service_holds_nobody_up() -> Result<()> {
+fn member_without_the_service_blocks_neither_its_join_nor_calls() -> Result<()> {
     let cluster = limiters(2)?;
     let runtime = Runtime::new()?;
     let client = runtime.block_on(client(&cluster))?;
@@ -145,7 +148,7 @@ fn who_lacks_the_service_holds_nobody_up() -> Result<()> {
     let first = format!("127.0.0.1:{}", cluster.nodes[0].peer);
     plain.cli(&["cluster", "join", &first])?;
     let mut plan = Value::Null;
-    eventually("the plan names who lacks the service", || {
+    eventually("the plan names the node without the service", || {
         let planned = cluster.nodes[0].cli(&["cluster", "plan"]);
         plan = planned.unwrap_or_default();
         let warnings = plan["warnings"].to_string();
@@ -162,7 +165,7 @@ fn who_lacks_the_service_holds_nobody_up() -> Result<()> {
     Ok(())
 }
 
-/// What callers know of the other example's machine.
+/// Client-side stub of the `store` example's state machine.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Store;
 
@@ -184,9 +187,8 @@ impl Machine for Store {
     }
 }
 
-/// Lost without it: a state machine forgets what it acknowledged when its leader is killed, or operators cannot see or drop it.
 #[test]
-fn a_machine_outlives_its_leader_and_is_shown_and_dropped() -> Result<()> {
+fn state_machine_survives_its_leader_and_can_be_shown_and_dropped() -> Result<()> {
     let mut cluster = programs(3, "fjall")?;
     let runtime = Runtime::new()?;
     let store = runtime
@@ -219,15 +221,18 @@ fn a_machine_outlives_its_leader_and_is_shown_and_dropped() -> Result<()> {
     ensure!(status["shards"]["all"] == 1, "{status}");
 
     node.cli(&["keyspace", "set", "store", "stale_reads=false"])?;
-    let near = runtime.block_on(store.stale().read("first".into()));
-    let near = near.err().context("it is switched off")?.to_string();
-    ensure!(near.contains("takes no stale reads"), "{near}");
+    let stale_read = runtime.block_on(store.stale().read("first".into()));
+    let stale_read = stale_read
+        .err()
+        .context("stale reads are disabled")?
+        .to_string();
+    ensure!(stale_read.contains("takes no stale reads"), "{stale_read}");
     let split = node.cli(&["keyspace", "set", "store", "shards=2"]);
-    ensure!(split.is_err(), "one state has no parts");
+    ensure!(split.is_err(), "a single state machine cannot be sharded");
 
     node.cli(&["keyspace", "drop", "store", "--yes"])?;
     put("second")?;
-    ensure!(read()?.is_none(), "its state is gone");
+    ensure!(read()?.is_none(), "the state survived the drop");
     Ok(())
 }
 

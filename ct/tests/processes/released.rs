@@ -1,10 +1,11 @@
-//! Data folders that released programs wrote, in `ct/released`: a compressed tar for each, with a folder for each engine and `replies.json`.
+//! Compatibility with data directories written by released versions. `ct/released` has one archive
+//! per release, with a directory per engine and `replies.json`.
 //!
-//! A new release gets one by
+//! To add the archive of a new release, run
 //!
 //!     RKV_OLD=PROGRAM RKV_NAME=0.1.0 cargo test -p rkv-ct --test processes released:: -- --ignored
 //!
-//! PROGRAM may be that release's `store` example; the state of its state machine is then written too.
+//! PROGRAM may be that release's `store` example, which adds the state of its state machine.
 
 use std::path::Path;
 use std::process::Command;
@@ -17,18 +18,20 @@ use serde_json::{Value, json};
 use super::own_services::{Put, Store};
 
 const ARCHIVES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/released");
-/// How each engine's node ended: what was written last lies in another place after a kill.
-const ENGINES: [(&str, End); 2] = [("fjall", End::Killed), ("sled", End::Stopped)];
-/// What is in the machine's state.
+/// How the node is shut down for each engine. After a kill, the latest writes are stored in a
+/// different place than after a clean stop.
+const ENGINES: [(&str, Shutdown); 2] = [("fjall", Shutdown::Killed), ("sled", Shutdown::Stopped)];
+/// The contents of the state machine.
 const MACHINE: [(&str, &str); 2] = [("first", "x"), ("second", "y")];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum Shutdown {
     Killed,
     Stopped,
 }
 
-/// What is written, and what reads it. A program that does not know one of these refuses it, and its folder lacks it.
+/// Returns the writes and the reads that check them. An old version rejects the commands that it
+/// does not know, so its archive lacks them.
 fn commands(database: &str) -> (Vec<Vec<String>>, Vec<Vec<String>>) {
     let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
     let all = |lines: &[&str]| lines.iter().map(|line| words(line)).collect::<Vec<_>>();
@@ -44,7 +47,7 @@ fn commands(database: &str) -> (Vec<Vec<String>>, Vec<Vec<String>>) {
         reads.extend(all(&["XINFO GROUPS x", "BITCOUNT bits", "PFCOUNT p"]));
     }
     for at in 0..60 {
-        // Not all keys are words.
+        // Include keys with non-ASCII and control characters.
         let key = match at % 3 {
             0 => format!("schl\u{fc}ssel {{{at}}} \r\n"),
             _ => format!("user:{at}"),
@@ -68,12 +71,12 @@ fn call(redis: &mut Redis, command: &[String]) -> Result<Reply> {
     redis.call(&words)
 }
 
-/// A reply as `replies.json` has it.
-fn told(reply: &Reply) -> Value {
+/// Converts a reply to its form in `replies.json`.
+fn to_json(reply: &Reply) -> Value {
     match reply {
         Reply::Integer(number) => json!(number),
         Reply::Bulk(None) => Value::Null,
-        Reply::Array(items) => items.iter().map(told).collect(),
+        Reply::Array(items) => items.iter().map(to_json).collect(),
         Reply::Simple(_) | Reply::Error(_) | Reply::Bulk(Some(_)) => json!(reply.text()),
     }
 }
@@ -81,21 +84,21 @@ fn told(reply: &Reply) -> Value {
 fn nodes(backend: &str) -> Result<Processes> {
     let shape = Shape {
         backend: backend.to_owned(),
-        // Killed nodes are read on another machine, which is as if the power had failed.
+        // The data of a killed node is read on another host, which amounts to a power failure.
         durability: "always".to_owned(),
         ..Shape::default()
     };
     Processes::start_shaped(0, shape)
 }
 
-fn tar(args: &[&str], folder: &Path, members: &[&str]) -> Result<()> {
+fn tar(args: &[&str], directory: &Path, members: &[&str]) -> Result<()> {
     let mut command = Command::new("tar");
-    command.args(args).arg("-C").arg(folder).args(members);
+    command.args(args).arg("-C").arg(directory).args(members);
     ensure!(command.status()?.success(), "{command:?}");
     Ok(())
 }
 
-/// Asks for `work` with the machine that [`super::own_services`] knows.
+/// Runs `work` on the state machine that [`super::own_services`] declares.
 fn with_machine<T>(
     node: &Node,
     work: impl AsyncFn(rkv_client::Replicated<Store>) -> Result<T>,
@@ -106,20 +109,20 @@ fn with_machine<T>(
     })
 }
 
-/// Reads all of one folder back.
-fn open(folder: &Path, backend: &str, replies: &Value) -> Result<()> {
+/// Starts a node on one data directory and checks all recorded replies.
+fn open(directory: &Path, backend: &str, replies: &Value) -> Result<()> {
     let processes = nodes(backend)?;
-    let mut node = processes.on_folder("keeper", folder.join(backend))?;
+    let mut node = processes.on_folder("keeper", directory.join(backend))?;
     if replies["machine"] == true {
         node.program = Some(env!("CARGO_BIN_EXE_rkv-example-node").into());
     }
     node.start()?;
     let mut redis = node.redis()?;
-    for (database, asked) in replies["databases"].as_object().context("databases")? {
+    for (database, recorded) in replies["databases"].as_object().context("databases")? {
         redis.call(&["SELECT", database])?;
-        for pair in asked.as_array().context("replies")? {
+        for pair in recorded.as_array().context("replies")? {
             let command: Vec<String> = serde_json::from_value(pair[0].clone())?;
-            let got = told(&call(&mut redis, &command)?);
+            let got = to_json(&call(&mut redis, &command)?);
             ensure!(got == pair[1], "{command:?}: {got}, not {}", pair[1]);
         }
     }
@@ -135,9 +138,8 @@ fn open(folder: &Path, backend: &str, replies: &Value) -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a new version does not start on the data of an earlier one, or misses a key.
 #[test]
-fn folders_of_released_versions_are_read() -> Result<()> {
+fn data_of_released_versions_is_readable() -> Result<()> {
     let archives = std::fs::read_dir(ARCHIVES)?;
     let archives: Vec<_> = archives.collect::<Result<_, _>>()?;
     ensure!(!archives.is_empty(), "{ARCHIVES} is empty");
@@ -145,12 +147,12 @@ fn folders_of_released_versions_are_read() -> Result<()> {
         let opened = archives.iter().map(|archive| {
             scope.spawn(|| -> Result<()> {
                 let archive = archive.path();
-                let folder = tempfile::tempdir()?;
-                tar(&["-xzf", &archive.to_string_lossy()], folder.path(), &[])?;
-                let replies = std::fs::read(folder.path().join("replies.json"))?;
+                let directory = tempfile::tempdir()?;
+                tar(&["-xzf", &archive.to_string_lossy()], directory.path(), &[])?;
+                let replies = std::fs::read(directory.path().join("replies.json"))?;
                 let replies = serde_json::from_slice(&replies)?;
                 for (backend, _) in ENGINES {
-                    let opened = open(folder.path(), backend, &replies);
+                    let opened = open(directory.path(), backend, &replies);
                     opened.with_context(|| format!("{backend} of {}", archive.display()))?;
                 }
                 Ok(())
@@ -162,7 +164,7 @@ fn folders_of_released_versions_are_read() -> Result<()> {
     })
 }
 
-/// Writes with one program, and tells what it replies to who reads.
+/// Writes the test data to `node` and returns the replies to the reads.
 fn write(node: &Node) -> Result<Value> {
     let mut databases = serde_json::Map::new();
     let mut redis = node.redis()?;
@@ -181,7 +183,7 @@ fn write(node: &Node) -> Result<Value> {
         for command in reads {
             match call(&mut redis, &command)? {
                 Reply::Error(_) => {}
-                reply => replies.push(json!([command, told(&reply)])),
+                reply => replies.push(json!([command, to_json(&reply)])),
             }
         }
         databases.insert(database.to_owned(), replies.into());
@@ -198,29 +200,29 @@ fn write(node: &Node) -> Result<Value> {
     Ok(json!({"databases": databases, "machine": machine.is_ok()}))
 }
 
-/// Writes the folders of one more release.
+/// Writes the archive of a new release.
 #[test]
-#[ignore = "wants a released program in RKV_OLD, and its name in RKV_NAME"]
-fn a_release_gets_its_folders() -> Result<()> {
+#[ignore = "needs a released program in RKV_OLD and its name in RKV_NAME"]
+fn write_release_archive() -> Result<()> {
     let program = std::env::var_os("RKV_OLD").context("RKV_OLD names a program")?;
     let name = std::env::var("RKV_NAME").context("RKV_NAME names the release")?;
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let mut replies = Value::Null;
     for (backend, end) in ENGINES {
         let processes = nodes(backend)?;
-        let mut node = processes.on_folder("keeper", folder.path().join(backend))?;
+        let mut node = processes.on_folder("keeper", directory.path().join(backend))?;
         node.program = Some(program.clone().into());
         node.start()?;
         replies = write(&node)?;
         match end {
-            End::Stopped => ensure!(node.stop()?.success()),
-            End::Killed => node.kill()?,
+            Shutdown::Stopped => ensure!(node.stop()?.success()),
+            Shutdown::Killed => node.kill()?,
         }
         std::fs::remove_file(node.log())?;
     }
-    std::fs::write(folder.path().join("replies.json"), replies.to_string())?;
+    std::fs::write(directory.path().join("replies.json"), replies.to_string())?;
     let archive = format!("{ARCHIVES}/{name}.tar.gz");
     std::fs::create_dir_all(ARCHIVES)?;
-    // Engines make large files and use little of them.
-    tar(&["-cSzf", &archive], folder.path(), &["."])
+    // Engines preallocate large files, so archive them as sparse files.
+    tar(&["-cSzf", &archive], directory.path(), &["."])
 }

@@ -1,4 +1,5 @@
-//! The scripts of `ct/replies`, on a real redis-server and on one node; `scripts/replies` adds three nodes.
+//! Runs the scripts of `ct/replies` on redis-server and on one node. `scripts/replies` also runs
+//! them on three nodes.
 
 use anyhow::{Result, ensure};
 use rkv_ct::processes::Processes;
@@ -6,9 +7,8 @@ use rkv_ct::replies::script::Script;
 use rkv_ct::replies::server::RedisServer;
 use rkv_ct::{differential, replies};
 
-/// Lost without it: a client library that reads a reply by its bytes meets other bytes than with Redis.
 #[test]
-fn replies_are_those_of_redis_server() -> Result<()> {
+fn replies_match_redis_server_byte_for_byte() -> Result<()> {
     if !RedisServer::is_installed() {
         eprintln!("skipped: redis-server is not installed");
         return Ok(());

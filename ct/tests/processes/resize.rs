@@ -1,4 +1,4 @@
-//! Another number of partitions, with real processes and clients that go on.
+//! Changing the number of partitions under client load.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,8 +9,9 @@ fn keys(count: usize) -> impl Iterator<Item = (String, String)> {
     (0..count).map(|i| (format!("key{i}"), format!("value{i}")))
 }
 
-/// Writes and reads back, and counts in database 1, until it is stopped; fails at the first reply that is not as it should be.
-fn go_on(port: u16, stop: &AtomicBool) -> Result<i64> {
+/// Writes, reads back and increments a counter in database 1 until stopped. Fails at the first
+/// wrong reply.
+fn run_client(port: u16, stop: &AtomicBool) -> Result<i64> {
     let (mut plain, mut strong) = (Redis::connect(port)?, Redis::connect(port)?);
     strong.call(&["SELECT", "1"])?;
     let counter = format!("visits{port}");
@@ -28,12 +29,12 @@ fn go_on(port: u16, stop: &AtomicBool) -> Result<i64> {
     Ok(done)
 }
 
-/// Has the ring resized as the plan says, and waits for it.
+/// Stages and commits a resize, and waits until the cluster has settled.
 fn resize(cluster: &Processes, partitions: u16) -> Result<()> {
     let asked = partitions.to_string();
     cluster.nodes[1].cli(&["cluster", "resize", &asked])?;
     let plan = cluster.nodes[0].cli(&["cluster", "plan"])?;
-    let id = plan["plan"].as_str().context("something is staged")?;
+    let id = plan["plan"].as_str().context("no plan is staged")?;
     cluster.nodes[0].cli(&["cluster", "commit", "--plan", id])?;
     cluster.settle()?;
     let ring = cluster.nodes[0].cli(&["cluster", "ring"])?;
@@ -41,28 +42,29 @@ fn resize(cluster: &Processes, partitions: u16) -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a cluster that has outgrown its number of partitions has to be founded anew; or clients see the change.
 #[test]
-fn a_ring_is_resized_while_clients_go_on() -> Result<()> {
+fn resize_is_invisible_to_clients() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;
     set_all(&mut cluster.nodes[0].redis()?, keys(3_000))?;
     let stop = AtomicBool::new(false);
     let ports: Vec<u16> = cluster.nodes.iter().map(|node| node.redis).collect();
     let written = std::thread::scope(|scope| {
-        let clients = ports.iter().map(|port| scope.spawn(|| go_on(*port, &stop)));
+        let clients = ports
+            .iter()
+            .map(|port| scope.spawn(|| run_client(*port, &stop)));
         let clients: Vec<_> = clients.collect();
         let resized = resize(&cluster, 64).and_then(|()| resize(&cluster, 16));
         stop.store(true, Ordering::Relaxed);
         let mut written = 0;
         for client in clients {
             let done = client.join().expect("a client does not panic")?;
-            ensure!(done > 0, "it did something");
+            ensure!(done > 0, "the client sent no requests");
             written += done.min(100);
         }
         resized.map(|()| written)
     })?;
-    // What each has noted is found again after a crash.
+    // The resize survives a crash of every node.
     for node in &mut cluster.nodes {
         node.kill()?;
         node.start()?;

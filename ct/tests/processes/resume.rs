@@ -1,14 +1,14 @@
-//! A move whose source or target is killed half way, and repairs by command.
+//! Resuming a handoff after its source or target is killed, and `rkv cluster repair`.
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, eventually, expect_all, set_all};
 
-/// How much moves, and how fast.
+/// The size and rate of a handoff.
 #[derive(Clone, Copy)]
 struct Size {
     keys: usize,
-    /// So that the copies are on their way for some seconds: what is lost with a node is what it had not stored yet, about a
-    /// third of a second's worth.
+    /// Makes the handoff last several seconds. A killed node loses the data that it has not stored
+    /// yet, about a third of a second's worth.
     bytes_per_s: &'static str,
 }
 
@@ -17,7 +17,7 @@ const SMALL: Size = Size {
     bytes_per_s: "450000",
 };
 
-/// More than ten seconds.
+/// Takes more than ten seconds.
 const LARGE: Size = Size {
     keys: 300_000,
     bytes_per_s: "4000000",
@@ -27,16 +27,20 @@ fn keys(count: usize) -> impl Iterator<Item = (String, String)> {
     (0..count).map(|i| (format!("key{i}"), format!("{i:0100}")))
 }
 
-/// Bytes of copies that a node has sent to new owners since its start.
+/// Returns the bytes that a node has handed off to new owners since it started.
 fn sent(node: &Node) -> Result<u64> {
     let text = node.metrics()?;
     let name = r#"rkv_handoff_bytes_total{kind="ownership",direction="out"} "#;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
-    Ok(line.context("the figure is there")?.trim().parse::<f64>()? as u64)
+    Ok(line
+        .context("the metric is missing")?
+        .trim()
+        .parse::<f64>()? as u64)
 }
 
-/// Kills a node when half of the bytes that a whole move takes are sent, and says how many were sent in the end.
-fn moved(size: Size, killed: Option<usize>, whole: u64) -> Result<u64> {
+/// Runs a handoff, killing node `killed` once half of `baseline` bytes are sent. Returns the total
+/// number of bytes sent.
+fn run_handoff(size: Size, killed: Option<usize>, baseline: u64) -> Result<u64> {
     let slow = [("RKV_TRANSFERS__BYTES_PER_S", size.bytes_per_s)];
     let environment: &[(&str, &str)] = if killed.is_some() { &slow } else { &[] };
     let mut cluster = Processes::start_with(2, "fjall", "batch", environment)?;
@@ -48,7 +52,7 @@ fn moved(size: Size, killed: Option<usize>, whole: u64) -> Result<u64> {
     if let Some(killed) = killed {
         eventually("half is sent", || {
             before = sent(&cluster.nodes[0]).unwrap_or(0);
-            before >= whole / 2
+            before >= baseline / 2
         })?;
         cluster.nodes[killed].kill()?;
         cluster.nodes[killed].start()?;
@@ -62,57 +66,54 @@ fn moved(size: Size, killed: Option<usize>, whole: u64) -> Result<u64> {
     Ok(total)
 }
 
-fn sends_little_again(size: Size) -> Result<()> {
-    let whole = moved(size, None, 0)?;
+fn check_resumption(size: Size) -> Result<()> {
+    let baseline = run_handoff(size, None, 0)?;
     ensure!(
-        whole > size.keys as u64 * 100,
-        "only {whole} bytes are seen"
+        baseline > size.keys as u64 * 100,
+        "only {baseline} bytes are seen"
     );
     for killed in [0, 1] {
-        let total = moved(size, Some(killed), whole)?;
-        let percent = total.saturating_sub(whole) * 100 / whole;
+        let total = run_handoff(size, Some(killed), baseline)?;
+        let percent = total.saturating_sub(baseline) * 100 / baseline;
         println!(
-            "node{} killed: {total} of {whole}, {percent} % again",
+            "node{} killed: {total} of {baseline}, {percent} % again",
             killed + 1
         );
-        ensure!(percent <= 10, "{total} bytes were sent of {whole}");
+        ensure!(percent <= 10, "{total} bytes were sent of {baseline}");
     }
     Ok(())
 }
 
-/// Lost without it: whoever is killed in a large move has it begin again, and a node that is killed often never ends.
 #[test]
-fn a_move_that_is_killed_half_way_sends_little_again() -> Result<()> {
-    sends_little_again(SMALL)
+fn interrupted_handoff_resumes_and_resends_little() -> Result<()> {
+    check_resumption(SMALL)
 }
 
-/// The same of a move that takes longer.
 #[test]
 #[ignore = "moves 300,000 keys three times"]
-fn a_large_move_that_is_killed_half_way_sends_little_again() -> Result<()> {
-    sends_little_again(LARGE)
+fn interrupted_large_handoff_resumes_and_resends_little() -> Result<()> {
+    check_resumption(LARGE)
 }
 
-/// Lost without it: an operator who asks for a repair is told nothing, or of copies that are not there.
 #[test]
-fn a_repair_is_begun_and_seen_from_any_node() -> Result<()> {
+fn repair_can_be_started_and_monitored_from_any_node() -> Result<()> {
     let mut cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     set_all(&mut cluster.nodes[0].redis()?, keys(500))?;
-    let asked = cluster.nodes[1].cli(&["cluster", "repair", "--partition", "3"])?;
-    ensure!(asked["begun"] == 3, "{asked}");
-    let asked = cluster.nodes[2].cli(&["cluster", "repair", "--node", "node2"])?;
-    ensure!(asked["begun"] == 16, "{asked}");
-    eventually("all of node2 is compared with all", || {
+    let result = cluster.nodes[1].cli(&["cluster", "repair", "--partition", "3"])?;
+    ensure!(result["begun"] == 3, "{result}");
+    let result = cluster.nodes[2].cli(&["cluster", "repair", "--node", "node2"])?;
+    ensure!(result["begun"] == 16, "{result}");
+    eventually("all replicas of node2 have completed anti-entropy", || {
         let shown = cluster.nodes[0].cli(&["cluster", "repair", "--status", "--node", "node2"]);
         let shown = shown.unwrap_or_default();
-        let copies = shown["repairs"].as_array().cloned().unwrap_or_default();
-        let is_equal = |copy: &serde_json::Value| {
-            copy["last_full_exchange_ms"].is_u64()
-                && copy["divergence"] == 0
-                && copy["state"] == "idle"
+        let replicas = shown["repairs"].as_array().cloned().unwrap_or_default();
+        let is_equal = |replica: &serde_json::Value| {
+            replica["last_full_exchange_ms"].is_u64()
+                && replica["divergence"] == 0
+                && replica["state"] == "idle"
         };
-        copies.len() == 16 && copies.iter().all(is_equal)
+        replicas.len() == 16 && replicas.iter().all(is_equal)
     })?;
     for (args, code, reason) in [
         (&["--partition", "16"][..], 2, "bad_partition"),
@@ -125,9 +126,9 @@ fn a_repair_is_begun_and_seen_from_any_node() -> Result<()> {
     }
     cluster.nodes[2].kill()?;
     eventually("node3 is named", || {
-        let asked = cluster.nodes[0]
+        let result = cluster.nodes[0]
             .cli(&["cluster", "repair"])
             .unwrap_or_default();
-        asked["unreachable"] == serde_json::json!(["node3"])
+        result["unreachable"] == serde_json::json!(["node3"])
     })
 }

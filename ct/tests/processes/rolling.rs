@@ -1,4 +1,4 @@
-//! Nodes that are restarted: one after the other while clients go on, and all at once.
+//! Rolling restarts under client load, and restarts of the whole cluster.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,10 +10,10 @@ use rkv_ct::processes::{Node, Processes, eventually, expect_all, expect_equal_co
 #[path = "rolling/clients.rs"]
 pub(crate) mod clients;
 
-use clients::{Choice, Door, balance, is_ready};
+use clients::{Choice, Endpoint, balance, is_ready};
 
-/// Puts and reads back keys of its own, one after the other, and stops at the first failure.
-async fn go_on(client: Client, prefix: &str, stop: &AtomicBool) -> Result<u64> {
+/// Writes and reads back its own keys in sequence. Fails at the first error.
+async fn run_client(client: Client, prefix: &str, stop: &AtomicBool) -> Result<u64> {
     let mut done = 0;
     while !stop.load(Ordering::Relaxed) {
         let (key, value) = (format!("{prefix}{}", done % 100), format!("{done}"));
@@ -27,8 +27,8 @@ async fn go_on(client: Client, prefix: &str, stop: &AtomicBool) -> Result<u64> {
     Ok(done)
 }
 
-/// Stops a node when the cluster says that it can do without, and starts it again, as another program if one is named. Returns when it
-/// is ready.
+/// Stops a node once `can-stop` allows it and restarts it, with `program` if given. Returns when
+/// the node is ready.
 pub(crate) fn restart(cluster: &mut Processes, at: usize, program: Option<&Path>) -> Result<()> {
     let name = cluster.nodes[at].name.clone();
     let other = &cluster.nodes[(at + 1) % cluster.nodes.len()];
@@ -39,7 +39,7 @@ pub(crate) fn restart(cluster: &mut Processes, at: usize, program: Option<&Path>
         code == Some(0)
     })?;
     let ended = cluster.nodes[at].stop()?;
-    ensure!(ended.success(), "{name} ended with {ended}");
+    ensure!(ended.success(), "{name} exited with {ended}");
     if let Some(program) = program {
         cluster.nodes[at].program = Some(program.to_owned());
     }
@@ -48,39 +48,40 @@ pub(crate) fn restart(cluster: &mut Processes, at: usize, program: Option<&Path>
     eventually("it is ready", || is_ready(http))
 }
 
-/// Stops and starts each node in turn, each when the cluster says that it can do without, and the next when this one is ready.
+/// Restarts each node in turn with [`restart`].
 fn restart_each(cluster: &mut Processes) -> Result<()> {
     (0..cluster.nodes.len()).try_for_each(|at| restart(cluster, at, None))
 }
 
-/// How often a test is tried whose machine is too busy for it.
-const TRIES: usize = 5;
+/// Maximum number of attempts of a test on an overloaded host.
+const MAX_ATTEMPTS: usize = 5;
 
-/// Whether a node took one for dead that ran: each is stopped once, and missed once for it.
+/// Returns whether a running node was suspected. Each node is stopped once, so one suspicion per
+/// node is expected.
 fn was_overloaded(cluster: &Processes) -> bool {
     let logs = cluster
         .nodes
         .iter()
         .filter_map(|node| std::fs::read_to_string(node.log()).ok());
     let logs: Vec<String> = logs.collect();
-    let misses = |log: &String, node: &Node| {
+    let suspicions = |log: &String, node: &Node| {
         let lines = log.lines().filter(|line| line.contains("seems to be down"));
         lines.filter(|line| line.contains(&node.name)).count()
     };
     let mut nodes = cluster.nodes.iter();
-    nodes.any(|node| logs.iter().any(|log| misses(log, node) > 1))
+    nodes.any(|node| logs.iter().any(|log| suspicions(log, node) > 1))
 }
 
-/// Tries `restarts` on three nodes. Where they run so slowly that they take each other for dead, what clients see is no fault of a
-/// restart, and it is tried again.
+/// Runs `restarts` on three nodes. Retries if the host was so slow that running nodes suspected
+/// each other, because the client errors are then not caused by the restarts.
 fn on_three_nodes(restarts: impl Fn(&mut Processes) -> Result<()>) -> Result<()> {
     for tries in 1.. {
-        // Clients that wait for no disk have more requests under way when something happens.
+        // Without syncs, clients have more requests in flight during a restart.
         let mut cluster = Processes::start(3, "fjall", "os")?;
         cluster.join()?;
         match restarts(&mut cluster) {
-            Err(error) if tries < TRIES && was_overloaded(&cluster) => {
-                println!("nodes that ran were taken for dead; once more after: {error:#}");
+            Err(error) if tries < MAX_ATTEMPTS && was_overloaded(&cluster) => {
+                println!("running nodes were suspected; retrying after: {error:#}");
             }
             result => return result,
         }
@@ -88,13 +89,12 @@ fn on_three_nodes(restarts: impl Fn(&mut Processes) -> Result<()>) -> Result<()>
     Ok(())
 }
 
-/// Lost without it: a load balancer sends requests to a node that refuses them, thousands at each restart.
 #[test]
-fn a_node_that_is_ready_can_do_what_it_is_asked() -> Result<()> {
-    on_three_nodes(restart_and_ask_at_once)
+fn ready_node_serves_requests() -> Result<()> {
+    on_three_nodes(restart_and_send_immediately)
 }
 
-fn restart_and_ask_at_once(cluster: &mut Processes) -> Result<()> {
+fn restart_and_send_immediately(cluster: &mut Processes) -> Result<()> {
     for round in 0..3 {
         let at = round % 3;
         cluster.nodes[at].stop()?;
@@ -102,7 +102,8 @@ fn restart_and_ask_at_once(cluster: &mut Processes) -> Result<()> {
         let other = &cluster.nodes[(at + 1) % 3];
         set_all(&mut other.redis()?, all())?;
         cluster.nodes[at].start()?;
-        // Its listeners are open. What comes before it has heard the others waits for them, and is not refused.
+        // The listeners are open. Requests that arrive before the node has contacted its peers must
+        // wait, not fail.
         let mut redis = cluster.nodes[at].redis()?;
         set_all(
             &mut redis,
@@ -120,10 +121,10 @@ fn restart_and_ask_at_once(cluster: &mut Processes) -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: an upgrade that clients see, though each node is let go in order. Who goes by `/health/ready` sees nothing at
-/// all; who does not asks another node once; the Rust client does that by itself.
+/// A client that follows `/health/ready` sees no error. Other clients retry once on another node,
+/// which the Rust client does automatically.
 #[test]
-fn a_rolling_restart_is_not_seen_by_clients() -> Result<()> {
+fn rolling_restart_is_invisible_to_clients() -> Result<()> {
     on_three_nodes(restart_under_load)
 }
 
@@ -135,10 +136,10 @@ fn restart_under_load(cluster: &mut Processes) -> Result<()> {
         .map(|node| format!("127.0.0.1:{}", node.peer));
     let client = Client::builder().seeds(seeds).retry(Never).build();
     let client = runtime.block_on(client)?;
-    let doors: Vec<Door> = cluster.nodes.iter().map(Door::of).collect();
-    let (doors, stop) = (&doors[..], &AtomicBool::new(false));
+    let endpoints: Vec<Endpoint> = cluster.nodes.iter().map(Endpoint::of).collect();
+    let (endpoints, stop) = (&endpoints[..], &AtomicBool::new(false));
     std::thread::scope(|scope| -> Result<()> {
-        scope.spawn(|| balance(doors, stop));
+        scope.spawn(|| balance(endpoints, stop));
         let redis = [
             ("balanced-a", Choice::Ready),
             ("balanced-b", Choice::Ready),
@@ -146,35 +147,34 @@ fn restart_under_load(cluster: &mut Processes) -> Result<()> {
             ("staying-b", Choice::Same),
         ];
         let redis = redis.into_iter().enumerate().map(|(at, (name, choice))| {
-            let client = clients::Client::new(doors, choice, at % doors.len());
+            let client = clients::Client::new(endpoints, choice, at % endpoints.len());
             (choice, scope.spawn(move || client.run(name, stop)))
         });
         let redis: Vec<_> = redis.collect();
         let loads = ["a", "b"].map(|prefix| {
             let (client, runtime) = (client.clone(), &runtime);
-            scope.spawn(move || runtime.block_on(go_on(client, prefix, stop)))
+            scope.spawn(move || runtime.block_on(run_client(client, prefix, stop)))
         });
         let restarted = restart_each(cluster);
         stop.store(true, Ordering::Relaxed);
         for (choice, client) in redis {
             let done = client.join().expect("a client does not panic")?;
             println!("{choice:?}: {done:?}");
-            ensure!(done.requests > 50, "{} requests show little", done.requests);
+            ensure!(done.requests > 50, "too few requests: {}", done.requests);
             let failures = done.failures;
-            let most = if choice == Choice::Ready { 0 } else { 3 };
-            ensure!(failures.len() <= most, "{choice:?}: {failures:#?}");
+            let max_failures = if choice == Choice::Ready { 0 } else { 3 };
+            ensure!(failures.len() <= max_failures, "{choice:?}: {failures:#?}");
         }
         for load in loads {
             let done = load.join().expect("a load does not panic")?;
-            ensure!(done > 50, "{done} requests show little");
+            ensure!(done > 50, "too few requests: {done}");
         }
         restarted
     })
 }
 
-/// Lost without it: a cluster that does not come back after a power cut, or comes back without what it acknowledged.
 #[test]
-fn all_nodes_die_at_once_and_come_back_in_any_order() -> Result<()> {
+fn cluster_recovers_from_a_crash_of_all_nodes_in_any_start_order() -> Result<()> {
     for (backend, order) in [("fjall", [2, 0, 1]), ("sled", [1, 2, 0])] {
         let mut cluster = Processes::start(3, backend, "batch")?;
         cluster.join()?;
@@ -186,7 +186,7 @@ fn all_nodes_die_at_once_and_come_back_in_any_order() -> Result<()> {
         for at in order {
             cluster.nodes[at].start()?;
         }
-        eventually("everybody is there", || {
+        eventually("all nodes are reachable", || {
             cluster.nodes.iter().all(|node| {
                 let status = node.cli(&["cluster", "status"]).unwrap_or_default();
                 status["unreachable"].as_array().is_some_and(Vec::is_empty)
@@ -204,9 +204,8 @@ fn all_nodes_die_at_once_and_come_back_in_any_order() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a memory cluster that waits for ever for copies that nobody has, after all of its nodes were restarted.
 #[test]
-fn a_memory_cluster_that_lost_everything_serves_again() -> Result<()> {
+fn memory_cluster_serves_again_after_losing_all_replicas() -> Result<()> {
     let mut cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     let before = (0..100).map(|i| (format!("key{i}"), "before".to_owned()));
@@ -219,7 +218,7 @@ fn a_memory_cluster_that_lost_everything_serves_again() -> Result<()> {
     }
     cluster.settle()?;
     let after = || (0..100).map(|i| (format!("key{i}"), "after".to_owned()));
-    eventually("it takes writes again", || {
+    eventually("the cluster accepts writes again", || {
         let redis = cluster.nodes[1].redis();
         redis
             .and_then(|mut redis| set_all(&mut redis, after()))

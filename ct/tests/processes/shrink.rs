@@ -1,5 +1,5 @@
-//! Members that leave for good: they go from the ring before anybody switches them off, and one that dies on its way out
-//! takes no vote from those who stay.
+//! Decommissioning: a leaving member is removed from the ring before it is shut down, and its crash
+//! does not cost the remaining members their majority.
 
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Node, Processes, eventually, expect_all, set_all};
@@ -9,7 +9,7 @@ fn keys(count: usize) -> impl Iterator<Item = (String, String)> {
     (0..count).map(|i| (format!("key{i}"), format!("value{i}")))
 }
 
-/// Names and states of all members, as `node` shows them.
+/// Returns the name and status of every member, as `node` reports them.
 fn members(node: &Node) -> Result<Vec<(String, String)>> {
     let shown = node.cli(&["cluster", "members"])?;
     let all = shown["members"].as_array().context("members are a list")?;
@@ -28,9 +28,9 @@ fn status_of(node: &Node, name: &str) -> Option<String> {
         .next()
 }
 
-/// Writes all keys; again, where a busy machine made a node answer too late.
+/// Writes all keys, retrying if a node on a busy host times out.
 fn write_all(cluster: &Processes) -> Result<()> {
-    eventually("all is written", || {
+    eventually("all keys are written", || {
         let redis = cluster.nodes[0].redis();
         redis.is_ok_and(|mut redis| set_all(&mut redis, keys(400)).is_ok())
     })
@@ -41,8 +41,8 @@ fn leave(node: &Node, who: &str) -> Result<()> {
     node.cli(&["cluster", "commit"]).map(drop)
 }
 
-/// A cluster whose last members are gone still takes changes: another node joins.
-fn still_changes(cluster: &mut Processes) -> Result<()> {
+/// Checks that the shrunken cluster still accepts changes, by joining another node.
+fn expect_join_succeeds(cluster: &mut Processes) -> Result<()> {
     let newcomer = cluster.another("newcomer")?;
     let first = format!("127.0.0.1:{}", cluster.nodes[0].peer);
     newcomer.cli(&["cluster", "join", &first])?;
@@ -51,10 +51,9 @@ fn still_changes(cluster: &mut Processes) -> Result<()> {
     expect_all(&mut newcomer.redis()?, keys(400))
 }
 
-/// Lost without it: who shrinks a cluster by the book, `leave`, `commit`, `wait`, switch the machine off, ends with a cluster
-/// that takes no change any more.
+/// Follows the documented procedure: `leave`, `commit`, `wait`, shut down.
 #[test]
-fn five_shrink_to_two_by_the_book() -> Result<()> {
+fn five_nodes_shrink_to_two() -> Result<()> {
     let mut cluster = Processes::start(5, "fjall", "batch")?;
     cluster.join()?;
     write_all(&cluster)?;
@@ -67,16 +66,16 @@ fn five_shrink_to_two_by_the_book() -> Result<()> {
             "{} is still a member when `wait` returns",
             last.name
         );
-        let how = last.stop()?;
-        ensure!(how.success(), "{} ended with {how}", last.name);
+        let exit = last.stop()?;
+        ensure!(exit.success(), "{} exited with {exit}", last.name);
     }
     ensure!(members(&cluster.nodes[1])?.len() == 2);
-    still_changes(&mut cluster)
+    expect_join_succeeds(&mut cluster)
 }
 
-/// Lost without it: the same of somebody who does not wait: the node is told to stop while it has a vote and nothing else.
+/// The node is stopped after its handoff, while it is still a voter.
 #[test]
-fn a_stop_on_the_way_out_waits_for_the_last_epoch() -> Result<()> {
+fn leaving_node_delays_its_stop_until_it_is_removed() -> Result<()> {
     let mut cluster = Processes::start(5, "fjall", "batch")?;
     cluster.join()?;
     write_all(&cluster)?;
@@ -86,18 +85,17 @@ fn a_stop_on_the_way_out_waits_for_the_last_epoch() -> Result<()> {
         eventually("it has handed everything off", || {
             status_of(&cluster.nodes[0], &last.name).is_none_or(|status| status == "exiting")
         })?;
-        let how = last.stop()?;
-        ensure!(how.success(), "{} ended with {how}", last.name);
-        eventually("its vote is not missed", || {
+        let exit = last.stop()?;
+        ensure!(exit.success(), "{} exited with {exit}", last.name);
+        eventually("the node is removed from the ring", || {
             status_of(&cluster.nodes[0], &last.name).is_none()
         })?;
     }
-    still_changes(&mut cluster)
+    expect_join_succeeds(&mut cluster)
 }
 
-/// Lost without it: `wait`, asked at the very node that leaves, ends in an error when that is done.
 #[test]
-fn who_leaves_can_be_asked_until_it_is_out() -> Result<()> {
+fn cluster_wait_succeeds_on_the_leaving_node() -> Result<()> {
     let cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     let last = &cluster.nodes[2];
@@ -108,41 +106,41 @@ fn who_leaves_can_be_asked_until_it_is_out() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a member that dies on its way out, with what it holds for another that is away, cannot be removed.
 #[test]
-fn a_member_that_dies_on_its_way_out_is_removed() -> Result<()> {
+fn leaving_member_that_crashes_with_hints_can_be_removed() -> Result<()> {
     let mut cluster = Processes::start(5, "fjall", "batch")?;
     cluster.join()?;
     cluster.nodes[1].kill()?;
-    eventually("it is missed", || {
+    eventually("node2 is detected as down", || {
         let status = cluster.nodes[0].cli(&["cluster", "status"]);
         status.is_ok_and(|status| status["unreachable"][0] == "node2")
     })?;
-    // Nothing is moved to it then.
+    // No replicas are transferred to a node that is marked down.
     cluster.nodes[0].cli(&["cluster", "down", "node2"])?;
-    // Others hold hints for it now, and the one that leaves cannot go before these are delivered.
+    // The others now store hints for node2, and the leaving node cannot exit until it has delivered
+    // them.
     write_all(&cluster)?;
     leave(&cluster.nodes[0], "node5")?;
     eventually("it owns nothing any more", || {
         status_of(&cluster.nodes[0], "node5").is_some_and(|status| status == "exiting")
     })?;
     cluster.nodes[4].kill()?;
-    let (code, told) = cluster.nodes[0].cli_raw(&["cluster", "wait", "--timeout", "3"])?;
+    let (code, document) = cluster.nodes[0].cli_raw(&["cluster", "wait", "--timeout", "3"])?;
     ensure!(
-        code == Some(5) && told["error"]["message"].to_string().contains("node5"),
-        "{code:?} {told}"
+        code == Some(5) && document["error"]["message"].to_string().contains("node5"),
+        "{code:?} {document}"
     );
     cluster.nodes[0].cli(&["cluster", "remove", "node5"])?;
     cluster.nodes[0].cli(&["cluster", "commit"])?;
     ensure!(status_of(&cluster.nodes[0], "node5").is_none());
-    // Its hints come back with it, and it ends.
+    // The removed node restarts, delivers its hints and exits.
     cluster.nodes[1].start()?;
     cluster.nodes[4].start()?;
-    eventually("it hands off what it holds and ends", || {
+    eventually("node5 delivers its hints and exits", || {
         cluster.nodes[4].ended().is_some()
     })?;
     cluster.nodes.truncate(4);
-    eventually("who was marked down is a full member again", || {
+    eventually("node2 is a full member again", || {
         status_of(&cluster.nodes[1], "node2").is_some_and(|status| status == "valid")
     })?;
     cluster.settle()?;

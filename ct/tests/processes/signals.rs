@@ -1,4 +1,4 @@
-//! What signals do to a node.
+//! Signal handling.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -8,9 +8,9 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 use rkv_ct::processes::{Processes, eventually};
 
-/// Lost without it: who closes the terminal that a node was started from ends the node.
+/// Closing the terminal that started a node must not stop the node.
 #[test]
-fn a_hangup_changes_nothing() -> Result<()> {
+fn sighup_is_ignored() -> Result<()> {
     let mut cluster = Processes::start(1, "memory", "batch")?;
     let node = &mut cluster.nodes[0];
     node.signal(Signal::SIGHUP)?;
@@ -24,12 +24,11 @@ fn a_hangup_changes_nothing() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: who presses Ctrl-C again, because a request holds up the stop, waits for it all the same.
 #[test]
-fn a_second_interrupt_ends_a_node_at_once() -> Result<()> {
+fn second_sigint_exits_immediately() -> Result<()> {
     let mut cluster = Processes::start(1, "memory", "batch")?;
     let node = &mut cluster.nodes[0];
-    // A request that never comes to its end: a stop waits for it for seconds.
+    // An incomplete request delays a clean stop by several seconds.
     let mut request = TcpStream::connect(("127.0.0.1", node.http))?;
     request.write_all(
         b"POST /v1/kv/put HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 9\r\n\r\n",
@@ -43,14 +42,17 @@ fn a_second_interrupt_ends_a_node_at_once() -> Result<()> {
     })?;
     let begun = Instant::now();
     let mut ended = None;
-    eventually("it ends", || {
-        // Heard from the moment on in which it says that it stops, or a little later.
+    eventually("the node exits", || {
+        // The node handles a second signal only from about the time that it logs the stop.
         let _ = node.signal(Signal::SIGINT);
         ended = node.ended();
         ended.is_some()
     })?;
     let took = begun.elapsed();
-    ensure!(took < Duration::from_secs(3), "it ended after {took:?}");
+    ensure!(
+        took < Duration::from_secs(3),
+        "the node exited after {took:?}"
+    );
     ensure!(
         ended.is_some_and(|status| status.code() == Some(1)),
         "{ended:?}"

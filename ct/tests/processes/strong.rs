@@ -1,4 +1,4 @@
-//! Database 1: counters that many clients increment while nodes die.
+//! Database 1: concurrent counter increments while nodes crash, and related guarantees.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -13,7 +13,7 @@ use serde_json::Value;
 const CLIENTS: usize = 16;
 const COUNTERS: usize = 4;
 
-/// What the clients were told of the increments of each counter.
+/// The number of increments of each counter, by outcome.
 #[derive(Default)]
 struct Counted {
     acknowledged: BTreeMap<usize, i64>,
@@ -33,20 +33,25 @@ impl Counted {
         }
     }
 
-    /// Each counter holds its acknowledged increments, and at most the unknown ones besides.
+    /// Checks that each counter includes all acknowledged increments, and at most the unknown ones
+    /// in addition.
     fn expect(&self, node: &Node) -> Result<()> {
         let mut redis = strong(node.redis)?;
         for counter in 0..COUNTERS {
             let of = |counts: &BTreeMap<usize, i64>| counts.get(&counter).copied().unwrap_or(0);
-            let (least, unknown) = (of(&self.acknowledged), of(&self.unknown));
+            let (acknowledged_count, unknown) = (of(&self.acknowledged), of(&self.unknown));
             let value: i64 = redis.call(&["GET", &name(counter)])?.text().parse()?;
-            let range = least..=least + unknown;
+            let range = acknowledged_count..=acknowledged_count + unknown;
             ensure!(
                 range.contains(&value),
                 "{}: {value}, not in {range:?}",
                 name(counter)
             );
-            ensure!(least > 0, "nobody incremented {}", name(counter));
+            ensure!(
+                acknowledged_count > 0,
+                "{} was never incremented",
+                name(counter)
+            );
         }
         Ok(())
     }
@@ -64,7 +69,7 @@ fn strong(port: u16) -> Result<Redis> {
     }
 }
 
-/// One client, which goes to the next node when its own is gone.
+/// Runs one client, which moves to the next node when its connection fails.
 fn count(ports: &[u16], client: usize, stop: &AtomicBool) -> Result<Counted> {
     let (mut counted, mut at) = (Counted::default(), client);
     while !stop.load(Ordering::Relaxed) {
@@ -119,18 +124,18 @@ fn count_at(
         let clients: Vec<_> = (0..CLIENTS)
             .map(|client| scope.spawn(move || count(ports, client, stop)))
             .collect();
-        let went = meanwhile(cluster);
+        let result = meanwhile(cluster);
         stop.store(true, Ordering::Relaxed);
         let mut all = Counted::default();
         for client in clients {
             all.add(client.join().expect("a client does not panic")?);
         }
-        went.map(|()| all)
+        result.map(|()| all)
     })
 }
 
-/// Until each node has a replica that votes.
-pub(super) fn is_whole(cluster: &Processes) -> Result<()> {
+/// Waits until every node has a voting replica.
+pub(super) fn wait_for_voters(cluster: &Processes) -> Result<()> {
     eventually("each node has a replica that votes", || {
         let votes = |node: &Node| {
             let mut redis = node.redis().ok()?;
@@ -141,20 +146,20 @@ pub(super) fn is_whole(cluster: &Processes) -> Result<()> {
     })
 }
 
-fn each_dies(backend: &str) -> Result<()> {
+fn kill_each_node(backend: &str) -> Result<()> {
     let mut cluster = Processes::start(3, backend, "batch")?;
     cluster.join()?;
     strong(cluster.nodes[0].redis)?.call(&["SET", "a", "b"])?;
-    is_whole(&cluster)?;
+    wait_for_voters(&cluster)?;
     let counted = count_while(&mut cluster, |cluster| {
         for victim in 0..3 {
             cluster.nodes[victim].kill()?;
-            // The others go on without it.
+            // The remaining nodes keep serving.
             let next = &cluster.nodes[(victim + 1) % 3];
             let served = strong(next.redis)?.call(&["INCR", "without"])?;
             ensure!(matches!(served, Reply::Integer(_)), "{served:?}");
             cluster.nodes[victim].start()?;
-            is_whole(cluster)?;
+            wait_for_voters(cluster)?;
         }
         Ok(())
     })?;
@@ -164,39 +169,36 @@ fn each_dies(backend: &str) -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: an increment that was acknowledged is lost with a node, or made twice by a repeated request.
 #[test]
-fn counters_count_while_each_node_dies_on_fjall() -> Result<()> {
-    each_dies("fjall")
+fn increments_apply_exactly_once_across_crashes_on_fjall() -> Result<()> {
+    kill_each_node("fjall")
 }
 
-/// Lost without it: the same on sled.
 #[test]
-fn counters_count_while_each_node_dies_on_sled() -> Result<()> {
-    each_dies("sled")
+fn increments_apply_exactly_once_across_crashes_on_sled() -> Result<()> {
+    kill_each_node("sled")
 }
 
-/// Lost without it: the same in memory, where a node that comes back is another voter.
+/// In memory, a restarted node is a new voter.
 #[test]
-fn counters_count_while_each_node_dies_in_memory() -> Result<()> {
-    each_dies("memory")
+fn increments_apply_exactly_once_across_crashes_in_memory() -> Result<()> {
+    kill_each_node("memory")
 }
 
-/// Lost without it: a library is told that its connection broke when a node dies that it is not connected to. It sends its script
-/// again, which counts twice.
+/// A client library would resend its script after a broken connection, and so count twice.
 #[test]
-fn who_is_connected_elsewhere_does_not_notice_a_death() -> Result<()> {
+fn crash_does_not_break_connections_to_other_nodes() -> Result<()> {
     let mut cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     strong(cluster.nodes[0].redis)?.call(&["SET", "a", "b"])?;
-    is_whole(&cluster)?;
+    wait_for_voters(&cluster)?;
     for victim in 0..3 {
         let others = (0..3).filter(|node| *node != victim);
         let others: Vec<usize> = others.collect();
         let ports = others.iter().map(|node| cluster.nodes[*node].redis);
         let counted = count_at(ports.collect(), &mut cluster, |cluster| {
             let mut next = strong(cluster.nodes[others[0]].redis)?;
-            // They are in full swing when it dies, and after it.
+            // Ensure that the clients are active both before and after the kill.
             for _ in 0..200 {
                 next.call(&["INCR", "before"])?;
             }
@@ -211,18 +213,17 @@ fn who_is_connected_elsewhere_does_not_notice_a_death() -> Result<()> {
         counted.expect(&cluster.nodes[others[0]])?;
         strong(cluster.nodes[others[0]].redis)?.call(&["FLUSHDB"])?;
         cluster.nodes[victim].start()?;
-        is_whole(&cluster)?;
+        wait_for_voters(&cluster)?;
     }
     Ok(())
 }
 
-/// Lost without it: an upgrade of a cluster in memory, node after node, takes everything along that was acknowledged.
 #[test]
-fn a_rolling_restart_in_memory_loses_nothing() -> Result<()> {
+fn rolling_restart_in_memory_loses_nothing() -> Result<()> {
     let mut cluster = Processes::start(3, "memory", "batch")?;
     cluster.join()?;
     let counted = count_while(&mut cluster, |cluster| {
-        is_whole(cluster)?;
+        wait_for_voters(cluster)?;
         for node in &mut cluster.nodes {
             node.stop()?;
             node.start()?;
@@ -232,49 +233,47 @@ fn a_rolling_restart_in_memory_loses_nothing() -> Result<()> {
     counted.expect(&cluster.nodes[0])
 }
 
-/// Lost without it: database 1 refuses everything, and an operator has to guess why.
 #[test]
-fn who_has_no_leader_says_why() -> Result<()> {
+fn status_explains_a_missing_leader() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "batch")?;
     cluster.join()?;
     strong(cluster.nodes[0].redis)?.call(&["SET", "a", "b"])?;
     cluster.settle()?;
-    is_whole(&cluster)?;
+    wait_for_voters(&cluster)?;
     let can_stop = |cluster: &Processes| -> Result<bool> {
         let (_, shown) = cluster.nodes[0].cli_raw(&["cluster", "can-stop", "node2"])?;
         Ok(shown["can_stop"] == true)
     };
     ensure!(can_stop(&cluster)?, "two are enough");
     cluster.nodes[2].kill()?;
-    eventually("the others can do without no more of them", || {
+    eventually("no further node may stop", || {
         can_stop(&cluster).is_ok_and(|can| !can)
     })?;
     cluster.nodes[1].kill()?;
     let first = |cluster: &Processes| -> Result<Value> {
         Ok(cluster.nodes[0].cli(&["status"])?["troubles"][0].clone())
     };
-    eventually("it is the first thing that is told", || {
-        first(&cluster).is_ok_and(|told| told["cause"] == "no_leader")
+    eventually("no_leader is the first alarm", || {
+        first(&cluster).is_ok_and(|alarm| alarm["cause"] == "no_leader")
     })?;
-    let told = first(&cluster)?.to_string();
-    let names_them = told.contains("without node2, node3") && told.contains("cluster recover");
-    ensure!(names_them, "{told}");
+    let alarm = first(&cluster)?.to_string();
+    let names_them = alarm.contains("without node2, node3") && alarm.contains("cluster recover");
+    ensure!(names_them, "{alarm}");
     cluster.nodes[1].start()?;
-    eventually("it is over", || {
-        first(&cluster).is_ok_and(|told| told["cause"] != "no_leader")
+    eventually("the alarm is cleared", || {
+        first(&cluster).is_ok_and(|alarm| alarm["cause"] != "no_leader")
     })?;
     ensure!(strong(cluster.nodes[0].redis)?.call(&["GET", "a"])?.text() == "b");
     Ok(())
 }
 
-/// Lost without it: what was acknowledged is gone when all nodes lose their power at once.
 #[test]
-fn all_die_at_once() -> Result<()> {
+fn acknowledged_increments_survive_a_crash_of_all_nodes() -> Result<()> {
     let mut cluster = Processes::start(3, "fjall", "os")?;
     cluster.join()?;
     let counted = count_while(&mut cluster, |cluster| {
-        is_whole(cluster)?;
-        // Each client has one increment under way at most: any beyond those were acknowledged.
+        wait_for_voters(cluster)?;
+        // Each client has at most one increment in flight, so any beyond those were acknowledged.
         eventually("each counter has an acknowledged increment", || {
             let read = |counter| -> Result<usize> {
                 let mut redis = strong(cluster.nodes[0].redis)?;
@@ -284,7 +283,7 @@ fn all_die_at_once() -> Result<()> {
         })?;
         cluster.nodes.iter_mut().try_for_each(Node::kill)
     })?;
-    // All at once: none of them is ready alone.
+    // Start them concurrently, because none becomes ready alone.
     let launched = cluster.nodes.iter_mut().map(Node::launch);
     let _stdouts = launched.collect::<Result<Vec<_>>>()?;
     eventually("the counters are served again", || {
@@ -298,9 +297,8 @@ fn all_die_at_once() -> Result<()> {
     counted.expect(&cluster.nodes[0])
 }
 
-/// Lost without it: `redis-cli -n 1 incr visits` does not work on a fresh node.
 #[test]
-fn a_fresh_node_serves_database_1() -> Result<()> {
+fn fresh_node_serves_database_1() -> Result<()> {
     for backend in ["memory", "fjall"] {
         let mut cluster = Processes::start(1, backend, "batch")?;
         let node = &mut cluster.nodes[0];
@@ -331,9 +329,9 @@ fn texts(reply: &Reply) -> String {
     }
 }
 
-/// Lost without it: whoever looks for a slow command finds none of database 1, or every BLPOP that waited.
+/// The time that a blocking command waits must not count.
 #[test]
-fn commands_of_database_1_are_counted() -> Result<()> {
+fn commands_of_database_1_appear_in_slowlog_and_commandstats() -> Result<()> {
     let cluster = Processes::start(1, "memory", "batch")?;
     let node = &cluster.nodes[0];
     let mut redis = strong(node.redis)?;
@@ -357,7 +355,7 @@ fn commands_of_database_1_are_counted() -> Result<()> {
     }
     ensure!(!slow.contains("BLPOP"), "{slow}");
     let counted = redis.call(&["INFO", "commandstats"])?.text();
-    for figures in [
+    for stats in [
         "cmdstat_set:calls=1,",
         "cmdstat_setnx:calls=1,",
         "cmdstat_eval:calls=1,",
@@ -366,14 +364,13 @@ fn commands_of_database_1_are_counted() -> Result<()> {
         "cmdstat_exec:calls=1,",
         "cmdstat_get:calls=0,usec=0,usec_per_call=0.00,rejected_calls=1,",
     ] {
-        ensure!(counted.contains(figures), "{figures} is not in {counted}");
+        ensure!(counted.contains(stats), "{stats} is not in {counted}");
     }
     Ok(())
 }
 
-/// Lost without it: a pipeline fails whose replies are too much for one answer, though each is small enough.
 #[test]
-fn what_is_too_much_together_is_answered_one_by_one() -> Result<()> {
+fn pipeline_succeeds_when_its_replies_exceed_the_batch_limit() -> Result<()> {
     const BYTES: usize = 6 << 20;
     let cluster = Processes::start(1, "memory", "batch")?;
     let mut redis = strong(cluster.nodes[0].redis)?;
@@ -386,9 +383,8 @@ fn what_is_too_much_together_is_answered_one_by_one() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: a client that asks for much and reads nothing takes the node's memory.
 #[test]
-fn who_does_not_read_is_asked_for_no_more() -> Result<()> {
+fn client_that_does_not_read_gets_backpressure() -> Result<()> {
     const GETS: usize = 300;
     const MIB: usize = 1 << 20;
     let cluster = Processes::start(1, "memory", "batch")?;
@@ -398,23 +394,26 @@ fn who_does_not_read_is_asked_for_no_more() -> Result<()> {
     let mut stuck = TcpStream::connect(("127.0.0.1", port))?;
     let gets = "GET large\r\n".repeat(GETS);
     stuck.write_all(format!("SELECT 1\r\nCLIENT SETNAME stuck\r\n{gets}").as_bytes())?;
-    let mut held = || {
+    let mut buffered = || {
         let all = other.call(&["CLIENT", "LIST"])?.text();
         let line = all.lines().find(|line| line.contains("name=stuck"));
         let field =
             line.and_then(|line| line.split(' ').find_map(|it| it.strip_prefix("tot-mem=")));
-        let held: usize = field.unwrap_or("0").parse()?;
-        anyhow::Ok(held)
+        let buffered: usize = field.unwrap_or("0").parse()?;
+        anyhow::Ok(buffered)
     };
-    eventually("its replies wait for it", || {
-        held().is_ok_and(|held| held > 16 * MIB)
+    eventually("replies are buffered for the client", || {
+        buffered().is_ok_and(|buffered| buffered > 16 * MIB)
     })?;
-    // What was asked together and was too much was not put together to its end.
+    // The oversized batch must not have been built in full.
     let node = cluster.nodes[0].resident_bytes()?;
     ensure!(node < 300 << 20, "the node takes {node} bytes");
     for _ in 0..2_000 {
-        let held = held()?;
-        ensure!(held < 64 * MIB, "{held} bytes are held for it");
+        let buffered = buffered()?;
+        ensure!(
+            buffered < 64 * MIB,
+            "{buffered} bytes are buffered for the client"
+        );
     }
     stuck.set_read_timeout(Some(Duration::from_secs(20)))?;
     let each = "$1048576\r\n".len() + MIB + 2;
@@ -424,9 +423,8 @@ fn who_does_not_read_is_asked_for_no_more() -> Result<()> {
     Ok(())
 }
 
-/// Lost without it: who has no password reads and writes where the first database is a strong keyspace.
 #[test]
-fn a_first_strong_database_asks_for_the_password() -> Result<()> {
+fn strong_database_0_requires_the_password() -> Result<()> {
     let settings = [
         ("RKV_REDIS__PASSWORD", "secret"),
         ("RKV_REDIS__DATABASES", r#"["strong","default"]"#),

@@ -1,4 +1,4 @@
-//! What real nodes say of themselves and of each other while something is wrong with one of them.
+//! Status, readiness and alarms of real nodes while one of them has a fault.
 
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -8,8 +8,8 @@ use rkv_ct::clock::WrongClock;
 use rkv_ct::processes::{Node, Processes, Reply, Shape, binary, eventually, set_all};
 use serde_json::{Value, json};
 
-/// How long the logs are watched while something is wrong.
-const WATCHED: Duration = Duration::from_secs(6);
+/// How long log growth is measured during a fault.
+const LOG_WATCH_TIME: Duration = Duration::from_secs(6);
 
 fn start(count: usize, environment: Vec<(String, String)>) -> Result<Processes> {
     let shape = Shape {
@@ -21,7 +21,9 @@ fn start(count: usize, environment: Vec<(String, String)>) -> Result<Processes> 
     };
     let cluster = Processes::start_shaped(count, shape)?;
     cluster.join()?;
-    eventually("all is well at first", || cluster.nodes.iter().all(is_well))?;
+    eventually("the cluster is healthy", || {
+        cluster.nodes.iter().all(is_healthy)
+    })?;
     Ok(cluster)
 }
 
@@ -29,11 +31,11 @@ fn status(node: &Node) -> Value {
     node.cli(&["status"]).unwrap_or_default()
 }
 
-fn is_well(node: &Node) -> bool {
+fn is_healthy(node: &Node) -> bool {
     status(node)["health"] == "ok" && ready(node).is_ok_and(|(code, _)| code == 200)
 }
 
-/// What `rkv status` prints first.
+/// Returns the first three lines of `rkv status`, after checking the size of the output.
 fn first_lines(node: &Node) -> Result<String> {
     let url = format!("http://127.0.0.1:{}", node.http);
     let shown = Command::new(binary())
@@ -42,12 +44,15 @@ fn first_lines(node: &Node) -> Result<String> {
     let text = String::from_utf8(shown.stdout)?;
     let is_long = |line: &&str| line.chars().count() > 79;
     ensure!(!text.lines().any(|line| is_long(&line)), "{text}");
-    ensure!(!text.contains('\x1b'), "colour off a terminal: {text}");
-    ensure!(text.lines().count() <= 40, "a long screen: {text}");
+    ensure!(
+        !text.contains('\x1b'),
+        "colour codes without a terminal: {text}"
+    );
+    ensure!(text.lines().count() <= 40, "the output is too long: {text}");
     Ok(text.lines().take(3).collect::<Vec<_>>().join("\n"))
 }
 
-/// What a load balancer is told.
+/// Returns the status code and the body of `/health/ready`.
 pub(crate) fn ready(node: &Node) -> Result<(u16, Value)> {
     let agent = ureq::Agent::config_builder()
         .timeout_global(Some(Duration::from_secs(2)))
@@ -63,33 +68,33 @@ fn is_ready(node: &Node) -> bool {
     ready(node).is_ok_and(|(code, _)| code == 200)
 }
 
-/// Whether `node` is told not to be ready, for this reason.
-fn is_unfit(node: &Node, reason: &str) -> bool {
+/// Returns whether `node` reports that it is not ready for `reason`.
+fn is_unready(node: &Node, reason: &str) -> bool {
     ready(node).is_ok_and(|(code, document)| code == 503 && document["reason"] == reason)
 }
 
-fn can_stop(asked: &Node, node: &str) -> Result<bool> {
-    let (_, answer) = asked.cli_raw(&["cluster", "can-stop", node])?;
+fn can_stop(target: &Node, node: &str) -> Result<bool> {
+    let (_, answer) = target.cli_raw(&["cluster", "can-stop", node])?;
     answer["can_stop"]
         .as_bool()
         .with_context(|| format!("can-stop answered {answer}"))
 }
 
-fn has_trouble(node: &Node, cause: &str) -> bool {
+fn has_alarm(node: &Node, cause: &str) -> bool {
     let series = format!("rkv_trouble{{cause=\"{cause}\"}} 1");
     node.metrics().is_ok_and(|text| text.contains(&series))
 }
 
-/// Whether the first lines of each of these nodes' screens have all these words.
-fn tell(nodes: &[&Node], words: &[&str]) -> Result<()> {
-    let all_tell = || {
+/// Waits until the first lines of `rkv status` contain all `words` on all `nodes`.
+fn wait_for_status(nodes: &[&Node], words: &[&str]) -> Result<()> {
+    let all_report = || {
         nodes.iter().all(|node| {
             let lines = first_lines(node).unwrap_or_default();
             words.iter().all(|word| lines.contains(word))
         })
     };
-    let told = eventually(&format!("{words:?} come first"), all_tell);
-    told.with_context(|| {
+    let result = eventually(&format!("{words:?} come first"), all_report);
+    result.with_context(|| {
         format!(
             "{:?}",
             nodes.iter().map(|n| first_lines(n)).collect::<Vec<_>>()
@@ -101,16 +106,16 @@ fn lines(node: &Node) -> Result<usize> {
     Ok(std::fs::read_to_string(node.log())?.lines().count())
 }
 
-/// No log grows by a line a second while what is wrong lasts, under some writes.
+/// Checks that every log grows by less than one line per second under writes.
 fn logs_stay_short(nodes: &[Node]) -> Result<()> {
     let before: Vec<usize> = nodes.iter().map(lines).collect::<Result<_>>()?;
     let begun = Instant::now();
     let mut number = 0;
-    while begun.elapsed() < WATCHED {
+    while begun.elapsed() < LOG_WATCH_TIME {
         for node in nodes {
             number += 1;
             let mut redis = node.redis()?;
-            // Some are refused: that is what is wrong.
+            // Some writes are rejected because of the fault.
             redis.call(&["SET", &format!("log{number}"), "1"])?;
         }
         std::thread::park_timeout(Duration::from_millis(20));
@@ -118,21 +123,22 @@ fn logs_stay_short(nodes: &[Node]) -> Result<()> {
     for (node, before) in nodes.iter().zip(before) {
         let grown = lines(node)? - before;
         ensure!(
-            grown < WATCHED.as_secs() as usize,
-            "{} logged {grown} lines in {WATCHED:?}",
+            grown < LOG_WATCH_TIME.as_secs() as usize,
+            "{} logged {grown} lines in {LOG_WATCH_TIME:?}",
             node.name
         );
     }
     Ok(())
 }
 
-/// One node of three with a bad disk, as `fault` says; `words` come first on every screen.
+/// Injects the disk fault `fault` into one of three nodes. Every node's status must begin with
+/// `words`.
 fn one_bad_disk(fault: &str, cause: &str, words: &[&str]) -> Result<()> {
     let cluster = start(3, Vec::new())?;
     let [one, two, three] = &cluster.nodes[..] else {
         unreachable!("three were started");
     };
-    ensure!(can_stop(one, "node2")?, "all are well");
+    ensure!(can_stop(one, "node2")?, "all nodes are healthy");
     three.set_faults(&json!({"disk": fault}))?;
     for node in &cluster.nodes {
         set_all(
@@ -140,18 +146,18 @@ fn one_bad_disk(fault: &str, cause: &str, words: &[&str]) -> Result<()> {
             (0..20).map(|i| (format!("k{i}"), "1".to_owned())),
         )?;
     }
-    tell(&[one, two, three], words)?;
+    wait_for_status(&[one, two, three], words)?;
     ensure!(
         cluster.nodes.iter().all(is_ready),
-        "what is written through any of them succeeds"
+        "writes succeed through any node"
     );
-    ensure!(has_trouble(three, cause) && !has_trouble(one, cause));
+    ensure!(has_alarm(three, cause) && !has_alarm(one, cause));
     ensure!(status(one)["health"] == "degraded", "{}", status(one));
     ensure!(!can_stop(one, "node2")?, "node1 alone would take writes");
-    ensure!(can_stop(one, "node3")?, "nobody counts on its disk");
+    ensure!(can_stop(one, "node3")?, "no quorum depends on node3");
     logs_stay_short(&cluster.nodes)?;
 
-    // With the same trouble everywhere each node is as good as the others, and reads are served.
+    // If all nodes have the fault, none is worse than another, and they still serve reads.
     for node in &cluster.nodes {
         node.set_faults(&json!({"disk": fault}))?;
     }
@@ -159,24 +165,23 @@ fn one_bad_disk(fault: &str, cause: &str, words: &[&str]) -> Result<()> {
     for node in &cluster.nodes {
         node.set_faults(&json!({}))?;
     }
-    eventually("all is well again", || cluster.nodes.iter().all(is_well))
+    eventually("the cluster is healthy again", || {
+        cluster.nodes.iter().all(is_healthy)
+    })
 }
 
-/// Lost without it: one disk is full, every node says that it is well, another one is stopped, and all writes fail.
 #[test]
-fn a_full_disk_is_told() -> Result<()> {
+fn full_disk_is_reported() -> Result<()> {
     one_bad_disk("full", "disk_full", &["node3", "disk is full", "->"])
 }
 
-/// Lost without it: the same of a disk that refuses writes.
 #[test]
-fn a_failing_disk_is_told() -> Result<()> {
+fn failing_disk_is_reported() -> Result<()> {
     one_bad_disk("error", "disk_failing", &["node3", "->"])
 }
 
-/// Lost without it: a node whose clock is an hour off refuses writes, and no screen says so in words that people read.
 #[test]
-fn a_wrong_clock_is_told() -> Result<()> {
+fn wrong_clock_is_reported() -> Result<()> {
     let clock = WrongClock::new()?;
     let cluster = start(3, clock.environment())?;
     let [one, two, three] = &cluster.nodes[..] else {
@@ -187,10 +192,10 @@ fn a_wrong_clock_is_told() -> Result<()> {
         (-3_600_000, "3600 s behind its peers'"),
     ] {
         clock.set(&[("node3", ahead_ms)])?;
-        tell(&[one, two, three], &["node3", words, "set its clock"])?;
-        eventually("it is not ready", || is_unfit(three, "clock_off"))?;
+        wait_for_status(&[one, two, three], &["node3", words, "set its clock"])?;
+        eventually("it is not ready", || is_unready(three, "clock_off"))?;
         ensure!(is_ready(one) && is_ready(two), "others are ready");
-        ensure!(has_trouble(three, "clock_off") && !has_trouble(one, "clock_off"));
+        ensure!(has_alarm(three, "clock_off") && !has_alarm(one, "clock_off"));
         ensure!(!can_stop(one, "node2")?, "two that disagree refuse writes");
         ensure!(can_stop(one, "node3")?);
         let since_ms = status(one)["troubles"][0]["since_ms"].as_u64();
@@ -200,24 +205,25 @@ fn a_wrong_clock_is_told() -> Result<()> {
     }
     logs_stay_short(&cluster.nodes)?;
     clock.set(&[])?;
-    eventually("all is well again", || cluster.nodes.iter().all(is_well))
+    eventually("the cluster is healthy again", || {
+        cluster.nodes.iter().all(is_healthy)
+    })
 }
 
-/// Lost without it: a node behind a cut is sent requests that it cannot serve, and nobody learns which link it is.
 #[test]
-fn cut_links_and_a_lost_majority_are_told() -> Result<()> {
+fn cut_links_and_a_lost_majority_are_reported() -> Result<()> {
     let cluster = start(3, Vec::new())?;
     let [one, two, three] = &cluster.nodes[..] else {
         unreachable!("three were started");
     };
     three.set_faults(&json!({"drop": ["node1"]}))?;
-    tell(&[one], &["no connection to node3", "fix the network"])?;
-    tell(&[three], &["no connection to node1", "fix the network"])?;
-    tell(&[two], &["no connection to node", "fix the network"])?;
-    eventually("both ends note it", || {
-        has_trouble(one, "cut_links") && has_trouble(three, "cut_links")
+    wait_for_status(&[one], &["no connection to node3", "fix the network"])?;
+    wait_for_status(&[three], &["no connection to node1", "fix the network"])?;
+    wait_for_status(&[two], &["no connection to node", "fix the network"])?;
+    eventually("both ends raise the alarm", || {
+        has_alarm(one, "cut_links") && has_alarm(three, "cut_links")
     })?;
-    // Each has a majority by way of node2, which must stay.
+    // Both ends have a majority only with node2, so it must not stop.
     ensure!(cluster.nodes.iter().all(is_ready));
     eventually("node2 must stay", || {
         can_stop(two, "node2").is_ok_and(|can| !can)
@@ -225,26 +231,27 @@ fn cut_links_and_a_lost_majority_are_told() -> Result<()> {
     logs_stay_short(&cluster.nodes)?;
 
     three.set_faults(&json!({"drop": ["node1", "node2"]}))?;
-    tell(&[three], &["node3: no majority", "start the others"])?;
-    tell(&[one, two], &["node3: unreachable (for ", "->"])?;
-    eventually("it is not ready", || is_unfit(three, "no_majority"))?;
+    wait_for_status(&[three], &["node3: no majority", "start the others"])?;
+    wait_for_status(&[one, two], &["node3: unreachable (for ", "->"])?;
+    eventually("it is not ready", || is_unready(three, "no_majority"))?;
     ensure!(is_ready(one) && is_ready(two), "others are ready");
-    ensure!(has_trouble(three, "no_majority") && !has_trouble(one, "no_majority"));
+    ensure!(has_alarm(three, "no_majority") && !has_alarm(one, "no_majority"));
     logs_stay_short(&cluster.nodes)?;
     three.set_faults(&json!({}))?;
-    eventually("all is well again", || cluster.nodes.iter().all(is_well))
+    eventually("the cluster is healthy again", || {
+        cluster.nodes.iter().all(is_healthy)
+    })
 }
 
-/// Lost without it: two of three nodes are dead, and the third one calls itself ready.
 #[test]
-fn who_is_left_alone_says_so() -> Result<()> {
+fn last_surviving_node_is_not_ready() -> Result<()> {
     let mut cluster = start(3, Vec::new())?;
     cluster.nodes[1].kill()?;
-    tell(&[&cluster.nodes[0]], &["node2: unreachable (for ", "->"])?;
+    wait_for_status(&[&cluster.nodes[0]], &["node2: unreachable (for ", "->"])?;
     ensure!(is_ready(&cluster.nodes[0]), "two of three serve all");
     cluster.nodes[2].kill()?;
     let one = &cluster.nodes[0];
-    eventually("it is not ready", || is_unfit(one, "no_majority"))?;
+    eventually("it is not ready", || is_unready(one, "no_majority"))?;
     ensure!(status(one)["health"] == "no-quorum");
     let refused = one.redis()?.call(&["SET", "k", "1"])?;
     ensure!(matches!(refused, Reply::Error(_)), "{refused:?}");

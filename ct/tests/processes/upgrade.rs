@@ -1,4 +1,5 @@
-//! Upgrades of a cluster that an earlier program began, and the way back. `scripts/upgrade` has such programs and runs this.
+//! Rolling upgrade from an earlier version, and rollback. `scripts/upgrade` provides the earlier
+//! binaries and runs this test.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,20 +8,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use anyhow::{Context, Result, ensure};
 use rkv_ct::processes::{Processes, Reply, Shape, binary, eventually, expect_equal_copies};
 
-use super::rolling::clients::{Choice, Client, Done, Door, balance};
+use super::rolling::clients::{Choice, Client, ClientStats, Endpoint, balance};
 use super::rolling::restart;
 
-/// The earlier program.
+/// The environment variable that names the earlier binary.
 const OLD: &str = "RKV_OLD";
-/// So many keys are written between any two restarts.
+/// Number of keys written between two restarts.
 const KEYS: usize = 200;
-/// So many times all nodes change their program.
-const TIMES: usize = 3;
+/// Number of times that all nodes switch binaries.
+const ROUNDS: usize = 3;
 
-/// What each key holds, as far as this test wrote it; none: it was deleted.
+/// The expected value of each key; `None` if it was deleted.
 type Written = BTreeMap<String, Option<String>>;
 
-/// Writes new keys at one node, and at another changes and deletes some of those that were there.
+/// Writes new keys through one node, and updates and deletes existing keys through another.
 fn write(cluster: &Processes, stage: usize, written: &mut Written) -> Result<()> {
     let ok = Reply::Simple("OK".to_owned());
     let (mut here, mut there) = (
@@ -45,7 +46,7 @@ fn write(cluster: &Processes, stage: usize, written: &mut Written) -> Result<()>
     Ok(())
 }
 
-/// Reads each key back at each node, and compares copies of some.
+/// Reads every key through every node, and compares the replicas of a sample.
 fn expect(cluster: &Processes, database: &str, written: &Written) -> Result<()> {
     for node in &cluster.nodes {
         let mut redis = node.redis()?;
@@ -66,7 +67,7 @@ fn expect(cluster: &Processes, database: &str, written: &Written) -> Result<()> 
     Ok(())
 }
 
-/// Whether database 1 takes a write.
+/// Attempts a write to database 1 and returns the reply.
 fn has_strong(cluster: &Processes) -> Result<Reply> {
     let mut redis = cluster.nodes[0].redis()?;
     match redis.call(&["SELECT", "1"])? {
@@ -75,20 +76,21 @@ fn has_strong(cluster: &Processes) -> Result<Reply> {
     }
 }
 
-/// Changes the program of node after node to the new one, back to the old, and to the new one again. Mixed clusters take writes as well.
+/// Switches the nodes one by one to the new binary, back to the old one, and to the new one again.
+/// Writes between the restarts, so that mixed clusters are covered.
 fn change(
     cluster: &mut Processes,
     old: &Path,
     written: &mut Written,
-    goes_on: impl Fn() -> Result<()>,
+    check_clients: impl Fn() -> Result<()>,
 ) -> Result<()> {
     let mut stage = 0;
-    for program in [binary(), old].into_iter().cycle().take(TIMES) {
+    for program in [binary(), old].into_iter().cycle().take(ROUNDS) {
         for at in 0..cluster.nodes.len() {
             write(cluster, stage, written)?;
             stage += 1;
             restart(cluster, at, Some(program))?;
-            goes_on()?;
+            check_clients()?;
             println!("{} is {}", cluster.nodes[at].name, program.display());
         }
         cluster.settle()?;
@@ -96,10 +98,9 @@ fn change(
     Ok(())
 }
 
-/// Lost without it: an upgrade that clients notice, that loses a key, or that cannot be taken back.
 #[test]
-#[ignore = "wants an earlier program in RKV_OLD: scripts/upgrade"]
-fn a_cluster_is_upgraded_under_load_and_taken_back() -> Result<()> {
+#[ignore = "needs an earlier binary in RKV_OLD; see scripts/upgrade"]
+fn upgrade_and_rollback_under_load_lose_nothing() -> Result<()> {
     let old = std::env::var_os(OLD).context("RKV_OLD names an earlier program")?;
     let old = PathBuf::from(old);
     let shape = Shape {
@@ -112,8 +113,8 @@ fn a_cluster_is_upgraded_under_load_and_taken_back() -> Result<()> {
     cluster.join()?;
     let is_strong = has_strong(&cluster)? == Reply::Simple("OK".to_owned());
 
-    let doors: Vec<Door> = cluster.nodes.iter().map(Door::of).collect();
-    let (doors, stop) = (&doors[..], &AtomicBool::new(false));
+    let endpoints: Vec<Endpoint> = cluster.nodes.iter().map(Endpoint::of).collect();
+    let (endpoints, stop) = (&endpoints[..], &AtomicBool::new(false));
     let mut loads = vec![
         ("ready-a", Choice::Ready, "0"),
         ("ready-b", Choice::Ready, "0"),
@@ -127,28 +128,28 @@ fn a_cluster_is_upgraded_under_load_and_taken_back() -> Result<()> {
         ]);
     }
     let mut written = Written::new();
-    let done = std::thread::scope(|scope| -> Result<Vec<Done>> {
-        scope.spawn(|| balance(doors, stop));
+    let done = std::thread::scope(|scope| -> Result<Vec<ClientStats>> {
+        scope.spawn(|| balance(endpoints, stop));
         let clients = loads
             .iter()
             .enumerate()
             .map(|(at, (name, choice, database))| {
-                let client = Client::new(doors, *choice, at % doors.len()).on(database);
+                let client = Client::new(endpoints, *choice, at % endpoints.len()).on(database);
                 scope.spawn(move || client.run(name, stop))
             });
         let clients: Vec<_> = clients.collect();
-        // A client ends early only when two nodes have failed it.
-        let goes_on = || {
+        // A client finishes early only if a request failed on two nodes.
+        let check_clients = || {
             let has_failed = clients.iter().any(|client| client.is_finished());
             ensure!(!has_failed, "a client has failed");
             Ok(())
         };
-        let changed = change(&mut cluster, &old, &mut written, goes_on);
+        let changed = change(&mut cluster, &old, &mut written, check_clients);
         stop.store(true, Ordering::Relaxed);
         let done = clients
             .into_iter()
             .map(|client| client.join().expect("a client does not panic"));
-        // What a client was told is the better reason.
+        // A client's error is the more informative one, so report it first.
         let done = done.collect::<Result<Vec<_>>>();
         done.and_then(|done| changed.map(|()| done))
     })?;
@@ -156,7 +157,7 @@ fn a_cluster_is_upgraded_under_load_and_taken_back() -> Result<()> {
     let mut strong = Written::new();
     for ((name, choice, database), done) in loads.iter().zip(&done) {
         println!(
-            "{name}, {choice:?}: {} requests, {} of them asked twice",
+            "{name}, {choice:?}: {} requests, {} of them retried",
             done.requests,
             done.failures.len()
         );
@@ -169,10 +170,10 @@ fn a_cluster_is_upgraded_under_load_and_taken_back() -> Result<()> {
     }
     expect(&cluster, "0", &written)?;
     expect(&cluster, "1", &strong)?;
-    println!("{} keys are there", written.len() + strong.len());
+    println!("{} keys verified", written.len() + strong.len());
 
-    // From here on there is no way back, and `status` says so.
-    eventually("database 1 serves when all nodes know it", || {
+    // From here on a rollback is impossible, which `status` reports.
+    eventually("database 1 serves once all nodes support it", || {
         has_strong(&cluster).is_ok_and(|reply| reply == Reply::Simple("OK".to_owned()))
     })?;
     let status = cluster.nodes[0].cli(&["status"])?;

@@ -1,4 +1,4 @@
-//! Runs real nodes that fail, come and go while clients write, and reads everything back at the end.
+//! `rkv-ct chaos`: injects faults and membership changes under load, then verifies all keys.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -9,25 +9,25 @@ use rkv_ct::chaos::{Chaos, never};
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// For how long
+    /// Duration of the run
     #[arg(long, default_value_t = 10.0)]
     minutes: f64,
-    /// Members at the beginning
+    /// Initial number of members
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(3..=9))]
     nodes: u8,
-    /// What they store in: memory, fjall or sled
+    /// Storage backend: memory, fjall or sled
     #[arg(long, default_value = "fjall")]
     backend: String,
-    /// What is done; when it is done depends on the machine
+    /// Seed for the choice of faults; their timing depends on the host
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Clients
+    /// Number of clients on database 0
     #[arg(long, default_value_t = 8)]
     writers: usize,
-    /// Clients of database 1, which is strongly consistent
+    /// Number of clients on database 1, which is strongly consistent
     #[arg(long, default_value_t = 4)]
     callers: usize,
-    /// Tell each deed as it is done
+    /// Print each fault and membership change as it happens
     #[arg(long)]
     aloud: bool,
 }
@@ -52,13 +52,13 @@ pub(crate) fn run(options: Options) -> Result<ExitCode> {
     for line in &findings.told {
         println!("{line}");
     }
-    let strange = told.how_often("reads of what nobody wrote") + told.sum("stuck");
+    let strange = told.how_often("reads of unwritten values") + told.sum("stuck");
     if findings.is_clean() && strange == 0 {
-        println!("nothing lost, nothing back, all copies equal");
+        println!("no writes lost, no deletes undone, all replicas equal");
         return Ok(ExitCode::SUCCESS);
     }
     println!(
-        "wrong: {:?}, copies unequal: {}",
+        "violations: {:?}, keys with unequal replicas: {}",
         findings.wrong, findings.unequal
     );
     if let Some(why) = findings.unordered {

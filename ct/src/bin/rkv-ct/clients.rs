@@ -1,16 +1,17 @@
-//! Tries the Redis clients and applications that people have on three nodes, and the applications on one node too:
-//! `rkv-ct clients [NAME...]`, all when none is named.
+//! `rkv-ct clients [NAME...]`: runs real Redis clients and applications against three nodes, and
+//! the applications against a single node too. Runs all of them if none is named.
 //!
-//! Each client has a folder in `scripts/clients.d`: `install VERSION` puts it into the working folder, which is temporary;
-//! `run` uses it. What `run` prints is what is looked at:
+//! Each client has a directory in `scripts/clients.d`. `install VERSION` installs it into the
+//! temporary working directory, and `run` exercises it. `run` prints these lines:
 //!
-//!     ok LINE            a line of the table holds
-//!     fail LINE: why     it does not
-//!     note LINE: text    a figure
-//!     kill [N]           kill a node, the last when none is named; answered with a line on stdin once it is dead
-//!     start N            start it again; answered once it serves
+//!     ok LINE            the check passed
+//!     fail LINE: why     the check failed
+//!     note LINE: text    a measurement
+//!     kill [N]           kill node N (default: the last); confirmed by a line on stdin
+//!     start N            restart node N; confirmed once it is serving
 //!
-//! `run` finds the Redis ports in `PORTS`. Exit 0: every client that could be installed passes every line.
+//! `run` gets the Redis ports in `PORTS`. Exits with 0 if every client that could be installed
+//! passes every check.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
@@ -20,7 +21,7 @@ use std::process::{Command, ExitCode, Stdio};
 use anyhow::{Context, Result, bail};
 use rkv_ct::processes::Processes;
 
-/// Name, folder and version.
+/// Name, directory and version of each client.
 const CLIENTS: [(&str, &str, &str); 14] = [
     ("redis-cli", "redis-cli", ""),
     ("redis-benchmark", "redis-benchmark", ""),
@@ -38,9 +39,9 @@ const CLIENTS: [(&str, &str, &str); 14] = [
     ("sidekiq", "sidekiq", ""),
 ];
 
-/// Applications, which people run on one node as well: then this stands behind their names.
+/// Applications, which are also run against a single node, under their name plus a suffix.
 const APPLICATIONS: [&str; 3] = ["applications-py", "applications-js", "sidekiq"];
-const ALONE: &str = "-alone";
+const SINGLE_NODE_SUFFIX: &str = "-alone";
 
 /// The table's columns, in their order.
 const LINES: [&str; 27] = [
@@ -73,22 +74,24 @@ const LINES: [&str; 27] = [
     "sidekiq",
 ];
 
-/// What came of one client: its lines, or why it could not be installed.
+/// The check results of one client, or the reason why it could not be installed.
 type Outcome = std::result::Result<BTreeMap<String, String>, String>;
 
 pub(crate) fn run(wanted: &[String]) -> Result<ExitCode> {
-    let alone = APPLICATIONS.iter().map(|name| format!("{name}{ALONE}"));
+    let alone = APPLICATIONS
+        .iter()
+        .map(|name| format!("{name}{SINGLE_NODE_SUFFIX}"));
     let known = CLIENTS.iter().map(|(name, ..)| (*name).to_owned());
     let known: Vec<String> = known.chain(alone).collect();
     if let Some(unknown) = wanted.iter().find(|name| !known.contains(name)) {
-        bail!("there is no client {unknown}, but {}", known.join(", "));
+        bail!("unknown client {unknown}; choose from {}", known.join(", "));
     }
     let mut outcomes: Vec<(String, Outcome)> = Vec::new();
-    for (nodes, suffix) in [(3, ""), (1, ALONE)] {
+    for (nodes, suffix) in [(3, ""), (1, SINGLE_NODE_SUFFIX)] {
         let clients = CLIENTS.iter();
         let clients = clients.filter(|(name, ..)| nodes > 1 || APPLICATIONS.contains(name));
-        let clients =
-            clients.map(|(name, folder, version)| (format!("{name}{suffix}"), folder, version));
+        let clients = clients
+            .map(|(name, directory, version)| (format!("{name}{suffix}"), directory, version));
         let clients = clients.filter(|(name, ..)| wanted.is_empty() || wanted.contains(name));
         let clients: Vec<_> = clients.collect();
         if clients.is_empty() {
@@ -98,9 +101,9 @@ pub(crate) fn run(wanted: &[String]) -> Result<ExitCode> {
         if nodes > 1 {
             cluster.join()?;
         }
-        for (name, folder, version) in clients {
+        for (name, directory, version) in clients {
             eprintln!("== {name}");
-            outcomes.push((name, try_client(&mut cluster, folder, version)?));
+            outcomes.push((name, try_client(&mut cluster, directory, version)?));
         }
     }
     table(&outcomes);
@@ -118,17 +121,17 @@ pub(crate) fn run(wanted: &[String]) -> Result<ExitCode> {
 fn try_client(cluster: &mut Processes, name: &str, version: &str) -> Result<Outcome> {
     let scripts = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../scripts/clients.d"));
     let scripts = scripts.join(name).canonicalize()?;
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let install = Command::new(scripts.join("install"))
         .arg(version)
         .env("SCRIPTS", &scripts)
-        .current_dir(folder.path())
+        .current_dir(directory.path())
         .stdin(Stdio::null())
         .output()?;
     if !install.status.success() {
-        let said = String::from_utf8_lossy(&install.stderr).into_owned();
-        let last = said.lines().rev().find(|line| !line.trim().is_empty());
-        return Ok(Err(last.unwrap_or("no word of why").trim().to_owned()));
+        let stderr = String::from_utf8_lossy(&install.stderr).into_owned();
+        let last = stderr.lines().rev().find(|line| !line.trim().is_empty());
+        return Ok(Err(last.unwrap_or("no reason given").trim().to_owned()));
     }
     let ports: Vec<String> = cluster
         .nodes
@@ -138,7 +141,7 @@ fn try_client(cluster: &mut Processes, name: &str, version: &str) -> Result<Outc
     let mut child = Command::new(scripts.join("run"))
         .env("PORTS", ports.join(" "))
         .env("SCRIPTS", &scripts)
-        .current_dir(folder.path())
+        .current_dir(directory.path())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
@@ -151,8 +154,10 @@ fn try_client(cluster: &mut Processes, name: &str, version: &str) -> Result<Outc
             ("ok", name) => {
                 lines.entry(name.to_owned()).or_insert_with(String::new);
             }
-            ("fail", told) => {
-                let (name, why) = told.split_once(": ").unwrap_or((told, "no word of why"));
+            ("fail", report) => {
+                let (name, why) = report
+                    .split_once(": ")
+                    .unwrap_or((report, "no reason given"));
                 lines.insert(name.to_owned(), why.to_owned());
                 eprintln!("   {line}");
             }
@@ -164,7 +169,7 @@ fn try_client(cluster: &mut Processes, name: &str, version: &str) -> Result<Outc
                     "kill" => node.kill()?,
                     _ => node.start()?,
                 }
-                // It may have given up already; then it says so itself.
+                // The script may have exited already, in which case it reports its own failure.
                 let _ = stdin.write_all(b"done\n");
                 let _ = stdin.flush();
             }
@@ -174,9 +179,9 @@ fn try_client(cluster: &mut Processes, name: &str, version: &str) -> Result<Outc
     }
     let status = child.wait()?;
     if !status.success() {
-        lines.insert("run".to_owned(), format!("it ended with {status}"));
+        lines.insert("run".to_owned(), format!("exited with {status}"));
     }
-    // as it was, for the next one
+    // Restore the cluster for the next client.
     for node in &mut cluster.nodes {
         if !node.is_running() {
             node.start()?;
@@ -209,7 +214,7 @@ fn table(outcomes: &[(String, Outcome)]) {
     for (name, outcome) in outcomes {
         match outcome {
             Err(why) => println!("{name}: could not be installed: {why}"),
-            Ok(lines) if lines.is_empty() => println!("{name}: said nothing"),
+            Ok(lines) if lines.is_empty() => println!("{name}: reported no results"),
             Ok(lines) => {
                 for (line, why) in lines.iter().filter(|(_, why)| !why.is_empty()) {
                     println!("{name}: {line}: {why}");

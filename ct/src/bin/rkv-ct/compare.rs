@@ -1,4 +1,4 @@
-//! Compares the speed of rkv with that of others: what `scripts/compare` runs.
+//! `rkv-ct compare`: compares performance with other systems. `scripts/compare` runs it.
 
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,24 +8,25 @@ use clap::Args;
 use rkv_ct::compare::{self, CASES, Extent, table};
 use serde_json::{Value, json};
 
-/// The cases that have rates.
+/// The cases that `--before` runs by default.
 const WITH_RATES: std::ops::RangeInclusive<u8> = 1..=5;
 
 #[derive(Args)]
 pub(crate) struct Options {
-    /// Rounds of each case; both sides are asked in each.
+    /// Rounds per case; each round measures both sides
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     rounds: u16,
-    /// As little as shows that it works: one round, figures that mean nothing.
+    /// Run a smoke test: one short round, with meaningless results
     #[arg(long)]
     quick: bool,
-    /// Only this case; may be given several times.
+    /// Run only this case; may be repeated
     #[arg(long = "case", value_name = "N", value_parser = clap::value_parser!(u8).range(1..=CASES.len() as i64))]
     cases: Vec<u8>,
-    /// Ask this program of rkv instead of the others, to see what a change costs; cases 1 to 5, and 9 and 17 if they are named.
+    /// Compare with this rkv binary instead of other systems; runs cases 1 to 5, or 9 and 17 if
+    /// named
     #[arg(long, value_name = "BINARY")]
     before: Option<PathBuf>,
-    /// Where results.json and table.md go.
+    /// Directory for results.json and table.md
     #[arg(long, value_name = "FOLDER", overrides_with = "out")]
     out: Option<PathBuf>,
 }
@@ -37,7 +38,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "RKV_BIN names no release binary of rkv: use scripts/compare, which builds it"
     );
     if let Some(before) = &options.before {
-        ensure!(before.is_file(), "{} is no file", before.display());
+        ensure!(before.is_file(), "{} is not a file", before.display());
     }
     let started = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let out = options.out.clone();
@@ -64,27 +65,27 @@ pub(crate) fn run(options: &Options) -> Result<()> {
             _ => case.what,
         };
         eprintln!("case {}: {what}", case.number);
-        let came = match &options.before {
+        let results = match &options.before {
             Some(before) => compare::before::run(case.number, before, extent),
             None => compare::run(case.number, extent),
         };
-        let came = came.with_context(|| format!("case {}: {what}", case.number))?;
+        let results = results.with_context(|| format!("case {}: {what}", case.number))?;
         if options.before.is_some()
-            && let Some(ratio) = compare::before::summary(&came)
+            && let Some(ratio) = compare::before::summary(&results)
         {
             println!(
                 "case {}: {:.3} of the rate before ({:.3} to {:.3})",
                 case.number, ratio.median, ratio.lowest, ratio.highest
             );
         }
-        lines.extend(came);
-        // what is known is kept, should the next case fail
+        lines.extend(results);
+        // Save the results so far, in case the next case fails.
         write(&out, options, &lines, started)?;
     }
     print!("{}", table::markdown(&lines));
     println!("\n{}", machine_line());
     if options.quick {
-        println!("quick: it works, and the figures mean nothing");
+        println!("quick run: all cases work, but the results are meaningless");
     }
     println!(
         "{} and {}",
@@ -97,7 +98,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
 fn write(out: &Path, options: &Options, lines: &[table::Line], started: u64) -> Result<()> {
     let folder = || {
         format!(
-            "{} takes no results; name another folder with --out",
+            "cannot write results to {}; choose another directory with --out",
             out.display()
         )
     };

@@ -30,7 +30,7 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         more.saturating_sub(less) as f64 / count.max(1) as f64 / 1024.0
     };
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
-    println!("nobody                         {:7.1} MiB", mib(held.alone));
+    println!("no clients                     {:7.1} MiB", mib(held.alone));
     println!(
         "{:6} connected, silent       {:7.1} MiB  {:6.1} KiB each",
         crowd.idle,

@@ -1,7 +1,8 @@
-//! Compares the replies of rkv with those of a real redis-server: `rkv-ct replies [FILE...]`, all of `ct/replies` when no file
-//! is named.
+//! `rkv-ct replies [FILE...]`: compares rkv's replies with those of redis-server. Runs all of
+//! `ct/replies` if no file is named.
 //!
-//! Exit code 0: all agree; 1: some do not. Without a redis-server it says so and ends with 0.
+//! Exits with 0 if all replies agree and with 1 otherwise. If redis-server is not installed, prints
+//! a notice and exits with 0.
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -30,7 +31,7 @@ pub(crate) fn run(files: Vec<PathBuf>) -> Result<ExitCode> {
             let alone;
             let rkv = match &script.password {
                 None => &cluster,
-                // a password is one node's affair
+                // Authentication is local to a node, so one node is enough.
                 Some(_) if nodes > 1 => continue,
                 Some(password) => {
                     let secret = [("RKV_REDIS__PASSWORD", password.as_str())];

@@ -1,5 +1,5 @@
-//! Redis clients of several nodes, as applications and load balancers are: one goes by `/health/ready`, another stays with a
-//! node until a request fails there. What fails is asked of one other node, once.
+//! Redis clients of several nodes. One kind follows `/health/ready` like a load balancer; the other
+//! stays with a node until a request fails. A failed request is retried once on another node.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,22 +8,22 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use rkv_ct::processes::{Node, Redis, Reply};
 
-/// How long anything may take: longer than any request.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// How often the balancer asks.
-const LOOK_AGAIN: Duration = Duration::from_millis(10);
+/// Longer than any request may take.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval of the load balancer's health checks.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// One node as a client sees it.
-pub(crate) struct Door {
+pub(crate) struct Endpoint {
     redis: u16,
     http: u16,
     is_ready: AtomicBool,
 }
 
-impl Door {
-    /// That of `node`, which is ready.
-    pub(crate) fn of(node: &Node) -> Door {
-        Door {
+impl Endpoint {
+    /// Returns the endpoint of `node`, initially marked as ready.
+    pub(crate) fn of(node: &Node) -> Endpoint {
+        Endpoint {
             redis: node.redis,
             http: node.http,
             is_ready: AtomicBool::new(true),
@@ -31,25 +31,27 @@ impl Door {
     }
 }
 
-/// Whether `/health/ready` says 200.
+/// Returns whether `/health/ready` responds with 200.
 pub(crate) fn is_ready(http: u16) -> bool {
     let url = format!("http://127.0.0.1:{http}/health/ready");
-    let agent = ureq::Agent::config_builder().timeout_global(Some(PATIENCE));
+    let agent = ureq::Agent::config_builder().timeout_global(Some(TIMEOUT));
     let agent: ureq::Agent = agent.build().into();
     agent.get(&url).call().is_ok()
 }
 
-/// Looks who is ready, as a load balancer does.
-pub(crate) fn balance(doors: &[Door], stop: &AtomicBool) {
+/// Polls the readiness of all nodes until `stop` is set, as a load balancer does.
+pub(crate) fn balance(endpoints: &[Endpoint], stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
-        for door in doors {
-            door.is_ready.store(is_ready(door.http), Ordering::Relaxed);
+        for endpoint in endpoints {
+            endpoint
+                .is_ready
+                .store(is_ready(endpoint.http), Ordering::Relaxed);
         }
-        std::thread::park_timeout(LOOK_AGAIN);
+        std::thread::park_timeout(POLL_INTERVAL);
     }
 }
 
-/// Whom a client asks first.
+/// How a client chooses the node for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Choice {
     /// The next node that is ready.
@@ -58,92 +60,95 @@ pub(crate) enum Choice {
     Same,
 }
 
-/// What a client did.
+/// The results of one client.
 #[derive(Debug, Default)]
-pub(crate) struct Done {
-    /// Requests.
+pub(crate) struct ClientStats {
+    /// Number of requests sent.
     pub(crate) requests: u64,
-    /// Why requests had to be asked of another node.
+    /// The errors that caused a retry on another node.
     pub(crate) failures: Vec<String>,
 }
 
-impl Done {
-    /// The key and the value of a SET that is a client's request of this number.
+impl ClientStats {
+    /// Returns the key and value of the SET with this request number.
     fn write(prefix: &str, request: u64) -> (String, String) {
         (format!("{prefix}{}", request % 100), request.to_string())
     }
 
-    /// What its keys hold since.
+    /// Returns the last value written to each key.
     pub(crate) fn written(&self, prefix: &str) -> BTreeMap<String, String> {
         let writes = (0..self.requests).step_by(2);
-        writes.map(|request| Done::write(prefix, request)).collect()
+        writes
+            .map(|request| ClientStats::write(prefix, request))
+            .collect()
     }
 }
 
 /// A client with a connection to each node.
 pub(crate) struct Client<'a> {
-    doors: &'a [Door],
+    endpoints: &'a [Endpoint],
     choice: Choice,
     connections: Vec<Option<Redis>>,
     at: usize,
     database: &'static str,
-    done: Done,
+    stats: ClientStats,
 }
 
 impl<'a> Client<'a> {
-    /// A client that begins with node `at`.
-    pub(crate) fn new(doors: &'a [Door], choice: Choice, at: usize) -> Client<'a> {
+    /// Creates a client that starts at node `at`.
+    pub(crate) fn new(endpoints: &'a [Endpoint], choice: Choice, at: usize) -> Client<'a> {
         Client {
-            doors,
+            endpoints,
             choice,
-            connections: doors.iter().map(|_| None).collect(),
+            connections: endpoints.iter().map(|_| None).collect(),
             at,
             database: "0",
-            done: Done::default(),
+            stats: ClientStats::default(),
         }
     }
 
-    /// The same on another database.
+    /// Selects another database.
     pub(crate) fn on(mut self, database: &'static str) -> Client<'a> {
         self.database = database;
         self
     }
 
-    /// SETs and GETs keys of its own until it is to stop, or a request fails at two nodes.
-    pub(crate) fn run(mut self, prefix: &str, stop: &AtomicBool) -> Result<Done> {
+    /// Writes and reads its own keys until `stop` is set. Fails if a request fails on two nodes.
+    pub(crate) fn run(mut self, prefix: &str, stop: &AtomicBool) -> Result<ClientStats> {
         while !stop.load(Ordering::Relaxed) {
-            let (key, value) = Done::write(prefix, self.done.requests);
-            let set = self.ask(&["SET", &key, &value])?;
+            let (key, value) = ClientStats::write(prefix, self.stats.requests);
+            let set = self.request(&["SET", &key, &value])?;
             ensure!(set == Reply::Simple("OK".to_owned()), "SET {key}: {set:?}");
-            let got = self.ask(&["GET", &key])?;
+            let got = self.request(&["GET", &key])?;
             let expected = Reply::Bulk(Some(value.into_bytes()));
             ensure!(got == expected, "GET {key} is {got:?}, not {expected:?}");
         }
-        Ok(self.done)
+        Ok(self.stats)
     }
 
-    fn ask(&mut self, command: &[&str]) -> Result<Reply> {
-        self.done.requests += 1;
+    fn request(&mut self, command: &[&str]) -> Result<Reply> {
+        self.stats.requests += 1;
         self.choose();
-        let first = match self.ask_at(command) {
+        let first = match self.send(command) {
             Ok(reply) => return Ok(reply),
             Err(error) => format!("{command:?} at node{}: {error}", self.at + 1),
         };
         self.at = self.next(self.at);
-        match self.ask_at(command) {
+        match self.send(command) {
             Ok(reply) => {
-                self.done.failures.push(first);
+                self.stats.failures.push(first);
                 Ok(reply)
             }
             Err(error) => bail!("{first}; then at node{}: {error}", self.at + 1),
         }
     }
 
-    /// Whoever goes by readiness keeps no connection to a node that is not ready.
+    /// With [`Choice::Ready`], closes connections to nodes that are not ready and moves to the next
+    /// node.
     fn choose(&mut self) {
         if self.choice == Choice::Ready {
-            for (door, connection) in self.doors.iter().zip(&mut self.connections) {
-                if !door.is_ready.load(Ordering::Relaxed) {
+            for (endpoint, connection) in self.endpoints.iter().zip(&mut self.connections) {
+                if !endpoint.is_ready.load(Ordering::Relaxed) {
                     *connection = None;
                 }
             }
@@ -151,18 +156,18 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// The node after `at`; for who goes by readiness one that is ready.
+    /// Returns the node after `at`. With [`Choice::Ready`], skips nodes that are not ready.
     fn next(&self, at: usize) -> usize {
         if self.choice == Choice::Same {
-            return (at + 1) % self.doors.len();
+            return (at + 1) % self.endpoints.len();
         }
-        let others = (1..=self.doors.len()).map(|step| (at + step) % self.doors.len());
-        let is_ready = |at: &usize| self.doors[*at].is_ready.load(Ordering::Relaxed);
+        let others = (1..=self.endpoints.len()).map(|step| (at + step) % self.endpoints.len());
+        let is_ready = |at: &usize| self.endpoints[*at].is_ready.load(Ordering::Relaxed);
         let mut ready = others.filter(is_ready);
-        ready.next().unwrap_or((at + 1) % self.doors.len())
+        ready.next().unwrap_or((at + 1) % self.endpoints.len())
     }
 
-    fn ask_at(&mut self, command: &[&str]) -> Result<Reply> {
+    fn send(&mut self, command: &[&str]) -> Result<Reply> {
         let mut connection = match self.connections[self.at].take() {
             Some(connection) => connection,
             None => self.connect()?,
@@ -176,7 +181,7 @@ impl<'a> Client<'a> {
         }
     }
     fn connect(&self) -> Result<Redis> {
-        let mut connection = Redis::connect_within(self.doors[self.at].redis, PATIENCE)?;
+        let mut connection = Redis::connect_within(self.endpoints[self.at].redis, TIMEOUT)?;
         if self.database != "0" {
             let chosen = connection.call(&["SELECT", self.database])?;
             ensure!(chosen == Reply::Simple("OK".to_owned()), "{chosen:?}");

@@ -1,4 +1,4 @@
-//! Case 16: what callers feel while one of three nodes is killed and comes back.
+//! Case 16: client latency while one of three nodes is killed and restarted.
 
 use std::process::{Command, Stdio};
 
@@ -10,17 +10,17 @@ use super::table::{Goal, Line};
 use super::{Extent, lines};
 use crate::processes::{Processes, binary};
 
-/// Quorum calls a second, half of them puts.
+/// Quorum calls per second, half of them puts.
 const RATE: &str = "rate:4000";
 /// The goal.
-const MOST_MS: f64 = 10.0;
+const GOAL_MS: f64 = 10.0;
 
 pub(super) fn one_of_three(extent: Extent) -> Result<Vec<Line>> {
     let mut nodes = stage::three_nodes_as_usual(binary())?;
     let mut pairs = Vec::new();
     for round in 0..extent.rounds {
         let victim = round % nodes.nodes.len();
-        pairs.push((waits(&mut nodes, victim, extent)?, [MOST_MS; 2]));
+        pairs.push((tail_latencies(&mut nodes, victim, extent)?, [GOAL_MS; 2]));
         nodes.settle()?;
     }
     let goal = Goal::AtMost(1.0);
@@ -41,9 +41,9 @@ pub(super) fn one_of_three(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(16, figures, &pairs))
 }
 
-/// Milliseconds that all but one of a thousand puts, and of a thousand gets, take at most: the node dies in the first third, and is back
-/// in the last.
-fn waits(nodes: &mut Processes, victim: usize, extent: Extent) -> Result<[f64; 2]> {
+/// Returns the p99.9 latency of puts and of gets in milliseconds. The node is killed in the first
+/// third of the run and is back in the last.
+fn tail_latencies(nodes: &mut Processes, victim: usize, extent: Extent) -> Result<[f64; 2]> {
     let third = extent.of(10, 1) as f64;
     let folder = tempfile::tempdir()?;
     let peers = nodes
@@ -70,12 +70,13 @@ fn waits(nodes: &mut Processes, victim: usize, extent: Extent) -> Result<[f64; 2
     nodes.nodes[victim].kill()?;
     std::thread::sleep(stage::seconds(third));
     nodes.nodes[victim].start()?;
-    ensure!(bench.wait()?.success(), "rkv bench ended badly");
+    ensure!(bench.wait()?.success(), "rkv bench failed");
     let summary = std::fs::read_to_string(folder.path().join("summary.json"))?;
     let summary: Value = serde_json::from_str(&summary)?;
     let of = |operation: &str| {
         let us = summary["operations"][operation]["99_9th"].as_f64();
-        us.map(|us| us / 1_000.0).context("rkv bench tells it")
+        us.map(|us| us / 1_000.0)
+            .context("the summary has no p99.9")
     };
     Ok([of("put")?, of("get")?])
 }

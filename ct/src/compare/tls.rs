@@ -1,4 +1,4 @@
-//! Case 13: one node beside one redis-server, both over TLS.
+//! Case 13: one node against one redis-server, both over TLS.
 
 use std::fs;
 
@@ -27,7 +27,7 @@ pub(super) fn over_tls(extent: Extent) -> Result<Vec<Line>> {
     let settings = [
         ("RKV_TLS__CERT_FILE", &*certificate),
         ("RKV_TLS__KEY_FILE", &key),
-        // who looks whether it is ready speaks plain
+        // Readiness checks use plaintext.
         ("RKV_TLS__REDIS", "optional"),
         ("RKV_TLS__HTTP", "off"),
     ];
@@ -58,7 +58,8 @@ pub(super) fn over_tls(extent: Extent) -> Result<Vec<Line>> {
     let against = "redis-server, no log, over TLS";
     let figures = one_node::FIGURES.map(|what| (what, against, "/s", Goal::AtLeast(1.0)));
     let mut all = lines(13, figures, &pairs);
-    // One at a time redis-benchmark takes a whole core itself, and shows no more than it can ask.
+    // Without pipelining, redis-benchmark saturates a core and limits the throughput, so compare
+    // CPU time too.
     let requests = benchmark::requests(extent, 1);
     let share = |port, used: &dyn Fn() -> Result<f64>| -> Result<[f64; 1]> {
         let before = used()?;

@@ -1,8 +1,8 @@
-//! Case 5: a write on two copies, here and on Redis Cluster.
+//! Case 5: writes to two replicas, against Redis Cluster.
 //!
-//! Fifty connections, each to the node that a cluster client would choose for its keys. On Redis Cluster a SET is answered
-//! and then followed by WAIT 1, as clients do; a second line sends both in one write, which is the quickest way. rkv
-//! acknowledges a SET when two copies have it anyway.
+//! Uses fifty connections, each to the node that a cluster client would choose for its keys. On
+//! Redis Cluster, WAIT 1 is sent after the reply to SET, as clients do; a second metric sends both
+//! in one write, which is the fastest way. rkv acknowledges a SET only once two replicas have it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -22,24 +22,24 @@ use crate::processes::binary;
 
 const CONNECTIONS: usize = 50;
 const KEYS: usize = 100_000;
-/// For one more copy, or five seconds.
+/// Waits for one replica, for at most five seconds.
 const WAIT: [&str; 3] = ["WAIT", "1", "5000"];
 
 /// Encoded commands, by the port of the node that they go to.
 type Requests = BTreeMap<u16, Arc<Vec<Vec<u8>>>>;
 
-/// Who hears that a write is on a second copy.
+/// How a client learns that a write has reached a second replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wait {
-    /// Whoever hears that it is done.
+    /// The reply to SET implies it.
     Implied,
-    /// Who asks for it when it is done.
+    /// The client sends WAIT after the reply to SET.
     Then,
-    /// Who asks for both at once.
+    /// The client pipelines SET and WAIT.
     Together,
 }
 
-/// What a round measures.
+/// The metric of a round.
 pub(super) const FIGURE: &str = "SET on two copies, 50 connections";
 
 pub(super) fn against_redis_cluster(extent: Extent) -> Result<Vec<Line>> {
@@ -76,7 +76,7 @@ pub(super) fn against_redis_cluster(extent: Extent) -> Result<Vec<Line>> {
     Ok(lines(5, figures, &pairs))
 }
 
-/// Starts three nodes of this program; each call of what comes back is a round.
+/// Starts three nodes from `binary`. Returns a closure that measures one round.
 pub(super) fn rkv(
     binary: &Path,
     extent: Extent,
@@ -87,14 +87,14 @@ pub(super) fn rkv(
     let long = long(extent);
     runtime.block_on(rate(&requests, Wait::Implied, long / 2))?;
     Ok(move || {
-        // The nodes end with this closure.
+        // The closure owns the nodes and stops them when dropped.
         let _running = &nodes;
         let rate = runtime.block_on(rate(&requests, Wait::Implied, long))?;
         Ok([rate])
     })
 }
 
-/// One thread, as a loop in C would be: what the nodes get of the machine is theirs.
+/// Returns a single-threaded runtime, like a C client, to leave the rest of the host to the nodes.
 fn runtime() -> std::io::Result<Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -114,7 +114,7 @@ fn requests(slots: &[(u16, u16, u16)], wait: Wait) -> Result<Requests> {
         let row = slots
             .iter()
             .find(|(first, last, _)| (*first..=*last).contains(&slot));
-        let (_, _, port) = row.with_context(|| format!("nobody serves slot {slot}"))?;
+        let (_, _, port) = row.with_context(|| format!("no node serves slot {slot}"))?;
         let mut request = command(&["SET", &key, &value]);
         if wait == Wait::Together {
             request.extend(command(&WAIT));
@@ -127,7 +127,7 @@ fn requests(slots: &[(u16, u16, u16)], wait: Wait) -> Result<Requests> {
         .collect())
 }
 
-/// Writes a second of all connections, each with one under way.
+/// Returns the total writes per second of all connections, each with one write in flight.
 async fn rate(requests: &Requests, wait: Wait, long: Duration) -> Result<f64> {
     let mut connections = Vec::new();
     for (port, requests) in requests.iter().cycle().take(CONNECTIONS) {
@@ -148,7 +148,7 @@ async fn rate(requests: &Requests, wait: Wait, long: Duration) -> Result<f64> {
                 if wait == Wait::Then {
                     last = connection.ask(&waits, 1).await?;
                 }
-                ensure!(last != b":0\r\n", "WAIT found no second copy in time");
+                ensure!(last != b":0\r\n", "WAIT timed out without a second replica");
                 done += 1;
             }
             Ok(done)
@@ -166,8 +166,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_go_to_who_serves_their_slot() {
-        // Without this Redis Cluster answers MOVED, and rkv is measured with a detour.
+    fn keys_are_routed_to_their_slot_owner() {
+        // Otherwise Redis Cluster replies MOVED, and rkv is measured with an extra hop.
         let slots = [(0, 8_191, 1), (8_192, 16_383, 2)];
         let requests = requests(&slots, Wait::Implied).expect("every slot is served");
         assert_eq!(
