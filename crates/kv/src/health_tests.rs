@@ -75,7 +75,7 @@ fn link_is_cut_only_when_connections_keep_failing() {
     for now_ms in (20_000..23_000).step_by(500) {
         watch.failed(&node, now_ms);
     }
-    assert_eq!(alarms(&mut watch, &["c is down"], 23_000), [], "it is gone");
+    assert_eq!(alarms(&mut watch, &["b"], 23_000), [], "c is down");
     assert_eq!(alarms(&mut watch, &all, 23_500), [], "c is up again");
 }
 

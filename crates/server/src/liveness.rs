@@ -156,29 +156,23 @@ mod tests {
         liveness.heard(&node, true, |_| ());
         assert!(!waits(first, "here"));
         assert!(waits(copy, "there") && waits(copy, "there"));
+        assert!(!waits(first, "here"), "the original must be unaffected");
         assert!(
-            !waits(first, "the original must be unaffected"),
-            "the node goes on"
+            !waits(restart, "here"),
+            "the same address implies a restart"
         );
         assert!(
-            !waits(restart, "the same address implies a restart"),
-            "nobody else can listen there"
-        );
-        assert!(
-            !waits(copy, "an outdated boot must not be held back"),
-            "it hears that it is out of date"
+            !waits(copy, "there"),
+            "an outdated boot must not be held back"
         );
         let moved = boot::next(restart, 4);
         assert!(waits(moved, "elsewhere"));
         liveness.refused(&node, |_| ());
-        assert!(
-            !waits(moved, "the previous process is down"),
-            "the former process is gone"
-        );
+        assert!(!waits(moved, "elsewhere"), "the previous process is down");
         liveness.heard(&node, true, |_| ());
         assert!(
-            !waits(restart, "an outdated boot must not be held back"),
-            "it hears that it is out of date"
+            !waits(restart, "here"),
+            "an outdated boot must not be held back"
         );
     }
 

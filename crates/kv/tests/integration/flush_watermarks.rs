@@ -130,9 +130,9 @@ fn writes_and_repairs_below_the_watermark_are_not_stored() {
     one.raise(7);
     assert_eq!(one.put("a", &value(7)), Answer::Floor(Stamp::last_of(7)));
     assert_eq!(
-        one.repair("a no-op success", &value(7)),
+        one.repair("a", &value(7)),
         Answer::Stored,
-        "it is covered"
+        "a no-op success"
     );
     assert_eq!((one.get("a"), one.stored()), (None, 0));
     assert_eq!(one.put("a", &value(8)), Answer::Stored);

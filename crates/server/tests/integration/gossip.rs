@@ -57,7 +57,7 @@ impl Node {
 
 /// Returns an unused address.
 fn free() -> SocketAddr {
-    let socket = UdpSocket::bind("failed to bind to loopback").expect("loopback is there");
+    let socket = UdpSocket::bind("127.0.0.1:0").expect("failed to bind to loopback");
     socket.local_addr().expect("the socket is not bound")
 }
 
@@ -148,7 +148,7 @@ fn foreign_and_malformed_datagrams_are_ignored() {
     let (at_a, at_b) = (free(), free());
     let a = start(config("a", at_a, &[], "s"));
     let stranger = start(config("x", free(), &[at_a], "another"));
-    let socket = UdpSocket::bind("failed to bind to loopback").expect("loopback is there");
+    let socket = UdpSocket::bind("127.0.0.1:0").expect("failed to bind to loopback");
     for length in [0, 1, 12, 13, 14, 500, 60_000] {
         let sent = socket.send_to(&vec![1u8; length], at_a);
         sent.expect("failed to send");
@@ -216,7 +216,7 @@ fn dual_stack_name_resolves_to_the_listeners_family() {
 
 #[test]
 fn port_in_use_error_names_the_config_key() {
-    let taken = UdpSocket::bind("failed to bind to loopback").expect("loopback is there");
+    let taken = UdpSocket::bind("127.0.0.1:0").expect("failed to bind to loopback");
     let listen = taken.local_addr().expect("the socket is not bound");
     let started = Chat::start(config("a", listen, &[], "s"), |_, _| false, |_| ());
     let Err(error @ GossipError::Bind { .. }) = started else {

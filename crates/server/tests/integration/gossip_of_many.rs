@@ -162,7 +162,7 @@ fn idle_traffic_per_node_is_low_in_a_large_cluster() {
     nodes.kill();
 
     // A node that is about to join knows only its own ring.
-    let socket = UdpSocket::bind("failed to bind to loopback").expect("a port is free");
+    let socket = UdpSocket::bind("127.0.0.1:0").expect("failed to bind to loopback");
     let listen = socket.local_addr().expect("the socket is not bound");
     drop(socket);
     let (others, before) = (nodes.chats.len(), nodes.heard.up.load(Relaxed));
