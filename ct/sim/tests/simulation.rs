@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use rkv_sim::{FAULTS, Options, Outcome, RARE_FAULTS, STRONG_FAULTS, World};
+use rkv_raft::Fault as GroupFault;
+use rkv_sim::{FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS, STRONG_FAULTS, World};
 use rkv_vnode::Fault;
 
 /// Lives of every kind; more are lived by `rkv-sim`.
@@ -69,19 +70,25 @@ fn the_same_seed_lives_the_same_life() {
 /// Where a fault showed when it was looked for last. It is lived first, since the way there is long.
 fn last_seen(fault: Fault) -> u64 {
     match fault {
-        Fault::DeleteSourceEarly => 37,
-        Fault::HintToOldOwner => 12,
-        Fault::ExpireRewritesValue => 12,
-        Fault::MajoritySkipped => 3,
-        Fault::ReapByAgeAlone => 10,
+        Fault::OverwriteInsteadOfMerge => 2,
+        Fault::AckBeforeForward => 2,
+        Fault::DeleteSourceEarly => 78,
+        Fault::HintToOldOwner => 4,
+        Fault::ExpireRewritesValue => 1,
+        Fault::FloorNotAppliedAtOpening => 8,
+        Fault::MajoritySkipped => 2,
+        Fault::HintAckedBeforeSync => 25,
+        Fault::ReapByAgeAlone => 2,
+        Fault::FallbackAbsenceVotes => 11,
         Fault::MergeIntoLeftover => 4,
         Fault::DeadIdentityReused => 23,
-        Fault::ReapDespiteHints => 108,
-        Fault::UntriedTakenForDead => 1,
+        Fault::ReapDespiteHints => 52,
+        Fault::UntriedTakenForDead => 2,
         Fault::OwnClockAlone => 40,
-        Fault::PartsOutliveDelete => 5,
+        Fault::PartsOutliveDelete => 17,
+        Fault::NumberReused => 3,
         Fault::EntryNotSynced => 321,
-        Fault::NoStones => 47,
+        Fault::NoStones => 12,
         _ => 0,
     }
 }
@@ -118,6 +125,30 @@ fn every_known_fault_is_caught() {
 #[test]
 fn every_known_fault_of_strong_groups_is_caught() {
     are_caught(STRONG_FAULTS);
+}
+
+#[test]
+fn every_known_fault_of_outages_is_caught() {
+    for group_fault in OUTAGE_FAULTS {
+        // The seed that showed the fault last is tried first.
+        let (last_seen, check) = match group_fault {
+            GroupFault::EmptyWaitWithoutBarrier => (5, "14 linear"),
+            GroupFault::BlockedStayWithOldLeader => (345, "23 unblocked"),
+            _ => (26, "22 available"),
+        };
+        let seeds = std::iter::once(last_seen).chain(0..CAUGHT_WITHIN);
+        let runs = seeds.map(Options::of_seed).filter(|run| run.outages);
+        let mut violations = runs.filter_map(|run| {
+            let seed = run.seed;
+            let violation = World::new(Options { group_fault, ..run })
+                .live()
+                .violation?;
+            violation.starts_with(check).then_some((seed, violation))
+        });
+        let caught = violations.next();
+        println!("{group_fault:?}: {caught:?}");
+        assert!(caught.is_some(), "{group_fault:?} goes unnoticed");
+    }
 }
 
 /// Lost without it: as above, of what shows in few lives.
