@@ -87,7 +87,7 @@ fn last_seen(fault: Fault) -> u64 {
         Fault::OwnClockAlone => 40,
         Fault::PartsOutliveDelete => 17,
         Fault::NumberReused => 3,
-        Fault::EntryNotSynced => 321,
+        Fault::EntryNotSynced => 288,
         Fault::NoStones => 12,
         _ => 0,
     }
