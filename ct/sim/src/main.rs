@@ -15,15 +15,20 @@
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::sync::mpsc;
+use std::thread;
 
 use rkv_sim::occurrence::{self, ENOUGH_SEEDS};
-use rkv_sim::{OUTAGE_FAULTS, Options, World, fault_named};
+use rkv_sim::{OUTAGE_FAULTS, Options, Outcome, World, fault_named};
 use rkv_vnode::Fault;
 
 /// The values of [`Options::fault`] and [`Options::group_fault`].
 type Faults = (Fault, rkv_raft::Fault);
 
 const NO_FAULTS: Faults = (Fault::None, rkv_raft::Fault::None);
+
+/// How far one thread may be ahead of the others.
+const BUFFERED_OUTCOMES: usize = 64;
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -43,14 +48,11 @@ fn main() -> ExitCode {
     let from: u64 = value("--from").and_then(|n| n.parse().ok()).unwrap_or(0);
     let mut occurred = occurrence::none_yet();
     let (mut steps, mut acknowledged, mut amid_fault, mut excused, mut broken) = (0, 0, 0, 0, 0);
-    for seed in from..from + count {
-        let options = options(seed, faults, &args);
-        if !options.may_show(options.fault)
-            || options.group_fault != NO_FAULTS.1 && !options.outages
-        {
-            continue;
-        }
-        let outcome = World::new(options).live();
+    let may_show = |run: &Options| {
+        run.may_show(run.fault) && (run.outages || run.group_fault == rkv_raft::Fault::None)
+    };
+    let runs = (from..from + count).map(|seed| options(seed, faults, &args));
+    for (seed, outcome) in in_parallel(runs.filter(may_show).collect()) {
         steps += outcome.steps;
         acknowledged += outcome.acknowledged;
         amid_fault += outcome.amid_fault;
@@ -97,6 +99,27 @@ fn tells_all(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
         println!("less than a third of the acknowledged writes fell within a fault");
     }
     never.is_empty() && is_third
+}
+
+/// Runs the simulations on all cores and returns the outcomes in order. The threads stop when the
+/// iterator is dropped.
+fn in_parallel(runs: Vec<Options>) -> impl Iterator<Item = (u64, Outcome)> {
+    let threads = thread::available_parallelism().map_or(1, usize::from);
+    let spawn = |first: usize| {
+        let own: Vec<Options> = runs.iter().skip(first).step_by(threads).cloned().collect();
+        let (sender, receiver) = mpsc::sync_channel(BUFFERED_OUTCOMES);
+        thread::spawn(move || {
+            let mut outcomes = own.into_iter().map(|run| World::new(run).live());
+            outcomes.try_for_each(|outcome| sender.send(outcome).ok())
+        });
+        receiver
+    };
+    let receivers: Vec<_> = (0..threads).map(spawn).collect();
+    runs.into_iter().enumerate().map(move |(at, run)| {
+        let outcome = receivers[at % threads].recv();
+        let outcome = outcome.unwrap_or_else(|_| panic!("seed {} panicked", run.seed));
+        (run.seed, outcome)
+    })
 }
 
 /// Returns the faults that `--fault` selects, or `None` if the name is unknown.
