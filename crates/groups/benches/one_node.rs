@@ -1,5 +1,5 @@
-//! Benchmarks of what a strong keyspace costs on one node in memory, without clients' connections and threads: fifty requests together,
-//! each of one command or of sixteen.
+//! Benchmarks a strong keyspace on one in-memory node, without client connections or threads. Each
+//! iteration submits 50 concurrent requests of 1 or 16 commands.
 
 use std::sync::Arc;
 
@@ -15,12 +15,12 @@ use rkv_storage::memory::Memory;
 use rkv_storage::{Faults, Store};
 use rkv_types::Limits;
 
-/// That of the program.
+/// The allocator that the server uses.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const CLIENTS: usize = 50;
-/// `#` is a number below.
+/// `#` in a command is replaced by a random number below this bound.
 const KEYS: u64 = 100_000;
 
 const COMMANDS: [&str; 9] = [
@@ -36,7 +36,7 @@ const COMMANDS: [&str; 9] = [
 ];
 
 /// The groups of one node, with their store.
-struct Alone {
+struct SingleNode {
     groups: Groups,
     store: Arc<dyn Store>,
     now: u64,
@@ -45,8 +45,8 @@ struct Alone {
     random: u64,
 }
 
-impl Alone {
-    fn start() -> Alone {
+impl SingleNode {
+    fn start() -> SingleNode {
         let store: Arc<dyn Store> =
             Arc::new(Direct::new(Arc::new(Memory::new()), Faults::default()));
         let node = NodeName::from("a");
@@ -83,7 +83,7 @@ impl Alone {
             retired: Default::default(),
             lets_go: false,
         };
-        let mut alone = Alone {
+        let mut alone = SingleNode {
             groups,
             store,
             now: 1,
@@ -131,7 +131,7 @@ impl Alone {
         self.groups.take(self.now, ask);
     }
 
-    /// Carries out effects until nothing follows.
+    /// Executes effects until there are no more.
     fn settle(&mut self) {
         let mut effects = Vec::new();
         loop {
@@ -145,7 +145,7 @@ impl Alone {
                         has_written = true;
                     }
                     Effect::Answer { result, .. } => {
-                        result.expect("it is served");
+                        result.expect("the request succeeds");
                         self.answered += 1;
                     }
                     _ => {}
@@ -159,7 +159,7 @@ impl Alone {
 }
 
 fn commands(c: &mut Criterion) {
-    let mut alone = Alone::start();
+    let mut alone = SingleNode::start();
     for together in [1, 16] {
         let mut group = c.benchmark_group(format!("{together} together"));
         group.throughput(Throughput::Elements((CLIENTS * together) as u64));

@@ -1,12 +1,15 @@
-//! Runs a node's groups: delivers their events and carries out their effects.
+//! Drives a node's groups: delivers their events and executes their effects.
 //!
-//! It takes all events that are there and then looks once at what follows: so entries of many commands share a write and a
-//! message.
+//! The driver takes all queued events and then settles the groups once, so that the entries of many
+//! commands share one write and one message.
 //!
-//! There is a thread for that. On a node that is alone whoever asks may do it as well ([`Hand`]), which saves changes of threads: all of it
-//! where data is in memory and nothing blocks, in front of a disk what requests need.
+//! It normally runs on a dedicated thread. On a single node the caller may run it inline instead
+//! ([`Hand`]), which saves context switches. With an in-memory store nothing blocks, so the caller
+//! does all the work. With a disk it only processes requests.
 //!
-//! `inbox` what is to be done · `hand` others than the thread · `scripts` what may take seconds.
+//! - `inbox`: the queue of pending work.
+//! - `inline`: execution on the caller's thread.
+//! - `scripts`: the thread for long-running requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering, fence};
@@ -30,55 +33,55 @@ use crate::job;
 use crate::machine::Later;
 use crate::request::Parcel;
 
-mod hand;
 mod inbox;
+mod inline;
 mod scripts;
 
-pub use hand::Hand;
-use hand::{Hands, Work};
 use inbox::Inbox;
+pub use inline::Hand;
+use inline::{GuardFlags, Work};
 
-/// So many events are taken before it is looked at what follows.
-const TOGETHER: usize = 512;
+/// Maximum number of events that are taken before the groups are settled.
+const MAX_EVENTS_PER_TURN: usize = 512;
 
-/// In memory a write is made at once, and what follows from it is looked at before other events. So often in a row: then others have their
-/// turn.
-const IN_A_ROW: usize = 8;
+/// An in-memory write is applied inline, and its effects are processed before other events. This is
+/// the maximum number of such rounds before other events get a turn.
+const MAX_INLINE_WRITE_ROUNDS: usize = 8;
 
-/// In front of a disk whoever asks for so many commands may do the groups' work. For more it pays to have them evaluated while others are
-/// written.
-const FEW: usize = 4;
+/// Maximum number of commands in a request that its caller may run inline with a disk store. Larger
+/// requests gain from being evaluated while others are written.
+const MAX_INLINE_COMMANDS: usize = 4;
 
-/// How long replicas may take until it is known what they hold.
-const KEYS_MS: u64 = 2_000;
-/// How often it is looked meanwhile.
-const KEYS_AGAIN_MS: u64 = 10;
+/// How long to wait for replicas to know whether they hold keys.
+const KEYS_TIMEOUT_MS: u64 = 2_000;
+/// Polling interval during that wait.
+const KEYS_POLL_MS: u64 = 10;
 
-/// How often replicas are counted.
-const COUNT_MS: u64 = 250;
-/// And where only the time passes.
-const COUNT_AT_REST_MS: u64 = 5_000;
+/// Interval at which the status is refreshed.
+const STATUS_INTERVAL_MS: u64 = 250;
+/// The same interval while the groups are idle.
+const IDLE_STATUS_INTERVAL_MS: u64 = 5_000;
 
-/// What the thread needs of the node around it.
+/// The services that the driver needs from its node.
 pub trait Surroundings: Send + 'static {
-    /// Milliseconds by a clock that does not go back.
+    /// Returns the monotonic time in milliseconds.
     fn now_ms(&self) -> u64;
     /// Sends a message, at most once; never blocks.
     fn send(&self, to: &NodeName, message: GroupMessage, body: Bytes);
-    /// Runs something beside the groups, until it ends or the node does.
+    /// Runs a background task until it completes or the node stops.
     fn run(&self, later: Later);
-    /// Carries out [`Effect::Notify`]; never blocks.
+    /// Executes [`Effect::Notify`]; never blocks.
     fn notify(&self, keyspace: &str, events: &[KeyEvent]);
-    /// Asks for [`Effect::Begin`].
+    /// Executes [`Effect::Begin`].
     fn begin(&self, keyspace: String, group: u32, over: Option<u32>, store: StoreId);
-    /// Asks for [`Effect::Shards`].
+    /// Executes [`Effect::Shards`].
     fn shards(&self, keyspace: String, change: ShardChange);
 }
 
-/// Told once what came of a request.
+/// A callback that receives the result of a request.
 pub type Done = Box<dyn FnOnce(Result<Bytes, Failure>) + Send>;
 
-/// Told once in which keyspaces there are keys.
+/// A callback that receives the names of the keyspaces that hold keys.
 type Keys = Box<dyn FnOnce(Vec<String>) + Send>;
 
 enum Order {
@@ -99,30 +102,30 @@ struct Shared {
     has_ended: AtomicBool,
     kill: Kill,
     told: Mutex<Told>,
-    /// Whoever asks may do the groups' work.
-    takes_hands: AtomicBool,
-    /// Whoever asks for little may.
-    takes_few: AtomicBool,
-    /// The thread looks again then.
+    /// Whether any caller may run the driver inline.
+    allows_inline: AtomicBool,
+    /// Whether callers with small requests may run it inline.
+    allows_small_inline: AtomicBool,
+    /// The time at which the driver thread wakes up next.
     sleeps_until: AtomicU64,
 }
 
-/// What people are told of the groups here.
+/// The status of this node's groups, for operators.
 #[derive(Debug, Clone, Default)]
 pub struct Told {
-    /// How many replicas there are.
+    /// Replica counts.
     pub figures: Figures,
-    /// Each of them.
+    /// A report for each replica.
     pub reports: Vec<GroupReport>,
-    /// Keyspaces that serve nothing.
+    /// Shards without a reachable leader.
     pub leaderless: Vec<Leaderless>,
     /// See [`Groups::stopped`].
     pub stopped: Vec<(Option<String>, crate::Stop)>,
-    /// Who answers for which shard.
+    /// The known leader of each shard.
     pub leaders: Leaders,
 }
 
-/// A node's groups with their thread.
+/// The driver: a node's groups and the thread that runs them.
 pub struct Carrier {
     inbox: Arc<Inbox<Order>>,
     shared: Arc<Shared>,
@@ -135,19 +138,19 @@ impl Carrier {
     pub fn start(
         groups: Groups,
         store: Arc<dyn Store>,
-        around: impl Surroundings,
+        env: impl Surroundings,
     ) -> std::io::Result<Carrier> {
         let inbox = Arc::new(Inbox::default());
         let shared = Arc::new(Shared::default());
         lock(&shared.told).stopped = groups.stopped();
-        let desk = Arc::new_cyclic(|desk: &Weak<Desk<_>>| {
-            let run = Run {
+        let driver = Arc::new_cyclic(|driver: &Weak<DriverState<_>>| {
+            let run = EventLoop {
                 groups,
                 store,
-                around,
+                env,
                 inbox: inbox.clone(),
                 shared: shared.clone(),
-                work: desk.clone(),
+                work: driver.clone(),
                 jobs: None,
                 asked_for_keys: Vec::new(),
                 counted_at: 0,
@@ -155,15 +158,15 @@ impl Carrier {
                 news_at: 0,
                 is_over: false,
             };
-            Desk {
+            DriverState {
                 run: Mutex::new(Some(run)),
                 inbox: inbox.clone(),
                 shared: shared.clone(),
-                hands: Hands::default(),
+                hands: GuardFlags::default(),
             }
         });
         let thread = std::thread::Builder::new().name("rkv-groups".to_owned());
-        let (ended, work) = (Ended(shared.clone()), desk.clone());
+        let (ended, work) = (Ended(shared.clone()), driver.clone());
         let thread = thread.spawn(move || {
             let _ended = ended;
             work.run();
@@ -171,7 +174,7 @@ impl Carrier {
         Ok(Carrier {
             inbox,
             shared,
-            work: desk,
+            work: driver,
             thread: Mutex::new(Some(thread)),
         })
     }
@@ -180,7 +183,7 @@ impl Carrier {
         self.inbox.send(Order::Event(event));
     }
 
-    /// Another node says something.
+    /// Delivers a message from another node.
     pub fn heard(&self, from: NodeName, message: GroupMessage, body: Bytes) {
         self.tell(Event::Heard {
             from,
@@ -189,12 +192,12 @@ impl Carrier {
         });
     }
 
-    /// The ring changed, or who is up.
+    /// Reports a change of the ring or of node liveness.
     pub fn sees(&self, view: View) {
         self.tell(Event::View(view));
     }
 
-    /// What the wall clock shows, if it is to be trusted.
+    /// Reports the wall clock; `None` if it cannot be trusted.
     pub fn clock(&self, unix_ms: Option<u64>) {
         self.tell(Event::Clock(unix_ms));
     }
@@ -211,12 +214,13 @@ impl Carrier {
         self.tell(Event::NotifyOf(classes));
     }
 
-    /// Refuses clients' writes from now on, or takes them again.
+    /// Starts or stops rejecting client writes.
     pub fn hold_writes(&self, hold: bool) {
         self.tell(Event::HoldWrites(hold));
     }
 
-    /// Tells in which keyspaces this node has keys, or may have some, by all that it was asked before.
+    /// Calls `done` with the keyspaces in which this node has or may have keys, including the
+    /// effect of all earlier requests.
     pub fn keyspaces_with_keys(&self, done: impl FnOnce(Vec<String>) + Send + 'static) {
         if self.has_ended() {
             return done(Vec::new());
@@ -224,21 +228,23 @@ impl Carrier {
         self.inbox.send(Order::Keys(Box::new(done)));
     }
 
-    /// The ring cannot list this keyspace's group.
+    /// Reports that the ring cannot list this keyspace's group. See [`Event::CannotBegin`].
     pub fn cannot_begin(&self, keyspace: String, text: String) {
         self.tell(Event::CannotBegin { keyspace, text });
     }
 
-    /// Asks something of a keyspace. `done` is told the [`Replies`](crate::Replies), on another thread.
+    /// Submits a request to a keyspace. `done` is called with the encoded
+    /// [`Replies`](crate::Replies) on another thread.
     pub fn ask(&self, keyspace: &str, request: Parcel, until_ms: u64, done: Done) -> AskId {
-        let (ask, order) = self.asking(keyspace, request, until_ms, done);
+        let (ask, order) = self.pending(keyspace, request, until_ms, done);
         self.inbox.send(order);
         self.give_up_if_over();
         ask
     }
 
-    /// The same for callers that can do the groups' work themselves, soon and after others that are about to ask. With a [`Hand`] nothing
-    /// happens until it is used or dropped. `done` may be told on the caller's thread.
+    /// Like [`Carrier::ask`], for callers that can run the driver inline soon, after any other
+    /// requests that they are about to submit. If a [`Hand`] is returned, nothing happens until it
+    /// is used or dropped. `done` may be called on the caller's thread.
     pub fn ask_and_help(
         &self,
         keyspace: &str,
@@ -246,19 +252,25 @@ impl Carrier {
         until_ms: u64,
         done: Done,
     ) -> (AskId, Option<Hand>) {
-        let is_short = request.commands <= FEW && !request.is_long;
-        let may_help = self.shared.takes_hands.load(Ordering::Relaxed)
-            || is_short && self.shared.takes_few.load(Ordering::Relaxed);
+        let is_short = request.commands <= MAX_INLINE_COMMANDS && !request.is_long;
+        let may_help = self.shared.allows_inline.load(Ordering::Relaxed)
+            || is_short && self.shared.allows_small_inline.load(Ordering::Relaxed);
         if !may_help {
             return (self.ask(keyspace, request, until_ms, done), None);
         }
-        let (ask, order) = self.asking(keyspace, request, until_ms, done);
+        let (ask, order) = self.pending(keyspace, request, until_ms, done);
         self.inbox.leave(order);
         self.give_up_if_over();
         (ask, Hand::new(&self.work))
     }
 
-    fn asking(&self, keyspace: &str, request: Parcel, until_ms: u64, done: Done) -> (AskId, Order) {
+    fn pending(
+        &self,
+        keyspace: &str,
+        request: Parcel,
+        until_ms: u64,
+        done: Done,
+    ) -> (AskId, Order) {
         let ask = AskId(self.shared.last.fetch_add(1, Ordering::Relaxed));
         lock(&self.shared.done).insert(ask, done);
         let event = Event::Ask {
@@ -276,32 +288,32 @@ impl Carrier {
         }
     }
 
-    /// The client of a request that waits is gone.
+    /// Cancels a blocked request whose client has disconnected.
     pub fn forget(&self, ask: AskId) {
         self.tell(Event::Forget(ask));
     }
 
-    /// Ends the script that runs on this node; false: none does.
+    /// Aborts the script that is running on this node. Returns `false` if there is none.
     pub fn kill_script(&self) -> bool {
         self.shared.kill.kill()
     }
 
-    /// How many requests wait.
+    /// Returns the number of pending requests.
     pub fn in_flight(&self) -> usize {
         lock(&self.shared.done).len()
     }
 
-    /// This node is about to stop, and its store goes with it: its groups are to let it go before.
+    /// Asks the groups to remove this node, because it is about to stop and lose its store.
     pub fn leave(&self) {
         self.tell(Event::Leave);
     }
 
-    /// Groups that have lost a majority for good may go on from what is left.
+    /// Allows groups that have permanently lost their majority to recover from a surviving replica.
     pub fn accept_loss(&self, groups: BTreeSet<GroupId>) {
         self.tell(Event::AcceptLoss(groups));
     }
 
-    /// Whether the ring lets this node go, and all groups have.
+    /// Returns whether the ring and all groups have released this node.
     pub fn may_go(&self) -> bool {
         self.shared.may_go.load(Ordering::Acquire)
     }
@@ -311,33 +323,33 @@ impl Carrier {
         self.shared.may_stop.load(Ordering::Acquire)
     }
 
-    /// How many keys the replicas here hold.
+    /// Returns the number of keys in the local replicas.
     pub fn keys(&self) -> i64 {
         self.shared.keys.load(Ordering::Relaxed)
     }
 
-    /// What people are told, as of the last quarter of a second.
+    /// Returns the status, which lags by at most 250 ms.
     pub fn told(&self) -> Told {
         lock(&self.shared.told).clone()
     }
 
-    /// Who seems to answer for this slot, as of the last quarter of a second.
+    /// Returns the presumed leader for a slot. The information lags by at most 250 ms.
     pub fn leader(&self, keyspace: &str, slot: u16) -> Option<NodeName> {
         let told = lock(&self.shared.told);
         let (_, leader) = told.leaders.get(keyspace)?.range(..=slot).next_back()?;
         Some(leader.clone())
     }
 
-    /// Whether the thread has ended.
+    /// Returns whether the driver thread has exited.
     pub fn has_ended(&self) -> bool {
         self.shared.has_ended.load(Ordering::Acquire)
     }
 
-    /// Ends the thread, and waits for it. What it wrote is on its way to the store.
+    /// Stops the driver thread and joins it. Its writes have been submitted to the store.
     pub fn close(&self) {
         self.inbox.send(Order::End);
         if let Some(thread) = lock(&self.thread).take() {
-            // It has said why, if it panicked.
+            // A panic has already been reported.
             let _ = thread.join();
         }
     }
@@ -362,7 +374,7 @@ impl Shared {
     }
 }
 
-/// Says that the thread has ended, however it did.
+/// Marks the driver thread as exited when dropped, also after a panic.
 struct Ended(Arc<Shared>);
 
 impl Drop for Ended {
@@ -372,34 +384,34 @@ impl Drop for Ended {
     }
 }
 
-/// The groups, for whoever does their work next.
-struct Desk<S> {
-    /// None: they are over.
-    run: Mutex<Option<Run<S>>>,
+/// The state shared by the driver thread and inline callers.
+struct DriverState<S> {
+    /// `None` after shutdown.
+    run: Mutex<Option<EventLoop<S>>>,
     inbox: Arc<Inbox<Order>>,
     shared: Arc<Shared>,
-    hands: Hands,
+    hands: GuardFlags,
 }
 
-impl<S: Surroundings> Desk<S> {
-    /// The thread.
+impl<S: Surroundings> DriverState<S> {
+    /// The main loop of the driver thread.
     fn run(&self) {
-        // After a panic, which has said why, what is there may be half of something.
-        while let Ok(mut desk) = self.run.lock() {
-            let Some(run) = desk.as_mut() else {
+        // A poisoned lock ends the loop: after a panic the state may be inconsistent.
+        while let Ok(mut driver) = self.run.lock() {
+            let Some(run) = driver.as_mut() else {
                 return;
             };
             rkv_yielding::came(run.turn());
             if run.is_over {
-                *desk = None;
+                *driver = None;
                 return;
             }
-            let now = run.around.now_ms();
+            let now = run.env.now_ms();
             let wakes_at = run.wakes_at(now);
             let sleeps_until = &self.shared.sleeps_until;
             sleeps_until.store(wakes_at, Ordering::Relaxed);
-            drop(desk);
-            // Whoever found the groups taken has left an order before.
+            drop(driver);
+            // A caller that found the lock taken has queued its order before trying it.
             fence(Ordering::SeqCst);
             if self.inbox.is_empty() {
                 rkv_yielding::let_others_go();
@@ -410,31 +422,31 @@ impl<S: Surroundings> Desk<S> {
     }
 }
 
-impl<S: Surroundings> Work for Desk<S> {
+impl<S: Surroundings> Work for DriverState<S> {
     fn help(&self) {
         while !self.inbox.is_empty() {
             fence(Ordering::SeqCst);
-            let mut desk = match self.run.try_lock() {
-                Ok(desk) => desk,
-                // Who has them looks again behind that.
+            let mut driver = match self.run.try_lock() {
+                Ok(driver) => driver,
+                // The lock holder checks the inbox again after unlocking.
                 Err(TryLockError::WouldBlock) => return,
                 Err(TryLockError::Poisoned(_)) => return self.call(),
             };
-            let Some(run) = desk.as_mut() else {
+            let Some(run) = driver.as_mut() else {
                 return;
             };
-            if !run.may_be_helped() {
-                drop(desk);
+            if !run.can_run_inline() {
+                drop(driver);
                 return self.call();
             }
             run.turn();
-            let wakes_at = run.wakes_at(run.around.now_ms());
+            let wakes_at = run.wakes_at(run.env.now_ms());
             let is_due = wakes_at < self.shared.sleeps_until.load(Ordering::Relaxed);
             if run.is_over || is_due {
-                drop(desk);
+                drop(driver);
                 return self.call();
             }
-            drop(desk);
+            drop(driver);
             fence(Ordering::SeqCst);
         }
     }
@@ -443,38 +455,38 @@ impl<S: Surroundings> Work for Desk<S> {
         self.inbox.call();
     }
 
-    fn hands(&self) -> &Hands {
+    fn hands(&self) -> &GuardFlags {
         &self.hands
     }
 }
 
-struct Run<S> {
+struct EventLoop<S> {
     groups: Groups,
     store: Arc<dyn Store>,
-    around: S,
+    env: S,
     inbox: Arc<Inbox<Order>>,
     shared: Arc<Shared>,
-    /// Where it lies itself.
+    /// A reference to the enclosing driver state.
     work: Weak<dyn Work>,
-    /// The thread that runs scripts, once there was one.
+    /// The script thread, started on first use.
     jobs: Option<Sender<(Writer, Box<job::Job>)>>,
-    /// Who waits to know where there are keys, and until when.
+    /// Pending queries for the keyspaces with keys, with their deadlines.
     asked_for_keys: Vec<(u64, Keys)>,
-    /// When replicas were counted last.
+    /// When the status was last refreshed.
     counted_at: u64,
-    /// Nothing has happened since.
+    /// Whether nothing has happened since that refresh.
     is_counted: bool,
-    /// When something came that was not the time.
+    /// When the last event other than a clock reading arrived.
     news_at: u64,
     is_over: bool,
 }
 
-impl<S: Surroundings> Run<S> {
-    /// Takes what has come and carries out what follows. Says how many requests there were.
+impl<S: Surroundings> EventLoop<S> {
+    /// Processes queued orders and executes their effects. Returns the number of requests.
     fn turn(&mut self) -> usize {
-        let orders = self.inbox.take(TOGETHER);
+        let orders = self.inbox.take(MAX_EVENTS_PER_TURN);
         // Read after the orders, so that no request is evaluated at a time before it was sent.
-        let now = self.around.now_ms();
+        let now = self.env.now_ms();
         let mut asked = 0;
         let is_news =
             |order: &Order| !matches!(order, Order::Event(Event::Clock(_)) | Order::ClockOffset(_));
@@ -489,21 +501,24 @@ impl<S: Surroundings> Run<S> {
                     self.groups.take(now, event);
                 }
                 Order::ClockOffset(ms) => self.groups.take(now, Event::Clock(Some(now + ms))),
-                Order::Keys(done) => self.asked_for_keys.push((now + KEYS_MS, done)),
+                Order::Keys(done) => self.asked_for_keys.push((now + KEYS_TIMEOUT_MS, done)),
                 Order::End => self.is_over = true,
             }
         }
         self.settle(now);
-        self.tell_keys(now);
+        self.report_keys(now);
         let (groups, shared) = (&self.groups, &self.shared);
         shared.may_go.store(groups.may_go(), Ordering::Release);
         let may_stop = groups.may_stop(now);
         shared.may_stop.store(may_stop, Ordering::Release);
         shared.keys.store(groups.keys(), Ordering::Relaxed);
         let (is_alone, is_volatile) = (groups.is_alone(), self.store.is_volatile());
-        let (takes_hands, takes_few) = (is_alone && is_volatile, is_alone && !is_volatile);
-        shared.takes_hands.store(takes_hands, Ordering::Relaxed);
-        shared.takes_few.store(takes_few, Ordering::Relaxed);
+        let (allows_inline, allows_small_inline) =
+            (is_alone && is_volatile, is_alone && !is_volatile);
+        shared.allows_inline.store(allows_inline, Ordering::Relaxed);
+        shared
+            .allows_small_inline
+            .store(allows_small_inline, Ordering::Relaxed);
         if !self.is_counted && now >= self.counts_at() {
             (self.counted_at, self.is_counted) = (now, true);
             *lock(&shared.told) = Told {
@@ -517,8 +532,9 @@ impl<S: Surroundings> Run<S> {
         asked
     }
 
-    /// Whether what is to be done takes no longer than requests do: what comes with the time, or from the ring, may read much of a disk.
-    fn may_be_helped(&self) -> bool {
+    /// Returns whether the pending work is short enough to run inline. Timers and ring changes may
+    /// read a lot from disk.
+    fn can_run_inline(&self) -> bool {
         let is_of_requests = |order: &Order| {
             matches!(
                 order,
@@ -526,33 +542,33 @@ impl<S: Surroundings> Run<S> {
             )
         };
         self.store.is_volatile()
-            || self.groups.due() > self.around.now_ms() && self.inbox.has_only(is_of_requests)
+            || self.groups.due() > self.env.now_ms() && self.inbox.has_only(is_of_requests)
     }
 
-    /// When replicas are counted next, if they are.
+    /// Returns when the status is next due for a refresh.
     fn counts_at(&self) -> u64 {
-        let has_rested = self.groups.rest() && self.counted_at > self.news_at + COUNT_MS;
+        let has_rested = self.groups.rest() && self.counted_at > self.news_at + STATUS_INTERVAL_MS;
         let pause = if has_rested {
-            COUNT_AT_REST_MS
+            IDLE_STATUS_INTERVAL_MS
         } else {
-            COUNT_MS
+            STATUS_INTERVAL_MS
         };
         self.counted_at + pause
     }
 
-    /// When something is to be done with no order.
+    /// Returns when the driver must wake up even if no order arrives.
     fn wakes_at(&self, now: u64) -> u64 {
         let counts_at = (!self.is_counted).then(|| self.counts_at());
         let has_asked = !self.asked_for_keys.is_empty();
-        let asks_at = has_asked.then_some(now + KEYS_AGAIN_MS);
+        let asks_at = has_asked.then_some(now + KEYS_POLL_MS);
         let due = self.groups.due();
         counts_at.into_iter().chain(asks_at).fold(due, u64::min)
     }
 
-    /// Carries out what follows.
+    /// Settles the groups and executes their effects.
     fn settle(&mut self, now: u64) {
         let mut effects = Vec::new();
-        for left in (0..IN_A_ROW).rev() {
+        for left in (0..MAX_INLINE_WRITE_ROUNDS).rev() {
             self.groups.settle(now, &mut effects);
             let mut has_written = false;
             for effect in effects.drain(..) {
@@ -562,7 +578,7 @@ impl<S: Surroundings> Run<S> {
                         self.groups.take(now, Event::Written { by, result });
                         has_written = true;
                     }
-                    effect => self.carry_out(effect),
+                    effect => self.execute(effect),
                 }
             }
             if !has_written {
@@ -577,7 +593,7 @@ impl<S: Surroundings> Run<S> {
         let done = move |event| {
             let order = Order::Event(event);
             match work.upgrade() {
-                Some(work) if shared.takes_hands.load(Ordering::Relaxed) => {
+                Some(work) if shared.allows_inline.load(Ordering::Relaxed) => {
                     inbox.leave(order);
                     work.help();
                 }
@@ -587,7 +603,7 @@ impl<S: Surroundings> Run<S> {
         let kill = self.shared.kill.clone();
         let jobs = self.jobs.get_or_insert_with(|| scripts::run(done, kill));
         if let Err(error) = jobs.send((by, job)) {
-            // The thread could not begin, or has ended: the next job gets another.
+            // The thread failed to start or has exited. The next job starts a new one.
             self.jobs = None;
             let (number, requests) = error.0.1.size();
             let worked = Box::new(job::Job::failed(number, requests));
@@ -596,19 +612,19 @@ impl<S: Surroundings> Run<S> {
         }
     }
 
-    fn tell_keys(&mut self, now: u64) {
+    fn report_keys(&mut self, now: u64) {
         if self.asked_for_keys.is_empty() {
             return;
         }
         let known = self.groups.keyspaces_with_keys();
         let is_over = |(until, _): &mut (u64, Keys)| known.is_some() || now >= *until;
         for (_, done) in self.asked_for_keys.extract_if(.., is_over) {
-            let unknown = || vec!["of which this node knows no leader".to_owned()];
+            let unknown = || vec!["unknown: this node does not lead all its groups".to_owned()];
             done(known.clone().unwrap_or_else(unknown));
         }
     }
 
-    fn carry_out(&mut self, effect: Effect) {
+    fn execute(&mut self, effect: Effect) {
         match effect {
             Effect::Evaluate { by, job } => self.evaluate(by, job),
             Effect::Write { by, batch, sync } => {
@@ -619,7 +635,7 @@ impl<S: Surroundings> Run<S> {
                 let batch = Arc::unwrap_or_clone(batch);
                 match sync {
                     true => self.store.submit(Job { batch, sync, done }),
-                    // The log has it.
+                    // The write can be repeated from the Raft log.
                     false => self.store.submit_repeatable(batch, done),
                 }
             }
@@ -631,12 +647,12 @@ impl<S: Surroundings> Run<S> {
                 self.store.snapshot(range.0, range.1, done);
             }
             Effect::DropRange(from, to) => {
-                // What is left is dropped at the next start.
+                // Anything left over is dropped at the next boot.
                 self.store.drop_range(from, to, Box::new(|_| {}));
             }
-            Effect::Notify { keyspace, events } => self.around.notify(&keyspace, &events),
-            Effect::Run(later) => self.around.run(later),
-            Effect::Send { to, message, body } => self.around.send(&to, message, body),
+            Effect::Notify { keyspace, events } => self.env.notify(&keyspace, &events),
+            Effect::Run(later) => self.env.run(later),
+            Effect::Send { to, message, body } => self.env.send(&to, message, body),
             Effect::Answer { ask, result } => {
                 let done = lock(&self.shared.done).remove(&ask);
                 if let Some(done) = done {
@@ -648,8 +664,8 @@ impl<S: Surroundings> Run<S> {
                 group,
                 over,
                 store,
-            } => self.around.begin(keyspace, group, over, store),
-            Effect::Shards { keyspace, change } => self.around.shards(keyspace, change),
+            } => self.env.begin(keyspace, group, over, store),
+            Effect::Shards { keyspace, change } => self.env.shards(keyspace, change),
         }
     }
 }

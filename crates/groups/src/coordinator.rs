@@ -1,9 +1,9 @@
-//! Sends clients' commands to a group's leader, and repeats them until one answers.
+//! Sends client commands to a group's leader and retries them until a leader replies.
 //!
-//! A command keeps its number however often it is sent, so it is carried out once. Only when its time is up, and somebody
-//! may have it in the log, is its client told that nothing is known.
+//! A request keeps its number across retries, so the leader's sessions deduplicate it. The client
+//! gets an unknown outcome only if the request cannot be completed and may be in a log.
 //!
-//! What is about all keys of several shards is asked in parts, one of each.
+//! A command on all keys of a sharded keyspace is split into one part per shard.
 
 mod outage;
 
@@ -15,27 +15,27 @@ use rkv_raft::{CommandId, Fault, GroupId, Site};
 use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
 
-use crate::company::{Asking, Company, take_replies};
+use crate::cross_shard;
 use crate::event::{AskId, Effect, Failure, View};
 use crate::groups::Identity;
 use crate::outbox::Outbox;
-use crate::reach::{CROSSES_SLOTS, Reach};
 use crate::request::{Parcel, Request};
+use crate::request_batch::{PendingRequest, RequestBatch, take_replies};
+use crate::request_slots::{CROSSES_SLOTS, SlotSpan};
 use crate::routes::Routes;
-use crate::spanning;
 use outage::Outage;
 
-/// Who is asked and does not answer is asked again, or somebody else.
-pub(crate) const ANSWER_MS: u64 = 1_000;
-/// Who says that a request waits there is asked again after this, in case that it does not any more.
-const WAITS_MS: u64 = 2_000;
-/// So much longer a request may take that runs a script.
+/// Timeout of one attempt, after which the request is sent to the same or another node.
+pub(crate) const ATTEMPT_TIMEOUT_MS: u64 = 1_000;
+/// Polling interval for a request that the leader has acknowledged as pending.
+const POLL_INTERVAL_MS: u64 = 2_000;
+/// Extra time allowed for a request that runs a script.
 const SCRIPT_MS: u64 = 5_000;
-/// During an election the members are asked in turn.
-const TURN_MS: u64 = 25;
+/// Pause between attempts while members are tried in turn during an election.
+const RETRY_MS: u64 = 25;
 /// The same for a probe, which no client waits for.
-const PROBE_TURN_MS: u64 = 250;
-/// How often the ring is asked to list a group.
+const PROBE_RETRY_MS: u64 = 250;
+/// Interval between requests to the ring to list a group.
 const BEGIN_MS: u64 = 500;
 
 /// The requests of this node's clients.
@@ -43,20 +43,20 @@ pub(crate) struct Coordinator {
     life: NodeName,
     boot: u64,
     last: u64,
-    /// What came since it was looked at last.
-    young: Vec<Asking>,
-    open: BTreeMap<u64, Open>,
-    /// When each is looked at next.
+    /// Requests that arrived since the last settle.
+    new_requests: Vec<PendingRequest>,
+    open: BTreeMap<u64, OpenRequest>,
+    /// The next wake-up time of each request.
     dues: BTreeSet<(u64, u64)>,
     leaders: BTreeMap<GroupId, NodeName>,
     routes: Routes,
     /// When the ring was last asked to list a group.
     begun_at: BTreeMap<String, u64>,
     ended: Vec<Effect>,
-    /// Numbers of sessions for requests that wait, free to be used again.
+    /// Reusable session numbers for blocking requests.
     free_lanes: BTreeSet<u32>,
     lanes: u32,
-    /// Writes are refused.
+    /// Whether writes are rejected.
     holds_writes: bool,
     outages: BTreeMap<GroupId, Outage>,
     /// See [`Coordinator::take_silent`].
@@ -64,21 +64,21 @@ pub(crate) struct Coordinator {
     fault: Fault,
 }
 
-struct Open {
+struct OpenRequest {
     ask: AskId,
     keyspace: String,
     body: Bytes,
     is_write: bool,
     until_ms: u64,
     due: u64,
-    /// Who was asked last, and has not answered.
+    /// The target of the latest attempt, until it replies.
     at: Option<NodeName>,
-    /// Of which group.
+    /// The group that the latest attempt addressed.
     group: Option<GroupId>,
-    /// Whom somebody has named as the leader since.
+    /// The leader named by the latest redirect.
     named: Option<NodeName>,
     tries: usize,
-    /// Whether somebody was asked before who has not said that nothing was appended.
+    /// Whether an earlier attempt may have been appended to a log.
     is_unsure: bool,
     /// Whether an unanswered attempt went to another node than the latest one.
     has_moved: bool,
@@ -86,40 +86,42 @@ struct Open {
     silence: Silence,
     /// The group whose leader this request looks for, if it is a probe and has no client.
     probes: Option<GroupId>,
-    /// A request that waits has a session of its own: in that of the others it would hold up what may be forgotten.
+    /// Set for a blocking request. It has its own session, because it would keep the shared session
+    /// from discarding old replies.
     waits: Option<Waits>,
-    /// It may run for seconds.
+    /// Whether it may run for seconds.
     is_script: bool,
     /// The last node that failed while it had the request.
     lost_leader: Option<NodeName>,
-    /// Any replica may answer it, the nearest first.
+    /// Whether any replica may serve it. The local one is tried first.
     is_stale: bool,
-    /// What it is about, once that matters.
-    reach: Option<Reach>,
-    /// It is a part of this request, for these slots.
+    /// The slots that it touches, computed on demand.
+    reach: Option<SlotSpan>,
+    /// The parent request and the slots, if this is one shard's part of a request.
     part_of: Option<(u64, (u16, u16))>,
     /// Its parts, and their replies.
     parts: BTreeMap<u64, Option<Bytes>>,
-    /// Whose requests these are, if several clients asked at once.
-    company: Vec<Asking>,
+    /// The original requests, if this is a batch.
+    batch: Vec<PendingRequest>,
 }
 
 /// The meaning of a timeout of one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Silence {
-    /// The request blocks or runs long, so the same node is polled. A live leader acknowledges that.
+    /// The request blocks or runs long, so the same node is polled. A live leader acknowledges
+    /// that.
     Expected,
     /// The node or the link to it has failed.
     Failure,
 }
 
-/// Whom a request is for.
-enum Way {
-    /// This group, for these slots if it is about all keys there.
+/// The destination of a request.
+enum Destination {
+    /// One group, with the slots if this is a part of a command on all keys.
     To(GroupId, Option<(u16, u16)>),
     /// All shards, each with its slots.
     Parts(Vec<(u16, u16)>),
-    /// Keys of several shards.
+    /// None: the keys belong to several shards.
     Crosses,
     /// The ring lists no group.
     Unlisted,
@@ -131,13 +133,13 @@ struct Waits {
     until_ms: u64,
 }
 
-impl Open {
+impl OpenRequest {
     /// Whether it may be in a log.
     fn may_be_logged(&self) -> bool {
         self.is_unsure || self.at.is_some()
     }
 
-    /// Who was asked last will not answer, or does not know either.
+    /// Abandons the latest attempt, whose outcome stays unknown. Returns its target.
     fn give_up(&mut self) -> Option<NodeName> {
         let at = self.at.take();
         self.is_unsure |= at.is_some();
@@ -146,11 +148,11 @@ impl Open {
 
     /// Returns the pause before the next attempt while no leader is known.
     fn turn_ms(&self) -> u64 {
-        self.probes.map_or(TURN_MS, |_| PROBE_TURN_MS)
+        self.probes.map_or(RETRY_MS, |_| PROBE_RETRY_MS)
     }
 
-    /// Whether its leader may well be silent.
-    fn is_patient(&self) -> bool {
+    /// Returns whether the leader may legitimately take long to reply.
+    fn may_be_slow(&self) -> bool {
         self.waits.is_some() || self.is_script
     }
 }
@@ -161,7 +163,7 @@ impl Coordinator {
             life: identity.life.clone(),
             boot: identity.boot,
             last: 0,
-            young: Vec::new(),
+            new_requests: Vec::new(),
             open: BTreeMap::new(),
             dues: BTreeSet::new(),
             leaders: BTreeMap::new(),
@@ -177,7 +179,7 @@ impl Coordinator {
         }
     }
 
-    /// Refuses writes from now on, or takes them again.
+    /// Starts or stops rejecting writes.
     pub(crate) fn hold_writes(&mut self, hold: bool) {
         self.holds_writes = hold;
     }
@@ -189,21 +191,21 @@ impl Coordinator {
 
     pub(crate) fn due(&self) -> Option<u64> {
         let due = self.dues.first().map(|(due, _)| *due);
-        let young = (!self.young.is_empty()).then_some(0);
-        young.or(due)
+        let new_requests = (!self.new_requests.is_empty()).then_some(0);
+        new_requests.or(due)
     }
 
-    pub(crate) fn ask(&mut self, asking: Asking) {
-        self.young.push(asking);
+    pub(crate) fn ask(&mut self, pending: PendingRequest) {
+        self.new_requests.push(pending);
     }
 
-    /// Begins with what came. Where a keyspace has several groups each client's request finds its own.
-    fn begin_young(&mut self, now: u64, view: Option<&View>) {
-        let mut young = std::mem::take(&mut self.young);
+    /// Starts the new requests. They are batched only in keyspaces with a single group.
+    fn start_new_requests(&mut self, now: u64, view: Option<&View>) {
+        let mut new_requests = std::mem::take(&mut self.new_requests);
         let mut last: Option<(&str, bool)> = None;
-        for Asking {
+        for PendingRequest {
             keyspace, request, ..
-        } in &mut young
+        } in &mut new_requests
         {
             let is_one = match last {
                 Some((name, is_one)) if name == keyspace => is_one,
@@ -212,23 +214,23 @@ impl Coordinator {
             request.is_alone |= !is_one;
             last = Some((keyspace, is_one));
         }
-        for company in Company::of(young) {
-            let request = company.request();
-            self.begin(now, request, company.all);
+        for batch in RequestBatch::of(new_requests) {
+            let request = batch.request();
+            self.begin(now, request, batch.all);
         }
     }
 
-    /// Begins a request, of one client or of several.
-    fn begin(&mut self, now: u64, request: Parcel, mut company: Vec<Asking>) {
-        let until_ms = company.iter().map(|it| it.until_ms).min();
-        let Some((first, until_ms)) = company.first().cloned().zip(until_ms) else {
+    /// Starts a single or batched request.
+    fn begin(&mut self, now: u64, request: Parcel, mut batch: Vec<PendingRequest>) {
+        let until_ms = batch.iter().map(|it| it.until_ms).min();
+        let Some((first, until_ms)) = batch.first().cloned().zip(until_ms) else {
             return;
         };
         let (ask, keyspace) = (first.ask, first.keyspace);
-        if company.len() == 1 {
-            company.clear();
+        if batch.len() == 1 {
+            batch.clear();
         }
-        // A script has its own time, and says when that is up.
+        // A script has its own time limit and reports when it is exceeded.
         let until_ms = match request.is_long {
             true => until_ms.saturating_add(SCRIPT_MS),
             false => until_ms,
@@ -242,7 +244,7 @@ impl Coordinator {
             }),
             until_ms: now.saturating_add(waits_ms),
         });
-        let open = Open {
+        let open = OpenRequest {
             ask,
             keyspace,
             body: request.body,
@@ -264,13 +266,13 @@ impl Coordinator {
             reach: None,
             part_of: None,
             parts: BTreeMap::new(),
-            company,
+            batch,
         };
         self.open.insert(self.last, open);
     }
 
-    /// The ring may know all that groups have said of themselves.
-    pub(crate) fn sees_another_ring(&mut self) {
+    /// Discards learned routes, which the new ring may supersede.
+    pub(crate) fn ring_changed(&mut self) {
         self.routes.forget();
     }
 
@@ -290,27 +292,28 @@ impl Coordinator {
             return;
         } else if let Some((whole, _)) = open.part_of {
             return self.part_ended(whole, number, result);
-        } else if !open.company.is_empty() {
-            return self.company_ended(open.company, result);
+        } else if !open.batch.is_empty() {
+            return self.complete_batch(open.batch, result);
         }
         let ask = open.ask;
         self.ended.push(Effect::Answer { ask, result });
     }
 
-    /// Each client gets the replies to its own commands.
-    fn company_ended(&mut self, company: Vec<Asking>, result: Result<Bytes, Failure>) {
+    /// Gives each client in a batch the replies to its own commands.
+    fn complete_batch(&mut self, batch: Vec<PendingRequest>, result: Result<Bytes, Failure>) {
         let mut replies = match result {
             Err(Failure::Refused(_)) => {
-                // What refuses one is no reason to refuse the others.
-                let again = company.into_iter();
+                // The rejection may be caused by only one of the requests.
+                let again = batch.into_iter();
                 return again.for_each(|it| self.begin(0, it.request.clone(), vec![it]));
             }
             other => other,
         };
-        let last = company.last().map(|last| last.ask);
-        for Asking { ask, request, .. } in company {
+        let last = batch.last().map(|last| last.ask);
+        for PendingRequest { ask, request, .. } in batch {
             let result = match &mut replies {
-                // What scripts have published stands behind all replies. It names none of them, so anybody may take it.
+                // Messages published by scripts follow all replies. They refer to no command, so
+                // any client's connection may deliver them.
                 Ok(replies) if last == Some(ask) => Ok(std::mem::take(replies)),
                 Ok(replies) => Ok(take_replies(replies, request.commands)),
                 Err(failure) => Err(failure.clone()),
@@ -319,7 +322,7 @@ impl Coordinator {
         }
     }
 
-    fn remove(&mut self, number: u64) -> Option<Open> {
+    fn remove(&mut self, number: u64) -> Option<OpenRequest> {
         let open = self.open.remove(&number)?;
         self.dues.remove(&(open.due, number));
         self.free_lanes.extend(open.waits.map(|waits| waits.lane));
@@ -339,27 +342,27 @@ impl Coordinator {
                 let parts: Option<Vec<Bytes>> = open.parts.values().cloned().collect();
                 let request = Request::decode(open.body.clone());
                 if let Some((parts, request)) = parts.zip(request) {
-                    let body = spanning::together(&request, &parts, whole);
+                    let body = cross_shard::together(&request, &parts, whole);
                     self.end(whole, Ok(body));
                 }
             }
-            // Others may have been carried out.
+            // Other parts may have been applied.
             Err(Failure::NoLeader) if open.is_write => self.end(whole, Err(Failure::Unknown)),
             Err(failure) => self.end(whole, Err(failure)),
         }
     }
 
-    /// Shards are others than was thought: all parts are asked anew.
-    fn part_anew(&mut self, now: u64, whole: u64) {
+    /// Restarts all parts of a request because the shard boundaries have changed.
+    fn restart_parts(&mut self, now: u64, whole: u64) {
         let parts = self.open.get_mut(&whole);
         let parts = parts.map(|open| std::mem::take(&mut open.parts));
         for part in parts.unwrap_or_default().into_keys() {
             self.remove(part);
         }
-        self.wake(whole, now + TURN_MS);
+        self.wake(whole, now + RETRY_MS);
     }
 
-    /// A node answers.
+    /// Handles a node's reply.
     pub(crate) fn answered(
         &mut self,
         now: u64,
@@ -380,7 +383,7 @@ impl Coordinator {
             // later attempt could still take an element.
             GroupAnswer::Done if open.waits.is_some() && !is_latest => {}
             GroupAnswer::Done => self.end(number, Ok(body)),
-            // That nothing came of an earlier attempt says nothing of this one.
+            // The failure of an earlier attempt says nothing about the latest one.
             _ if !is_latest || open.at.is_none() => {}
             // A rejection is not logged, so it says nothing about an attempt at another node.
             GroupAnswer::Refused { .. } if open.is_write && open.has_moved => {
@@ -392,7 +395,7 @@ impl Coordinator {
                 if open.waits.is_some() && !body.is_empty() {
                     open.body = body;
                 }
-                self.wake(number, now + WAITS_MS);
+                self.wake(number, now + POLL_INTERVAL_MS);
             }
             GroupAnswer::Unsure => {
                 open.give_up();
@@ -411,18 +414,18 @@ impl Coordinator {
                     self.routes.learn(of, others);
                 }
                 match part_of {
-                    Some((whole, _)) => self.part_anew(now, whole),
-                    None if is_looping => self.wake(number, now + TURN_MS),
+                    Some((whole, _)) => self.restart_parts(now, whole),
+                    None if is_looping => self.wake(number, now + RETRY_MS),
                     None => self.wake(number, now),
                 }
             }
             GroupAnswer::Busy => {
                 open.at = None;
-                self.wake(number, now + TURN_MS);
+                self.wake(number, now + RETRY_MS);
             }
             GroupAnswer::NotLeader { leader } => {
                 open.at = None;
-                // Two that name each other are not asked without end.
+                // Pause periodically in case two nodes redirect to each other.
                 let is_news = leader.as_ref().is_some_and(|leader| leader != from);
                 let pause = if is_news && open.tries % 4 != 0 {
                     0
@@ -441,9 +444,9 @@ impl Coordinator {
         }
     }
 
-    /// The ring cannot list the group of this keyspace.
+    /// Fails the unsent requests to a keyspace whose group the ring cannot list.
     pub(crate) fn cannot_begin(&mut self, keyspace: &str, text: &str) {
-        let waits = |open: &Open| open.keyspace == keyspace && !open.may_be_logged();
+        let waits = |open: &OpenRequest| open.keyspace == keyspace && !open.may_be_logged();
         let waiting = self.open.iter().filter(|(_, open)| waits(open));
         let waiting: Vec<u64> = waiting.map(|(number, _)| *number).collect();
         for number in waiting {
@@ -451,14 +454,14 @@ impl Coordinator {
         }
     }
 
-    /// The client of a request is gone.
+    /// Cancels a blocked request whose client has disconnected.
     pub(crate) fn forget(&mut self, ask: AskId, out: &mut Outbox) {
         let mut blocked = self.open.iter().filter(|(_, open)| open.waits.is_some());
         let Some((&number, _)) = blocked.find(|(_, open)| open.ask == ask) else {
             return;
         };
         self.cancel_at_leader(number, out);
-        let text = "ERR the client is gone".to_owned();
+        let text = "ERR the client has disconnected".to_owned();
         self.end(number, Err(Failure::Refused(text)));
     }
 
@@ -475,7 +478,8 @@ impl Coordinator {
         let (node, lowest_open) = match waits {
             Some(Waits { lane, .. }) => (format!("{}~{lane}", self.life).as_str().into(), number),
             None => {
-                let is_in_session = |open: &Open| open.waits.is_none() && open.probes.is_none();
+                let is_in_session =
+                    |open: &OpenRequest| open.waits.is_none() && open.probes.is_none();
                 let mut open = self.open.iter().filter(|(_, open)| is_in_session(open));
                 let lowest = open.next().map_or(number, |(number, _)| *number);
                 (self.life.clone(), lowest)
@@ -489,13 +493,13 @@ impl Coordinator {
         }
     }
 
-    /// Whom this node asks for what the group serves.
+    /// Returns the presumed leader of a group.
     pub(crate) fn leader(&self, group: GroupId) -> Option<&NodeName> {
         self.leaders.get(&group)
     }
 
-    /// What was asked of this node is asked elsewhere. A script is so once: should it be what brings its leaders down, a third node
-    /// is spared.
+    /// Retries the requests pending at a failed node elsewhere. A writing script is retried only
+    /// once: if it crashes its leaders, it must not reach a third node.
     pub(crate) fn is_down(&mut self, now: u64, node: &NodeName) {
         self.leaders.retain(|_, leader| leader != node);
         let there = self.open.iter_mut();
@@ -514,7 +518,7 @@ impl Coordinator {
         }
     }
 
-    /// Sends what is to be sent, and ends what is over.
+    /// Sends the requests that are due and fails those that have timed out.
     pub(crate) fn settle(
         &mut self,
         now: u64,
@@ -523,8 +527,8 @@ impl Coordinator {
         out: &mut Outbox,
         effects: &mut Vec<Effect>,
     ) {
-        if !self.young.is_empty() {
-            self.begin_young(now, view);
+        if !self.new_requests.is_empty() {
+            self.start_new_requests(now, view);
         }
         while let Some((_, number)) = self.dues.first().filter(|(due, _)| *due <= now) {
             let number = *number;
@@ -546,24 +550,27 @@ impl Coordinator {
                 continue;
             }
             let Some(view) = view else {
-                self.wake(number, now + TURN_MS);
+                self.wake(number, now + RETRY_MS);
                 continue;
             };
             match self.way(view, number) {
-                Way::To(group, _) if self.fail_in_outage(now, number, group, out) => {}
-                Way::To(group, part) => self.send(now, number, (group, part), view, me, out),
-                Way::Parts(parts) => self.ask_parts(now, number, parts),
-                Way::Crosses => {
+                Destination::To(group, _) if self.fail_in_outage(now, number, group, out) => {}
+                Destination::To(group, part) => {
+                    self.send(now, number, (group, part), view, me, out)
+                }
+                Destination::Parts(parts) => self.ask_parts(now, number, parts),
+                Destination::Crosses => {
                     let text = CROSSES_SLOTS.to_owned();
                     self.end(number, Err(Failure::Refused(text)));
                 }
-                Way::Unlisted => self.have_listed(now, number, me),
+                Destination::Unlisted => self.request_listing(now, number, me),
             }
         }
         effects.append(&mut self.ended);
     }
 
-    /// Ends a new or blocked request if its group has long been out of reach. Returns whether it did.
+    /// Ends a new or blocked request if its group has long been out of reach. Returns whether it
+    /// did.
     fn fail_in_outage(&mut self, now: u64, number: u64, group: GroupId, out: &mut Outbox) -> bool {
         let open = &self.open[&number];
         if !self.fails_fast(now, group) || open.probes.is_some() || open.is_stale {
@@ -581,58 +588,62 @@ impl Coordinator {
         true
     }
 
-    /// Whom a request is for, as far as this node knows.
-    fn way(&mut self, view: &View, number: u64) -> Way {
+    /// Returns the destination of a request according to the known routes.
+    fn way(&mut self, view: &View, number: u64) -> Destination {
         let Some(open) = self.open.get_mut(&number) else {
-            return Way::Unlisted;
+            return Destination::Unlisted;
         };
         let (routes, keyspace) = (&self.routes, &open.keyspace);
         let find = |slot: u16| routes.find(view, keyspace, slot);
         if let Some(group) = open.probes {
-            return Way::To(group, None);
+            return Destination::To(group, None);
         } else if let Some((_, slots)) = open.part_of {
             let found = find(slots.0);
-            return found.map_or(Way::Unlisted, |(group, _)| Way::To(group, Some(slots)));
+            return found.map_or(Destination::Unlisted, |(group, _)| {
+                Destination::To(group, Some(slots))
+            });
         } else if let Some(only) = routes.only(view, keyspace) {
-            return Way::To(only, None);
+            return Destination::To(only, None);
         } else if !Routes::is_listed(view, keyspace) {
-            return Way::Unlisted;
+            return Destination::Unlisted;
         }
         let request = || Request::decode(open.body.clone());
         let reach = open.reach;
         let reach = reach.or_else(|| Some(request()?.reach()));
-        let reach = reach.unwrap_or(Reach::Anywhere);
+        let reach = reach.unwrap_or(SlotSpan::Anywhere);
         let way = match reach {
-            Reach::Anywhere => find(0).map(|(group, _)| Way::To(group, None)),
-            Reach::Slots(first, last) => {
+            SlotSpan::Anywhere => find(0).map(|(group, _)| Destination::To(group, None)),
+            SlotSpan::Slots(first, last) => {
                 let found = find(first).zip(find(last));
                 found.map(|((group, _), (other, _))| match group == other {
-                    true => Way::To(group, None),
-                    false => Way::Crosses,
+                    true => Destination::To(group, None),
+                    false => Destination::Crosses,
                 })
             }
-            Reach::All if request().is_some_and(|it| it.commands.len() > 1) => Some(Way::Crosses),
-            Reach::All => {
+            SlotSpan::All if request().is_some_and(|it| it.commands.len() > 1) => {
+                Some(Destination::Crosses)
+            }
+            SlotSpan::All => {
                 let (mut parts, mut next) = (Vec::new(), 0);
                 while let Some((_, (_, end))) = find(next).filter(|_| next < SLOTS) {
                     parts.push((next, end));
                     next = end;
                 }
-                Some(Way::Parts(parts))
+                Some(Destination::Parts(parts))
             }
         };
         open.reach = Some(reach);
-        way.unwrap_or(Way::Unlisted)
+        way.unwrap_or(Destination::Unlisted)
     }
 
-    /// Asks each shard for its part.
+    /// Creates one part of the request per shard.
     fn ask_parts(&mut self, now: u64, whole: u64, parts: Vec<(u16, u16)>) {
         let Some(open) = self.open.get_mut(&whole) else {
             return;
         };
-        // From here on it may be carried out.
+        // From here on the request may be applied.
         open.is_unsure |= open.is_write;
-        let part = |slots| Open {
+        let part = |slots| OpenRequest {
             ask: open.ask,
             keyspace: open.keyspace.clone(),
             body: open.body.clone(),
@@ -654,9 +665,9 @@ impl Coordinator {
             reach: None,
             part_of: Some((whole, slots)),
             parts: BTreeMap::new(),
-            company: Vec::new(),
+            batch: Vec::new(),
         };
-        let parts: Vec<Open> = parts.into_iter().map(part).collect();
+        let parts: Vec<OpenRequest> = parts.into_iter().map(part).collect();
         for part in parts {
             self.last += 1;
             self.dues.insert((now, self.last));
@@ -681,8 +692,8 @@ impl Coordinator {
         let Some(open) = self.open.get_mut(&number) else {
             return;
         };
-        let is_patient = open.is_patient();
-        let stays = self.fault == Fault::BlockedStayWithOldLeader && is_patient;
+        let may_be_slow = open.may_be_slow();
+        let stays = self.fault == Fault::BlockedStayWithOldLeader && may_be_slow;
         let previous = open.give_up();
         // A silent node may be dead or unreachable before the failure detector has noticed.
         let has_failed = open.silence == Silence::Failure && !stays;
@@ -700,7 +711,7 @@ impl Coordinator {
         let polled = polled.filter(is_there).cloned();
         let is_poll = polled.is_some();
         let to = polled.or(open.named.take()).or(known);
-        let to = to.filter(|_| is_patient || is_poll || open.tries % 4 != 3);
+        let to = to.filter(|_| may_be_slow || is_poll || open.tries % 4 != 3);
         let to = to.filter(|_| !open.is_stale);
         let to = to.unwrap_or_else(|| {
             let nodes = self.routes.nodes(view, group);
@@ -708,7 +719,7 @@ impl Coordinator {
         });
         let is_repeat = previous.as_ref() == Some(&to);
         open.has_moved |= open.is_unsure && (!is_repeat || has_failed);
-        open.silence = match is_patient && !is_repeat {
+        open.silence = match may_be_slow && !is_repeat {
             true => Silence::Expected,
             false => Silence::Failure,
         };
@@ -735,11 +746,11 @@ impl Coordinator {
         // A large request may still be in transit, to the leader or from there to its followers.
         let allowance_ms = rkv_raft::message::transfer_allowance_ms(body.len());
         out.send(to, message, body);
-        self.wake(number, now + ANSWER_MS + allowance_ms);
+        self.wake(number, now + ATTEMPT_TIMEOUT_MS + allowance_ms);
     }
 
-    /// Nothing can be sent before the ring lists the group.
-    fn have_listed(&mut self, now: u64, number: u64, me: &Site) {
+    /// Asks the ring to list the keyspace's group. Nothing can be sent until it does.
+    fn request_listing(&mut self, now: u64, number: u64, me: &Site) {
         let keyspace = self.open[&number].keyspace.clone();
         let begun_at = self.begun_at.get(&keyspace);
         if begun_at.is_none_or(|at| now >= at + BEGIN_MS) {
@@ -751,18 +762,19 @@ impl Coordinator {
                 store: me.store,
             });
         }
-        self.wake(number, now + TURN_MS);
+        self.wake(number, now + RETRY_MS);
     }
 }
 
 fn held(keyspace: &str) -> String {
     format!(
-        "TRYAGAIN this node is joining another cluster and takes no writes to keyspace '{keyspace}' until it is a member there or \
-         `rkv cluster clear` lets it stay"
+        "TRYAGAIN this node is joining another cluster and takes no writes to keyspace \
+         '{keyspace}' until it is a member there or `rkv cluster clear` lets it stay"
     )
 }
 
-/// This node if it may have a replica, and the others that may and are up; not who was silent.
+/// Picks the next live candidate replica in round-robin order, starting with this node and skipping
+/// `silent`.
 fn in_turn(
     (group, row): (GroupId, &[NodeName]),
     view: &View,
@@ -804,7 +816,7 @@ mod tests {
         view_of(&[(0, SLOTS, group)])
     }
 
-    /// Takes b for the leader, and has been asked for an INCR that lasts five seconds.
+    /// Returns a coordinator that believes b is the leader and has an INCR with a 5 s deadline.
     fn asked() -> Coordinator {
         let identity = Identity {
             node: "a".into(),
@@ -827,7 +839,7 @@ mod tests {
     }
 
     fn ask(coordinator: &mut Coordinator, number: u64, request: Request, until_ms: u64) {
-        coordinator.ask(Asking {
+        coordinator.ask(PendingRequest {
             ask: AskId(number),
             keyspace: "strong".to_owned(),
             request: request.into(),
@@ -835,9 +847,8 @@ mod tests {
         });
     }
 
-    /// Lost without it: one client's error is that of all who asked at the same moment, or some of them are never answered.
     #[test]
-    fn who_is_refused_with_others_is_asked_for_alone() {
+    fn rejected_batch_is_retried_as_individual_requests() {
         let mut coordinator = asked();
         settle(&mut coordinator, 0);
         for number in [2, 3] {
@@ -848,12 +859,20 @@ mod tests {
             };
             ask(&mut coordinator, number, request, 5_000);
         }
-        assert_eq!(settle(&mut coordinator, 1).len(), 1, "they go together");
+        assert_eq!(
+            settle(&mut coordinator, 1).len(),
+            1,
+            "the requests are batched"
+        );
         let from = "b".into();
         let text = "ERR too much".to_owned();
         let refused = GroupAnswer::Refused { text };
         coordinator.answered(2, &from, ((1, 2), 1), refused, Bytes::new());
-        assert_eq!(settle(&mut coordinator, 2).len(), 2, "now each by itself");
+        assert_eq!(
+            settle(&mut coordinator, 2).len(),
+            2,
+            "each is retried individually"
+        );
         for number in [3, 4] {
             let asked = ((1, number), 1);
             coordinator.answered(3, &from, asked, GroupAnswer::Done, Bytes::new());
@@ -878,11 +897,10 @@ mod tests {
         effects
     }
 
-    /// Lost without it: a request is sent to a dead leader until its time is up, while the others have elected another one.
     #[test]
-    fn who_is_silent_is_not_asked_again_at_once() {
+    fn retry_skips_the_node_that_did_not_reply() {
         let mut coordinator = asked();
-        let effects = [0, ANSWER_MS].map(|now| settle(&mut coordinator, now));
+        let effects = [0, ATTEMPT_TIMEOUT_MS].map(|now| settle(&mut coordinator, now));
         let to = |effect| match effect {
             Effect::Send { to, .. } => Some(to),
             _ => None,
@@ -891,9 +909,8 @@ mod tests {
         assert_eq!(asked, ["b".into(), "c".into()]);
     }
 
-    /// Lost without it: when a leader has left the cluster, each node's next request waits a second for it.
     #[test]
-    fn who_has_left_is_not_asked() {
+    fn departed_leader_is_not_contacted() {
         let mut coordinator = asked();
         let group = view().groups[0].group;
         coordinator.leaders.insert(group, "gone".into());
@@ -903,10 +920,8 @@ mod tests {
         assert!(!effects.iter().any(is_asked));
     }
 
-    /// Lost without it: a leader's death ends the connections of all whose scripts it ran, and libraries that send them again have
-    /// them carried out twice; or a script that brings nodes down takes one after the other.
     #[test]
-    fn a_script_outlives_one_leader() {
+    fn script_is_retried_after_one_leader_failure_but_not_two() {
         let mut coordinator = asked();
         settle(&mut coordinator, 0);
         let request = Request {
@@ -924,7 +939,7 @@ mod tests {
                 Effect::Send { to, .. } => Some(to),
                 _ => None,
             });
-            to.expect("somebody is asked")
+            to.expect("a request is sent")
         };
         let first = asked(settle(&mut coordinator, 1));
         coordinator.is_down(2, &first);
@@ -939,16 +954,15 @@ mod tests {
         assert!(results.eq([(AskId(2), Err(Failure::Unknown))]));
     }
 
-    /// Lost without it: a client is told that nothing was carried out, and it was.
     #[test]
-    fn what_one_attempt_has_not_logged_another_may_have() {
+    fn outcome_is_unknown_if_any_attempt_may_be_logged() {
         let mut coordinator = asked();
         settle(&mut coordinator, 0);
-        settle(&mut coordinator, ANSWER_MS);
+        settle(&mut coordinator, ATTEMPT_TIMEOUT_MS);
         for _ in 0..2 {
             let answer = GroupAnswer::NotLeader { leader: None };
             let first = ((1, 1), 1);
-            coordinator.answered(ANSWER_MS, &"b".into(), first, answer, Bytes::new());
+            coordinator.answered(ATTEMPT_TIMEOUT_MS, &"b".into(), first, answer, Bytes::new());
         }
         let effects = settle(&mut coordinator, 5_000);
         let is_unknown = |effect: &Effect| {
@@ -967,20 +981,25 @@ mod tests {
     fn rejection_does_not_settle_an_attempt_at_another_node() {
         let mut coordinator = asked();
         settle(&mut coordinator, 0);
-        settle(&mut coordinator, ANSWER_MS);
+        settle(&mut coordinator, ATTEMPT_TIMEOUT_MS);
         let text = "OOM".to_owned();
         let (refused, second) = (GroupAnswer::Refused { text }, ((1, 1), 2));
-        coordinator.answered(ANSWER_MS, &"c".into(), second, refused, Bytes::new());
-        let effects = settle(&mut coordinator, ANSWER_MS);
+        coordinator.answered(
+            ATTEMPT_TIMEOUT_MS,
+            &"c".into(),
+            second,
+            refused,
+            Bytes::new(),
+        );
+        let effects = settle(&mut coordinator, ATTEMPT_TIMEOUT_MS);
         let [Effect::Answer { result, .. }] = &effects[..] else {
             panic!("one reply is expected");
         };
         assert_eq!(*result, Err(Failure::Unknown));
     }
 
-    /// Lost without it: BLPOP is told that nothing came, and the copy of it that is on its way takes a job for nobody.
     #[test]
-    fn who_waits_hears_the_latest_attempt_alone() {
+    fn blocked_request_ignores_replies_to_earlier_attempts() {
         let mut coordinator = asked();
         let request = Request {
             protocol: Protocol::Resp2,
@@ -989,12 +1008,18 @@ mod tests {
         };
         ask(&mut coordinator, 2, request, 6_000);
         settle(&mut coordinator, 0);
-        settle(&mut coordinator, ANSWER_MS);
+        settle(&mut coordinator, ATTEMPT_TIMEOUT_MS);
         let mut hears = |attempt| {
             let asked = ((1, 2), attempt);
             let from = "b".into();
-            coordinator.answered(ANSWER_MS, &from, asked, GroupAnswer::Done, Bytes::new());
-            let effects = settle(&mut coordinator, ANSWER_MS);
+            coordinator.answered(
+                ATTEMPT_TIMEOUT_MS,
+                &from,
+                asked,
+                GroupAnswer::Done,
+                Bytes::new(),
+            );
+            let effects = settle(&mut coordinator, ATTEMPT_TIMEOUT_MS);
             let is_over = |effect: &Effect| matches!(effect, Effect::Answer { ask: AskId(2), .. });
             effects.iter().any(is_over)
         };

@@ -1,4 +1,4 @@
-//! Carries out the commands of a request over a table that it does not change.
+//! Evaluates the commands of a request against a read-only table, collecting their writes.
 
 use bytes::Bytes;
 use rkv_resp::acl::{Rules, User};
@@ -13,38 +13,38 @@ use rkv_types::{
     Unreadable,
 };
 
-use crate::layers::{Layer, Layered, Plot};
+use crate::keyspace_commands::KeyspaceCommand;
 use crate::outcome::Outcome;
-use crate::own::Own;
-use crate::reach::{CROSSES_SLOTS, keys_of};
-use crate::request::{Answers, Published, Request, is_about_each_key};
+use crate::overlay::{Layer, Layered, StoredTable};
+use crate::request::{Published, ReplyBuffer, Request, is_about_each_key};
+use crate::request_slots::{CROSSES_SLOTS, keys_of};
 use crate::script_slots::ScriptSlots;
 use crate::space::adds_data;
 use crate::watches::Token;
 
-/// What commands are told beside the table.
+/// The context of an evaluation, apart from the table.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Setting {
+pub(crate) struct EvalContext {
     /// The log's time.
     pub(crate) now_ms: u64,
     pub(crate) seed: u64,
     pub(crate) last_id: u64,
-    /// How many keys there are.
+    /// The number of keys.
     pub(crate) keys: i64,
     pub(crate) limits: Limits,
-    /// Which keyspace events are wanted.
+    /// The enabled classes of keyspace events.
     pub(crate) classes: EventClasses,
     /// The group's number and generation.
     pub(crate) group: (u64, u32),
-    /// The last entry of the log whose writes are seen.
+    /// The last log entry whose writes are visible.
     pub(crate) index: u64,
-    /// The slots that commands may touch: the first, and the first behind them.
+    /// The half-open range of slots that commands may touch.
     pub(crate) slots: (u16, u16),
     /// Whether the keyspace's policy allows more than one shard.
     pub(crate) may_split: bool,
 }
 
-impl Setting {
+impl EvalContext {
     fn context(&self) -> Context {
         Context {
             now_ms: self.now_ms,
@@ -56,7 +56,7 @@ impl Setting {
     }
 }
 
-/// What came out.
+/// The result of an evaluation.
 #[derive(Debug)]
 pub(crate) struct Evaluated {
     pub(crate) outcome: Outcome,
@@ -66,79 +66,84 @@ pub(crate) struct Evaluated {
     pub(crate) dropped: Vec<Bytes>,
     /// The keys of commands that wrote.
     pub(crate) changed: Vec<Bytes>,
-    /// To be published when it is committed.
+    /// Events to publish after the commit.
     pub(crate) events: Vec<KeyEvent>,
-    /// By how many keys slots have more.
+    /// The change in the number of keys, by slot.
     pub(crate) moved: Vec<(u16, i64)>,
-    /// Whether a command wrote that may add data.
+    /// Whether a command that may add data has written.
     pub(crate) adds_data: bool,
-    /// Whether the last reply says that there is nothing.
+    /// Whether the last reply is nil.
     pub(crate) is_nothing: bool,
-    /// Whether it is an error.
+    /// Whether the last reply is an error.
     pub(crate) is_error: bool,
     /// See [`rkv_types::Outcome::next_args`].
     pub(crate) next_args: Option<Vec<Bytes>>,
-    /// What it knows of sorted sets, but for what it wrote.
+    /// Cached sorted set blocks, excluding those that the request wrote.
     pub(crate) blocks: KnownBlocks,
 }
 
-/// So much one entry may always hold.
-const LEAST_ENTRY: usize = 16 << 20;
+/// Lower bound of the size limit for one log entry, in bytes.
+const MIN_ENTRY_LIMIT_BYTES: usize = 16 << 20;
 
-/// Commands that are being carried out one after the other.
+/// The state of a sequence of commands under evaluation.
 struct Run<'a> {
-    setting: Setting,
-    /// What they have done since all was emptied, if it was.
+    setting: EvalContext,
+    /// The evaluation since the start or the last flush.
     on: Evaluation<'a>,
     done: Done,
     next_args: Option<Vec<Bytes>>,
-    /// Of a script: what its commands may do; none: everything.
+    /// The ACL rules for a script's commands; `None` if unrestricted.
     rules: Option<Rules>,
-    /// Which command is carried out; none: one of a script.
+    /// The index of the current command; `None` within a script.
     at: Option<usize>,
-    /// So many commands are not carried out: what they rely on has changed.
+    /// The number of following commands to skip because a watched key has changed.
     void: usize,
 }
 
-/// What else commands have done.
+/// Side effects of the commands, other than their writes.
 #[derive(Default)]
 struct Done {
     empties: bool,
     adds_data: bool,
-    /// What was written before that, in bytes.
+    /// Bytes written before the last flush.
     bytes: usize,
-    /// See [`rkv_types::Outcome::ended_ms`], before that.
+    /// See [`rkv_types::Outcome::ended_ms`]; covers commands before the last flush.
     ended_ms: Option<u64>,
     changed: Vec<Bytes>,
     published: Vec<Published>,
     events: Vec<KeyEvent>,
 }
 
-fn most_bytes(limits: &Limits) -> usize {
-    limits.value_bytes.saturating_mul(2).max(LEAST_ENTRY)
+fn max_bytes(limits: &Limits) -> usize {
+    limits
+        .value_bytes
+        .saturating_mul(2)
+        .max(MIN_ENTRY_LIMIT_BYTES)
 }
 
-fn too_much(what: &str, most: usize) -> String {
+fn size_error(what: &str, max: usize) -> String {
     format!(
-        "ERR {what} more than {most} bytes, which is what goes together (twice limits.value_bytes, or 16 MiB): ask for less at a time; \
-         nothing was applied"
+        "ERR {what} more than {max} bytes, the limit for one request (twice \
+             limits.value_bytes, or 16 MiB): ask for less at a time; nothing was applied"
     )
 }
 
-/// From so many commands on it pays to say before which keys they are about.
-const MANY: usize = 4;
-/// A first argument that is longer is a script, or no key worth it.
-const KEY_BYTES: usize = 128;
+/// Minimum number of commands for which prefetching their keys pays off.
+const MIN_PREFETCH_COMMANDS: usize = 4;
+/// A longer first argument is a script, or a key that is not worth prefetching.
+const MAX_PREFETCH_KEY_BYTES: usize = 128;
 
-/// Where the own entry of each command's first key lies; none where it is that of the command before. What the engine holds there in
-/// memory is on its way then.
-fn places(request: &Request, plot: &Plot<'_>) -> Vec<Option<Bytes>> {
-    if request.commands.len() < MANY {
+/// Returns the metadata record key for each command's first key, and prefetches those records. An
+/// element is `None` if the key repeats that of the previous command.
+fn places(request: &Request, stored: &StoredTable<'_>) -> Vec<Option<Bytes>> {
+    if request.commands.len() < MIN_PREFETCH_COMMANDS {
         return Vec::new();
     }
     let mut last = None;
     let keys = request.commands.iter().map(|args| {
-        let key = args.get(1).filter(|key| key.len() <= KEY_BYTES);
+        let key = args
+            .get(1)
+            .filter(|key| key.len() <= MAX_PREFETCH_KEY_BYTES);
         key.filter(|_| std::mem::replace(&mut last, key) != key)
     });
     let keys = Vec::from_iter(keys);
@@ -150,43 +155,43 @@ fn places(request: &Request, plot: &Plot<'_>) -> Vec<Option<Bytes>> {
     let mut buffer = Bytes::from(buffer);
     let place = |key: &Option<&Bytes>| Some(buffer.split_to(bytes(key.as_ref()?)));
     let places = Vec::from_iter(keys.iter().map(place));
-    plot.expect(places.iter().flatten());
+    stored.expect(places.iter().flatten());
     places
 }
 
-/// Carries out `request` over `layers`, the uppermost first, and the plot below them. An error is what its client is told; nothing
-/// holds then.
+/// Evaluates `request` against `layers`, topmost first, and the stored state below them. Fails with
+/// the error for the client, in which case nothing takes effect.
 pub(crate) fn evaluate(
     request: &Request,
     layers: &[&Layer],
-    plot: &Plot<'_>,
-    setting: Setting,
+    stored: &StoredTable<'_>,
+    setting: EvalContext,
     scripts: Option<&mut Scripts>,
 ) -> Result<Evaluated, String> {
     let blocks = KnownBlocks::default();
-    evaluate_knowing(request, layers, plot, setting, scripts, blocks)
+    evaluate_knowing(request, layers, stored, setting, scripts, blocks)
 }
 
-/// The same, where `blocks` are as these layers have them.
+/// Like [`evaluate`], with cached sorted set `blocks` that are consistent with the layers.
 pub(crate) fn evaluate_knowing(
     request: &Request,
     layers: &[&Layer],
-    plot: &Plot<'_>,
-    setting: Setting,
+    stored: &StoredTable<'_>,
+    setting: EvalContext,
     mut scripts: Option<&mut Scripts>,
     blocks: KnownBlocks,
 ) -> Result<Evaluated, String> {
     let below = Layered {
         layers,
-        plot: *plot,
+        stored: *stored,
     };
-    let mut places = places(request, plot).into_iter();
+    let mut places = places(request, stored).into_iter();
     let mut run = Run::new(&below, setting);
     run.on.knows_blocks(blocks);
     run.on.expect_writes(request.commands.len());
     run.done.changed.reserve(request.commands.len());
-    let mut replies = Answers::with_room_for(request.commands.len());
-    let most = most_bytes(&setting.limits);
+    let mut replies = ReplyBuffer::with_room_for(request.commands.len());
+    let max = max_bytes(&setting.limits);
     let mut last = Reply::OK;
     for (at, args) in request.commands.iter().enumerate() {
         run.at = Some(at);
@@ -204,8 +209,8 @@ pub(crate) fn evaluate_knowing(
             }
         };
         replies.push(&last, request.protocol);
-        if replies.bytes() > most {
-            return Err(too_much("the replies take", most));
+        if replies.bytes() > max {
+            return Err(size_error("the replies take", max));
         }
     }
     let Run {
@@ -224,8 +229,11 @@ pub(crate) fn evaluate_knowing(
         replies: replies.encode(),
         writes: made.writes,
     };
-    if outcome.bytes() > most {
-        return Err(too_much("these commands write and answer", most));
+    if outcome.bytes() > max {
+        return Err(size_error(
+            "the writes and replies of these commands take",
+            max,
+        ));
     }
     Ok(Evaluated {
         is_nothing: matches!(last, Reply::Null | Reply::NullArray),
@@ -243,7 +251,7 @@ pub(crate) fn evaluate_knowing(
 }
 
 impl<'a> Run<'a> {
-    fn new(below: &'a dyn Table, setting: Setting) -> Run<'a> {
+    fn new(below: &'a dyn Table, setting: EvalContext) -> Run<'a> {
         Run {
             on: Evaluation::new(below, setting.context()),
             setting,
@@ -260,32 +268,32 @@ impl<'a> Run<'a> {
         args: &[Bytes],
         scripts: Option<&mut Scripts>,
     ) -> Result<Reply, Unreadable> {
-        let Some(own) = Own::find(args) else {
+        let Some(own) = KeyspaceCommand::find(args) else {
             return self.evaluate(args);
         };
         if let Err(error) = own.check(args) {
             return Ok(error.into());
         }
         match own {
-            Own::Watch => self.watch(&args[1..]),
-            Own::Script {
+            KeyspaceCommand::Watch => self.watch(&args[1..]),
+            KeyspaceCommand::Script {
                 is_digest: true, ..
             } => Ok(Reply::error(
                 "NOSCRIPT No matching script. Please use EVAL.",
             )),
-            Own::Script {
+            KeyspaceCommand::Script {
                 only_reads,
                 is_limited,
                 ..
             } => {
                 let Some(scripts) = scripts else {
-                    return Ok(Reply::error("ERR scripts are not run here"));
+                    return Ok(Reply::error("ERR scripts cannot be run here"));
                 };
                 let (args, rules) = match args.split_last() {
                     Some((rules, args)) if is_limited => {
                         match User::parse(&String::from_utf8_lossy(rules)) {
                             Ok(user) => (args, Some(user.rules)),
-                            // It may be newer than this program.
+                            // The rule may come from a newer version.
                             Err(why) => {
                                 let text = format!("ERR a rule of this user is not known: {why}");
                                 return Ok(Reply::error(text));
@@ -300,24 +308,24 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Commands that need no key.
-    fn answer(&mut self, own: Own, args: &[Bytes]) -> Reply {
+    /// Evaluates a command that takes no key.
+    fn answer(&mut self, own: KeyspaceCommand, args: &[Bytes]) -> Reply {
         match own {
-            Own::Flush => self.flush(args),
-            Own::Count => Reply::Integer(self.all_keys()),
-            Own::Watched if args[1] == Own::HELD => Reply::OK,
-            Own::Watched => {
+            KeyspaceCommand::Flush => self.flush(args),
+            KeyspaceCommand::Count => Reply::Integer(self.all_keys()),
+            KeyspaceCommand::Watched if args[1] == KeyspaceCommand::HELD => Reply::OK,
+            KeyspaceCommand::Watched => {
                 let void = integer::parse(&args[1]).and_then(|count| count.try_into().ok());
                 self.void = void.unwrap_or(0);
                 Reply::Null
             }
-            Own::Time => {
+            KeyspaceCommand::Time => {
                 let now_ms = self.setting.now_ms;
                 let parts = [now_ms / 1_000, now_ms % 1_000 * 1_000];
                 Reply::bulks(parts.map(|part| part.to_string()))
             }
-            // Who hears it is known once it is published.
-            Own::Publish { is_sharded } => {
+            // The number of receivers is known only after publishing.
+            KeyspaceCommand::Publish { is_sharded } => {
                 self.done.published.push(Published {
                     command: self.at,
                     is_sharded,
@@ -326,15 +334,17 @@ impl<'a> Run<'a> {
                 });
                 Reply::Integer(0)
             }
-            Own::Ping if args.len() == 1 => Reply::PONG,
-            Own::Ping | Own::Echo => Reply::Bulk(args[1].clone()),
-            Own::Machine(_) => Reply::error("ERR this keyspace has no machine"),
-            Own::Stale => Reply::error("ERR only replicas are asked so"),
-            Own::Unwatch | Own::Watch | Own::Script { .. } => Reply::OK,
+            KeyspaceCommand::Ping if args.len() == 1 => Reply::PONG,
+            KeyspaceCommand::Ping | KeyspaceCommand::Echo => Reply::Bulk(args[1].clone()),
+            KeyspaceCommand::Machine(_) => Reply::error("ERR this keyspace has no state machine"),
+            KeyspaceCommand::Stale => Reply::error("ERR stale reads must be sent to a replica"),
+            KeyspaceCommand::Unwatch | KeyspaceCommand::Watch | KeyspaceCommand::Script { .. } => {
+                Reply::OK
+            }
         }
     }
 
-    /// A command on some keys.
+    /// Evaluates a command on specific keys.
     fn evaluate(&mut self, args: &[Bytes]) -> Result<Reply, Unreadable> {
         let spec = match rkv_types::command::find(args) {
             Ok(spec) => spec,
@@ -354,7 +364,7 @@ impl<'a> Run<'a> {
             self.done.adds_data = self.done.adds_data || adds_data(spec.name, args);
             match spec.keys {
                 Keys::First(1) if self.done.changed.last() == Some(&args[1]) => {}
-                // Of most commands, without a list of its own.
+                // The common case, which needs no allocation.
                 Keys::First(1) => self.done.changed.push(args[1].clone()),
                 _ => {
                     let keys = self.on.changed_keys(spec, args).into_iter().cloned();
@@ -364,7 +374,7 @@ impl<'a> Run<'a> {
         }
         self.next_args = self.on.take_next_args();
         self.setting.seed = self.setting.seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) + 1;
-        Ok(self.goes_on(args, reply))
+        Ok(self.continues(args, reply))
     }
 
     /// Returns whether the command names a key that this shard does not have.
@@ -375,8 +385,8 @@ impl<'a> Run<'a> {
             && (spec.reads_any_slot(args) || !spec.keys_of(args).into_iter().all(is_here))
     }
 
-    /// A SCAN that has seen all keys of this shard goes on with the next one.
-    fn goes_on(&self, args: &[Bytes], mut reply: Reply) -> Reply {
+    /// Points the cursor of a SCAN that has finished this shard at the next shard.
+    fn continues(&self, args: &[Bytes], mut reply: Reply) -> Reply {
         let (_, end) = self.setting.slots;
         if end < SLOTS
             && args[0].eq_ignore_ascii_case(b"scan")
@@ -388,7 +398,8 @@ impl<'a> Run<'a> {
         reply
     }
 
-    /// EVAL and its kin: `args` has the script's text, how many keys there are, the keys, and what else it is given.
+    /// Evaluates EVAL or a variant. `args` holds the source, the key count, the keys and the
+    /// remaining arguments.
     fn script(
         &mut self,
         args: &[Bytes],
@@ -414,7 +425,7 @@ impl<'a> Run<'a> {
             args: argv,
             seed: self.setting.seed,
         };
-        let setting = Setting {
+        let setting = EvalContext {
             keys: self.all_keys(),
             last_id: self.on.last_id(),
             ..self.setting
@@ -429,18 +440,19 @@ impl<'a> Run<'a> {
                 slots.check(&args)?;
             }
             if is_brief && is_about_each_key(&args) {
-                return Err("ERR this takes long".to_owned());
+                return Err("ERR this command must run on the script thread".to_owned());
             }
             let reply = inner.command_of_script(&args, only_reads);
-            let most = most_bytes(&setting.limits);
+            let max = max_bytes(&setting.limits);
             match reply {
                 Err(error) => {
                     let text = error.to_string();
                     unreadable = Some(error);
                     Err(text)
                 }
-                Ok(_) if inner.bytes() > most => Err(format!(
-                    "ERR the script was ended: it writes more than {most} bytes (twice limits.value_bytes, or 16 MiB); nothing of it was applied"
+                Ok(_) if inner.bytes() > max => Err(format!(
+                    "ERR the script was ended: it writes more than {max} bytes (twice \
+             limits.value_bytes, or 16 MiB); none of its writes were applied"
                 )),
                 Ok(reply) => Ok(reply),
             }
@@ -464,7 +476,7 @@ impl<'a> Run<'a> {
     }
 
     fn command_of_script(&mut self, args: &[Bytes], only_reads: bool) -> Result<Reply, Unreadable> {
-        let own = Own::find(args);
+        let own = KeyspaceCommand::find(args);
         let found = match own {
             Some(own) => own.check(args).map(|()| own.writes()),
             None => rkv_types::command::find(args).map(|spec| spec.writes),
@@ -483,12 +495,12 @@ impl<'a> Run<'a> {
             (
                 _,
                 Some(
-                    Own::Watch
-                    | Own::Unwatch
-                    | Own::Watched
-                    | Own::Stale
-                    | Own::Machine(_)
-                    | Own::Script { .. },
+                    KeyspaceCommand::Watch
+                    | KeyspaceCommand::Unwatch
+                    | KeyspaceCommand::Watched
+                    | KeyspaceCommand::Stale
+                    | KeyspaceCommand::Machine(_)
+                    | KeyspaceCommand::Script { .. },
                 ),
             ) => Ok(Reply::error(
                 "ERR This Redis command is not allowed from script",
@@ -503,7 +515,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// The error for a script's command that its user may not ask for.
+    /// Returns the error for a script's command that the user's ACL rules deny.
     fn refusal_by_rules(&self, args: &[Bytes]) -> Option<Reply> {
         let rules = self.rules.as_ref()?;
         let keys = keys_of(args).unwrap_or_default();
@@ -511,7 +523,7 @@ impl<'a> Run<'a> {
         Some(denied.reply_to_script())
     }
 
-    /// What a script has done holds.
+    /// Merges the effects of a successful script.
     fn take_over(&mut self, made: rkv_types::Outcome, done: Done) {
         if done.empties {
             self.empty();
@@ -525,12 +537,12 @@ impl<'a> Run<'a> {
         self.done.events.extend(done.events);
     }
 
-    /// All bytes that were written.
+    /// Returns the total number of bytes written.
     fn bytes(&self) -> usize {
         self.done.bytes + self.on.bytes()
     }
 
-    /// WATCH
+    /// Evaluates WATCH and returns its token.
     fn watch(&mut self, keys: &[Bytes]) -> Result<Reply, Unreadable> {
         let mut ends_ms = Vec::with_capacity(keys.len());
         for key in keys {
@@ -556,9 +568,9 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Nothing of all that was there is found from now on.
+    /// Hides all existing keys from subsequent commands.
     fn empty(&mut self) {
-        let setting = Setting {
+        let setting = EvalContext {
             last_id: self.on.last_id(),
             ..self.setting
         };
@@ -568,7 +580,7 @@ impl<'a> Run<'a> {
         self.done.empties = true;
     }
 
-    /// FLUSHDB and FLUSHALL; both ways of them are as quick.
+    /// Evaluates FLUSHDB and FLUSHALL. SYNC and ASYNC are equally fast.
     fn flush(&mut self, args: &[Bytes]) -> Reply {
         match args {
             [_] => {}
@@ -591,8 +603,8 @@ mod tests {
     use rkv_storage::memory::Memory;
 
     use super::*;
-    use crate::ground::Ground;
-    use crate::own::limited;
+    use crate::keyspace_commands::limited;
+    use crate::prefix_map::PrefixMap;
     use crate::request::Replies;
 
     fn run(lines: &[&str], below: &Layer, keys: i64) -> (String, Outcome) {
@@ -613,7 +625,7 @@ mod tests {
             commands,
             waits_ms: None,
         };
-        let setting = Setting {
+        let setting = EvalContext {
             now_ms: 1_000,
             seed: 1,
             last_id: 0,
@@ -625,20 +637,19 @@ mod tests {
             slots: (0, SLOTS),
             may_split: false,
         };
-        let ground = Ground::new(0..SLOTS, 1);
-        let plot = Plot {
+        let prefix_map = PrefixMap::new(0..SLOTS, 1);
+        let stored = StoredTable {
             store: &store,
-            ground: &ground,
+            prefix_map: &prefix_map,
         };
-        let evaluated = evaluate(&request, &[below], &plot, setting, Some(&mut scripts)).unwrap();
+        let evaluated = evaluate(&request, &[below], &stored, setting, Some(&mut scripts)).unwrap();
         let replies = Replies::decode(evaluated.outcome.replies.clone()).unwrap();
         let replies = String::from_utf8(replies.0.concat()).unwrap();
         (replies.replace("\r\n", " "), evaluated.outcome)
     }
 
-    /// Lost without it: the commands of a MULTI do not see each other, or DBSIZE is wrong for ever.
     #[test]
-    fn commands_see_those_before_them_and_keys_are_counted() {
+    fn commands_see_earlier_writes_and_keys_are_counted() {
         let (replies, first) = run(
             &["incr a", "incr a", "set b x", "dbsize"],
             &Layer::default(),
@@ -659,9 +670,8 @@ mod tests {
             (true, 1, 1)
         );
     }
-    /// Lost without it: whoever may run scripts may do anything by them.
     #[test]
-    fn a_script_does_what_its_user_may() {
+    fn script_is_restricted_by_its_users_acl() {
         let replies = |source: &str| {
             let args = ["EVAL", source, "1", "cache:1"];
             let args = args.map(|arg| Bytes::copy_from_slice(arg.as_bytes()));

@@ -15,7 +15,7 @@ use crate::job::{Job, Worked};
 use crate::machine::Later;
 use crate::request::Parcel;
 
-/// The caller's number for a request; it comes back with the answer.
+/// The caller's ID for a request, which is returned with the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AskId(pub u64);
 
@@ -26,228 +26,231 @@ pub struct Listed {
     pub keyspace: String,
     /// Its id.
     pub group: GroupId,
-    /// The slots of its shard: the first, and the first behind them.
+    /// The half-open slot range of its shard.
     pub slots: (u16, u16),
-    /// Who begins it; none: it came from a split.
+    /// The store that bootstraps it; `None` if it was created by a split.
     pub founder: Option<(NodeName, StoreId)>,
-    /// Where it is to be, the most preferred first; each node once.
+    /// Its preference list, without duplicates.
     pub row: Vec<NodeName>,
-    /// What is wished of it, with the number of the wish.
+    /// The split or merge that the ring requests, with the number of that request.
     pub wish: Option<(u32, Wished)>,
-    /// It is to come from a split, and may not be there yet.
+    /// Whether it is the result of a pending split and may not exist yet.
     pub is_expected: bool,
-    /// When shards of its keyspace are split and merged.
+    /// The keyspace's policy for splits and merges.
     pub policy: Policy,
-    /// How many shards the keyspace has, and will have when nothing is wished any more.
+    /// The keyspace's number of shards, now and after all pending splits and merges.
     pub shards: (usize, usize),
 }
 
-/// What the ring wishes of a group.
+/// A split or merge that the ring requests of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wished {
-    /// It gives the slots from `at` on to a new one.
+    /// Move the slots from `at` onwards to a new group.
     Split {
-        /// The first of them.
+        /// The first slot of the new group.
         at: u16,
         /// The new group.
         into: GroupId,
     },
-    /// It takes its right neighbour in.
+    /// Absorb the right neighbour.
     Absorb {
-        /// Which.
+        /// The group to absorb.
         right: GroupId,
     },
-    /// Its left neighbour takes it in.
+    /// Be absorbed by the left neighbour.
     Yield {
-        /// Which.
+        /// The absorbing group.
         left: GroupId,
     },
 }
 
-/// What a node knows of the cluster.
+/// A node's view of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct View {
-    /// Which cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
     /// Lineage and epoch of the ring.
     pub ring: (u64, Epoch),
     /// All members but this node, and whether each is up.
     pub others: BTreeMap<NodeName, bool>,
-    /// Nodes that were removed by force lately, and may still run.
+    /// Recently force-removed nodes, which may still be running.
     pub removed: BTreeSet<NodeName>,
     /// The groups that the ring lists.
     pub groups: Vec<Listed>,
-    /// Groups up to this number whose keyspace is not in `keyspaces` are over: it was dropped.
+    /// A group up to this number whose keyspace is not in `keyspaces` has been dropped.
     pub highest: u64,
-    /// The numbers of groups that strong keyspaces have, or will have.
+    /// The current or future group numbers of the strong keyspaces.
     pub keyspaces: BTreeSet<u64>,
-    /// The numbers of groups that others have taken in.
+    /// The numbers of groups that were merged into others.
     pub retired: BTreeSet<u64>,
-    /// Whether the ring gives this node nothing any more, and it is about to go: it takes no new replicas.
+    /// Whether this node owns nothing and is about to exit. It then accepts no new replicas.
     pub lets_go: bool,
 }
 
-/// All that can happen.
+/// An input to the groups' state machine.
 pub enum Event {
-    /// Another node says something.
+    /// A message arrived from another node.
     Heard {
-        /// Who.
+        /// The sender.
         from: NodeName,
-        /// What.
+        /// The message.
         message: GroupMessage,
-        /// What stands behind it.
+        /// Its payload.
         body: Bytes,
     },
-    /// [`Effect::Write`] has ended.
+    /// An [`Effect::Write`] has completed.
     Written {
-        /// Whose write it was.
+        /// The issuer of the write.
         by: Writer,
-        /// How.
+        /// Its result.
         result: Result<(), Error>,
     },
-    /// The state that [`Effect::Snapshot`] asked for can be read.
+    /// The scan requested by [`Effect::Snapshot`] is open.
     Opened {
-        /// Whose.
+        /// The sending replica.
         by: Writer,
-        /// For whom.
+        /// The receiving replica.
         to: ReplicaId,
         /// Its entries.
         entries: Result<Scan, Error>,
     },
-    /// The ring changed, or who is up.
+    /// The ring or node liveness has changed.
     View(View),
-    /// What the wall clock shows; none while it is too far from its peers' to be trusted.
+    /// A wall clock reading in Unix milliseconds; `None` while it differs too much from the peers'
+    /// clocks to be trusted.
     Clock(Option<u64>),
-    /// A client asks something of a keyspace. Ends with [`Effect::Answer`].
+    /// A client request to a keyspace. Completes with [`Effect::Answer`].
     Ask {
-        /// Names it.
+        /// The request's ID.
         ask: AskId,
-        /// Which.
+        /// The keyspace's name.
         keyspace: String,
-        /// What.
+        /// The encoded request.
         request: Parcel,
-        /// When it ends at the latest.
+        /// Its deadline.
         until_ms: u64,
     },
-    /// The client of a request is gone: whatever it waits for is not to be taken for it.
+    /// The client of a blocked request has disconnected, so the request must not take an element.
     Forget(AskId),
-    /// [`Effect::Evaluate`] has ended.
+    /// An [`Effect::Evaluate`] has completed.
     Worked {
-        /// Whose job it was.
+        /// The issuer of the job.
         by: Writer,
-        /// What [`Job::run`] returned.
+        /// The result of [`Job::run`].
         worked: Box<Worked>,
     },
-    /// From now on clients' writes are refused, or are taken again: this node is on its way into another cluster, where its
-    /// keys would be lost.
+    /// Starts or stops rejecting client writes. They are rejected while this node is joining
+    /// another cluster, where its keys would be lost.
     HoldWrites(bool),
     /// From now on leaders on this node report these keyspace events.
     NotifyOf(EventClasses),
-    /// This node is about to stop, and its store goes with it: its groups are to let it go before.
+    /// This node is about to stop and lose its store, so its groups should remove it first.
     Leave,
-    /// These groups have lost a majority for good. An operator accepts that what they acknowledged last may be lost: they go on
-    /// from the replica that has most.
+    /// An operator accepts that these groups, which have permanently lost their majority, may lose
+    /// their latest acknowledged writes. They recover from the most up-to-date replica.
     AcceptLoss(BTreeSet<GroupId>),
-    /// The ring cannot list this keyspace's group: so all requests to it end with this text.
+    /// The ring cannot list this keyspace's group, so requests to it fail.
     CannotBegin {
-        /// Which.
+        /// The keyspace's name.
         keyspace: String,
-        /// The error that clients get, its code first.
+        /// The error for clients, starting with its code.
         text: String,
     },
 }
 
-/// Whose write it is.
+/// The issuer of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Writer {
-    /// A replica's, in this life of it.
+    /// A replica, with its local incarnation.
     Replica(GroupId, u64),
-    /// Deletions that nobody waits for.
+    /// The background deletion of unused key prefixes.
     Plots,
 }
 
-/// Why a request has no replies.
+/// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// No leader was found in time: nothing was carried out, nor will be.
+    /// No leader was found in time. The request was not applied and never will be.
     NoLeader,
-    /// It was sent, and no answer came in time: it may be carried out.
+    /// The request was sent, but no reply arrived in time. It may have been applied.
     Unknown,
-    /// It was refused, with the error that the client gets.
+    /// The request was rejected with this error for the client.
     Refused(String),
 }
 
-/// All that may be wished for.
+/// An output of the groups' state machine, for the driver to execute.
 pub enum Effect {
-    /// Write this; the writes of one node land in the order of these effects.
+    /// Write a batch. A node's writes must be applied in the order of these effects.
     Write {
-        /// Comes back with [`Event::Written`].
+        /// Returned in [`Event::Written`].
         by: Writer,
-        /// What.
+        /// The batch.
         batch: Arc<Batch>,
-        /// Whether it must survive a power cut before it counts as written.
+        /// Whether it must be durable before it is reported as written.
         sync: bool,
     },
-    /// Open a range of the store as it is behind all that was to be written so far.
+    /// Open a scan of a store range that reflects all earlier writes.
     Snapshot {
-        /// Comes back with [`Event::Opened`].
+        /// Returned in [`Event::Opened`].
         by: Writer,
-        /// The same.
+        /// The receiving replica, also returned in that event.
         to: ReplicaId,
-        /// The first key, and the first behind the last.
+        /// The half-open key range.
         range: (Bytes, Bytes),
     },
-    /// Run this where it may take seconds.
+    /// Run a job on a thread where it may take seconds.
     Evaluate {
-        /// Comes back with [`Event::Worked`].
+        /// Returned in [`Event::Worked`].
         by: Writer,
-        /// [`Job::run`]
+        /// The job; see [`Job::run`].
         job: Box<Job>,
     },
-    /// Do this outside, as a machine's command wants it of the leader that took it on.
+    /// Run a side effect of a state machine command, on the leader that accepted the command.
     Run(Later),
     /// Publish the keyspace events of a committed entry.
     Notify {
-        /// Where they happened.
+        /// The keyspace's name.
         keyspace: String,
-        /// In their order.
+        /// The events, in order.
         events: Vec<KeyEvent>,
     },
-    /// Delete a range of the store that nobody refers to.
+    /// Delete an unreferenced range of the store.
     DropRange(Bytes, Bytes),
-    /// Send this to another node, at most once.
+    /// Send a message to another node, at most once.
     Send {
-        /// To whom.
+        /// The recipient.
         to: NodeName,
-        /// What.
+        /// The message.
         message: GroupMessage,
-        /// What stands behind it.
+        /// Its payload.
         body: Bytes,
     },
-    /// A request ends here.
+    /// Complete a request.
     Answer {
-        /// Which.
+        /// The request's ID.
         ask: AskId,
-        /// The replies, see [`crate::Replies`]; or why there are none.
+        /// The encoded [`crate::Replies`], or the reason for the failure.
         result: Result<Bytes, Failure>,
     },
-    /// The ring is to list the group of this keyspace, and this node's store as its founder: there is none, or all that it held
-    /// is lost (then its generation is the one after this).
+    /// Ask the ring to list a keyspace's group with this node's store as its bootstrap store.
+    /// Either the group does not exist yet, or it is being recovered as the generation after
+    /// `over`.
     Begin {
-        /// Which keyspace.
+        /// The keyspace's name.
         keyspace: String,
-        /// Which of its groups, by its number there.
+        /// The group's number within the keyspace.
         group: u32,
-        /// The generation that is over; none: the ring lists no group.
+        /// The generation to replace; `None` if the ring lists no group.
         over: Option<u32>,
         /// This node's store.
         store: StoreId,
     },
-    /// The ring is to wish for a split or a merge, or to learn what came of one. It is said again until the ring shows it.
+    /// Ask the ring for a split or merge, or report the result of one. Repeated until the ring
+    /// reflects it.
     Shards {
-        /// Which keyspace.
+        /// The keyspace's name.
         keyspace: String,
-        /// What.
+        /// The request or result.
         change: ShardChange,
     },
 }
@@ -256,7 +259,7 @@ pub enum Effect {
 pub(crate) mod tests {
     use super::*;
 
-    /// Node a sees b and c, and these shards of the keyspace `strong`.
+    /// Returns the view of node a, with peers b and c and these shards of the keyspace `strong`.
     pub(crate) fn view_of(shards: &[(u16, u16, GroupId)]) -> View {
         let listed = |(first, end, group): &(u16, u16, GroupId)| Listed {
             keyspace: "strong".to_owned(),

@@ -1,21 +1,30 @@
-//! All groups of one node: dispatches events to its replicas and collects their effects.
+//! The state machine of all groups on a node: dispatches events to the replicas and collects their
+//! effects.
 //!
-//! `wanted` what the ring wants of them · `balance` who leads · `stores` which store each node has · `outcasts` nodes that were removed ·
-//! `outlived` replicas of outdated generations · `shards` splits and merges, `policy` when · `anew` groups that lost a majority for good ·
-//! `relay` detours around cut links · `space` full stores · `told` what people are told · `versions` what the members' machines understand.
+//! - `reconcile`: creates, moves and removes replicas to match the ring.
+//! - `balance`: spreads leaders over the nodes.
+//! - `stores`: exchanges store IDs between nodes.
+//! - `removed_nodes`: force-removed nodes that still run.
+//! - `stale_generation`: replicas of superseded generations.
+//! - `shards` and `policy`: how and when shards are split and merged.
+//! - `force_recovery`: groups that have permanently lost their majority.
+//! - `relay`: detours around broken links.
+//! - `space`: full stores.
+//! - `status`: reports for operators.
+//! - `versions`: the state machine versions that all members support.
 
-mod anew;
 mod balance;
-mod outcasts;
-mod outlived;
+mod force_recovery;
 mod policy;
+mod reconcile;
 mod relay;
+mod removed_nodes;
 mod shards;
 mod space;
+mod stale_generation;
+mod status;
 mod stores;
-mod told;
 mod versions;
-mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -30,56 +39,56 @@ use rkv_storage::{Error, Scan, Store};
 use rkv_types::{EventClasses, Limits};
 
 pub use policy::MERGE_BYTES;
-pub use told::{Leaderless, Leaders};
+pub use status::{Leaderless, Leaders};
 
-use crate::aside::Keep;
-use crate::company::Asking;
 use crate::coordinator::Coordinator;
+use crate::diverged_export::Keep;
 use crate::event::{Effect, Event, View, Writer};
 use crate::layout;
 use crate::machine::Machines;
 use crate::opening;
 use crate::outbox::Outbox;
-use crate::plots::Plots;
-use crate::replica::{Around, Glance, Opening, Replica, Which};
+use crate::prefixes::Prefixes;
+use crate::replica::{Glance, Opening, Replica, ReplicaContext, ReplicaRecord};
+use crate::request_batch::PendingRequest;
 use crate::state::places;
 use balance::Balance;
-use outcasts::Outcasts;
-use outlived::Keeping;
 use policy::Policies;
 use relay::Relays;
+use removed_nodes::RemovedNodes;
 use shards::Shards;
+use stale_generation::ExportState;
 
-/// How often it is looked whether something was forgotten: a message that was lost, a state that is not synced.
-const LOOK_MS: u64 = 1_000;
-/// The same while nothing happens.
-const LOOK_AT_REST_MS: u64 = 4_000;
-/// A replica at rest is looked at once in so many seconds.
-const SELDOM: u64 = 16;
+/// Interval of periodic maintenance, which handles lost messages and unsynced state.
+const MAINTENANCE_MS: u64 = 1_000;
+/// The same interval while the node is idle.
+const IDLE_MAINTENANCE_MS: u64 = 4_000;
+/// Maintenance interval for an idle replica, in seconds.
+const IDLE_REPLICA_MAINTENANCE_S: u64 = 16;
 
-/// Who this node is.
+/// The identity of this node.
 #[derive(Debug, Clone)]
 pub struct Identity {
     /// Its name.
     pub node: NodeName,
-    /// Names this life of its data folder, and no other.
+    /// A unique name for this incarnation of its data directory.
     pub life: NodeName,
-    /// Rises with each start of that life.
+    /// The boot ID, which increases with each restart of that incarnation.
     pub boot: u64,
-    /// From the system's randomness.
+    /// A random seed.
     pub seed: u64,
-    /// Whether its store may lack what it once acknowledged.
+    /// Whether its store may have lost acknowledged writes.
     pub may_lack: bool,
 }
 
-/// How many replicas lie on a node.
+/// Counts of a node's replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Figures {
-    /// All of them.
+    /// All replicas.
     pub replicas: usize,
-    /// Those that vote, with no change of voters under way.
+    /// Voters in groups that are not in a joint configuration.
     pub voters: usize,
-    /// Those that lead.
+    /// Leaders.
     pub leaders: usize,
 }
 
@@ -88,46 +97,46 @@ pub struct Groups {
     me: Site,
     store: Arc<dyn Store>,
     replicas: BTreeMap<GroupId, Replica>,
-    stones: BTreeMap<GroupId, Stone>,
-    plots: Plots,
+    tombstones: BTreeMap<GroupId, Stone>,
+    prefixes: Prefixes,
     coordinator: Coordinator,
     view: Option<Arc<View>>,
-    /// What others say that they have.
+    /// The latest hello from each node.
     hellos: BTreeMap<NodeName, Hello>,
-    outcasts: Outcasts,
+    removed_nodes: RemovedNodes,
     shards: Shards,
     policy: Policies,
     balance: Balance,
     relays: Relays,
     /// Whether the store rejects new data.
     is_full: bool,
-    /// The groups that others know to be held here.
+    /// The locally held groups that were last announced.
     told: Vec<GroupId>,
-    /// When it was looked last whether something was forgotten.
-    looked_at: u64,
-    /// Something has happened since.
-    has_news: bool,
-    /// This node is about to stop, and its store goes with it.
+    /// When maintenance last ran.
+    maintained_at: u64,
+    /// Whether any event other than a clock reading has arrived since then.
+    has_activity: bool,
+    /// Whether this node is about to stop and lose its store.
     leaves: bool,
-    /// Groups that seem to be lost, and who has said since then what it has.
+    /// Groups that appear to be lost, with the nodes that have reported their replicas since.
     suspected: BTreeMap<GroupId, BTreeSet<NodeName>>,
     /// See [`Event::AcceptLoss`].
     accepted: BTreeSet<GroupId>,
     /// See [`Groups::keeps_asides`].
     keep: Option<Keep>,
-    /// What is on its way there.
-    asides: BTreeMap<GroupId, Keeping>,
-    /// Replicas whose group goes on as another generation, which takes over what they have.
+    /// Exports in progress.
+    asides: BTreeMap<GroupId, ExportState>,
+    /// Maps a replica's group to the next generation, which inherits its data.
     successions: BTreeMap<GroupId, GroupId>,
     /// When each replica is to be settled.
     dues: BTreeSet<(u64, GroupId)>,
     due_of: BTreeMap<GroupId, u64>,
-    /// Replicas that something happened to.
+    /// Replicas that need to be settled.
     touched: BTreeSet<GroupId>,
     is_clock_trusted: bool,
-    /// What the wall clock showed when it was trusted last, and when that was.
+    /// The last trusted wall clock reading, as monotonic time and Unix time.
     wall: Option<(u64, u64)>,
-    looks_at: u64,
+    maintenance_at: u64,
     lives: u64,
     seed: u64,
     options: Options,
@@ -138,7 +147,7 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Opens what the store holds, in a program without machines.
+    /// Opens the groups in the store, without custom state machines.
     pub fn open(
         identity: &Identity,
         store: Arc<dyn Store>,
@@ -150,7 +159,7 @@ impl Groups {
         Groups::open_with(machines, identity, store, options, limits, now)
     }
 
-    /// Opens what the store holds. These machines run here.
+    /// Opens the groups in the store, with the state machines that this node can run.
     pub fn open_with(
         machines: Machines,
         identity: &Identity,
@@ -163,10 +172,15 @@ impl Groups {
         let found = opening::groups(&store)?;
         let mut used = Vec::new();
         for which in found.values().filter_map(|found| found.which.as_ref()) {
-            let (ground, _) = places(&store, which.plot)?;
-            used.extend(ground.parts().map(|(_, plot)| plot).chain([which.plot]));
+            let (prefix_map, _) = places(&store, which.prefix)?;
+            used.extend(
+                prefix_map
+                    .parts()
+                    .map(|(_, prefix)| prefix)
+                    .chain([which.prefix]),
+            );
         }
-        let plots = Plots::open(store.clone(), used.into_iter())?;
+        let prefixes = Prefixes::open(store.clone(), used.into_iter())?;
         let mut groups = Groups {
             me: Site {
                 node: identity.node.clone(),
@@ -175,19 +189,19 @@ impl Groups {
             coordinator: Coordinator::new(identity, options.fault),
             store,
             replicas: BTreeMap::new(),
-            stones: BTreeMap::new(),
-            plots,
+            tombstones: BTreeMap::new(),
+            prefixes,
             view: None,
             hellos: BTreeMap::new(),
-            outcasts: Outcasts::default(),
+            removed_nodes: RemovedNodes::default(),
             shards: Shards::default(),
             policy: Policies::default(),
             balance: Balance::default(),
             relays: Relays::default(),
             is_full: false,
             told: Vec::new(),
-            looked_at: now,
-            has_news: true,
+            maintained_at: now,
+            has_activity: true,
             leaves: false,
             suspected: BTreeMap::new(),
             accepted: BTreeSet::new(),
@@ -199,7 +213,7 @@ impl Groups {
             touched: BTreeSet::new(),
             is_clock_trusted: false,
             wall: None,
-            looks_at: now,
+            maintenance_at: now,
             lives: 0,
             seed: identity.seed,
             options,
@@ -215,12 +229,12 @@ impl Groups {
     }
 
     fn reopen(&mut self, of: GroupId, found: opening::Found, now: u64) -> Result<(), Error> {
-        if let Some(stone) = found.stone {
-            self.stones.insert(of, stone);
+        if let Some(tombstone) = found.tombstone {
+            self.tombstones.insert(of, tombstone);
         }
         let Some(which) = found.which else {
             if found.has_log {
-                // It left, and the node ended before all of its log was deleted.
+                // The replica was removed, but the node stopped before its log was fully deleted.
                 let (from, to) = layout::entries(of);
                 self.store.drop_now(&from, &to)?;
             }
@@ -232,7 +246,7 @@ impl Groups {
         Ok(())
     }
 
-    fn opening(&mut self, of: GroupId, which: Which, saved: Saved) -> Opening {
+    fn opening(&mut self, of: GroupId, which: ReplicaRecord, saved: Saved) -> Opening {
         self.lives += 1;
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
         Opening {
@@ -267,30 +281,31 @@ impl Groups {
         self.replicas.insert(replica.of, replica);
     }
 
-    /// A replica that was never here before.
+    /// Creates an empty replica. Returns whether that succeeded.
     fn create(&mut self, of: GroupId, number: u64, now: u64) -> bool {
         let site = self.me.clone();
         let id = ReplicaId { site, number };
-        let plot = self.plots.allot();
-        let opening = self.opening(of, Which { id, plot }, Saved::default());
+        let prefix = self.prefixes.allocate();
+        let opening = self.opening(of, ReplicaRecord { id, prefix }, Saved::default());
         match Replica::create(self.store.clone(), opening, now) {
             Ok(replica) => self.add(replica, now),
             Err(error) => {
-                tracing::error!(group = of.number, %error, "no replica can be made");
+                tracing::error!(group = of.number, %error, "failed to create a replica");
                 return false;
             }
         }
         true
     }
 
-    // ---- what others ask ---------------------------------------------------------------------------------------------
+    // ---- queries --------------------------------------------------------------------------------
 
-    /// Which store this node has.
+    /// Returns the ID of this node's store.
     pub fn store(&self) -> StoreId {
         self.me.store
     }
 
-    /// Whether the ring lets this node go, and no replica lies here that its group has not let go. None comes any more.
+    /// Returns whether the ring has released this node and all its replicas have been removed. It
+    /// then accepts no new ones.
     pub fn may_go(&self) -> bool {
         let lets_go = self.view.as_ref().is_some_and(|view| view.lets_go);
         lets_go && self.replicas.is_empty()
@@ -302,18 +317,18 @@ impl Groups {
         view.is_some_and(|view| view.others.is_empty() && view.removed.is_empty())
     }
 
-    /// How many keys the replicas here hold.
+    /// Returns the number of keys in the local replicas.
     pub fn keys(&self) -> i64 {
         self.replicas.values().map(Replica::keys).sum()
     }
 
-    /// The keyspaces in which this node has keys, by all that its leaders have taken on. None: a replica here does not lead, and
-    /// may have more than it has applied.
+    /// Returns the keyspaces in which this node has keys, counting all writes that its leaders have
+    /// accepted. `None` if a local replica is not the leader, and may have unapplied writes.
     pub fn keyspaces_with_keys(&self) -> Option<Vec<String>> {
         let view = self.view.as_ref()?;
         let mut with_keys = Vec::new();
         for (of, replica) in self.replicas.iter().filter(|(_, it)| it.holds()) {
-            if replica.keys_taken_on()? > 0 {
+            if replica.accepted_keys()? > 0 {
                 let listed = view.groups.iter().find(|listed| listed.group == *of);
                 let name = listed.map(|listed| listed.keyspace.clone());
                 with_keys.push(name.unwrap_or_else(|| format!("group {}", of.number)));
@@ -328,24 +343,25 @@ impl Groups {
         led.map(|(of, _)| *of)
     }
 
-    /// Each replica here, for who watches from outside.
+    /// Returns the status of each running local replica.
     pub fn glances(&self) -> impl Iterator<Item = Glance> {
         self.replicas.values().filter_map(Replica::glance)
     }
 
-    /// An applied entry in the log of the replica here, as the store has it.
+    /// Returns an applied log entry of the local replica, as stored.
     pub fn entry(&self, of: GroupId, index: u64) -> Result<Option<Bytes>, Error> {
         let replica = self.replicas.get(&of);
         replica.map_or(Ok(None), |replica| replica.entry(index))
     }
 
-    /// The state of the replica here as the store shows it, under keys that are the same everywhere, and up to which entry.
+    /// Returns the applied index and the stored state of the local replica. Keys are normalized, so
+    /// that replicas can be compared.
     pub fn content(&self, of: GroupId) -> Result<(u64, Vec<(Bytes, Bytes)>), Error> {
         let replica = self.replicas.get(&of);
         replica.map_or(Ok((0, Vec::new())), Replica::content)
     }
 
-    /// How many replicas lie here, and what they are.
+    /// Returns the replica counts.
     pub fn figures(&self) -> Figures {
         let count = |is: fn(&Replica) -> bool| {
             let found = self.replicas.values().filter(|replica| is(replica));
@@ -358,46 +374,51 @@ impl Groups {
         }
     }
 
-    /// Whether nothing waits for its time.
+    /// Returns whether the groups are idle, with no pending timer.
     pub(crate) fn rest(&self) -> bool {
         self.dues.is_empty()
             && self.shards.step_at.is_none()
-            && self.outcasts.are_none()
+            && self.removed_nodes.are_none()
             && !self.coordinator.has_outages()
     }
 
-    /// When something is to be done at the latest, with nothing else happening.
+    /// Returns when the groups must next be settled if no event arrives.
     pub fn due(&self) -> u64 {
         let replicas = self.dues.first().map(|(due, _)| *due);
         let shards = self.shards.step_at;
-        let others = [self.coordinator.due(), self.plots.due(), replicas, shards];
+        let others = [
+            self.coordinator.due(),
+            self.prefixes.due(),
+            replicas,
+            shards,
+        ];
         let due = others.into_iter().flatten().min();
-        due.map_or(self.looks_at, |due| due.min(self.looks_at))
+        due.map_or(self.maintenance_at, |due| due.min(self.maintenance_at))
     }
 
-    // ---- what happens ------------------------------------------------------------------------------------------------
+    // ---- events ---------------------------------------------------------------------------------
 
-    /// Takes an event in and says what follows.
+    /// Processes an event and appends the resulting effects.
     pub fn step(&mut self, now: u64, event: Event, effects: &mut Vec<Effect>) {
         self.take(now, event);
         self.settle(now, effects);
     }
 
-    /// Takes an event in; what follows is said by [`Groups::settle`].
+    /// Processes an event. [`Groups::settle`] produces the resulting effects.
     pub fn take(&mut self, now: u64, event: Event) {
         if !matches!(event, Event::Clock(_)) {
-            self.has_news = true;
-            self.looks_at = self.looks_at.min(now + LOOK_MS);
+            self.has_activity = true;
+            self.maintenance_at = self.maintenance_at.min(now + MAINTENANCE_MS);
         }
         match event {
             Event::Heard {
                 from,
                 message,
                 body,
-            } => self.hear(now, from, message, body),
+            } => self.receive(now, from, message, body),
             Event::Written { by, result } => self.written(now, by, &result),
             Event::Opened { by, to, entries } => self.opened(now, by, &to, entries),
-            Event::View(view) => self.sees(now, view),
+            Event::View(view) => self.set_view(now, view),
             Event::Clock(unix_ms) => {
                 self.is_clock_trusted = unix_ms.is_some();
                 self.wall = unix_ms.map(|unix_ms| (now, unix_ms)).or(self.wall);
@@ -410,7 +431,7 @@ impl Groups {
                 keyspace,
                 request,
                 until_ms,
-            } => self.coordinator.ask(Asking {
+            } => self.coordinator.ask(PendingRequest {
                 ask,
                 keyspace,
                 request,
@@ -420,23 +441,23 @@ impl Groups {
             Event::Forget(ask) => self.coordinator.forget(ask, &mut self.out),
             Event::Worked { by, worked } => {
                 if let Writer::Replica(of, life) = by {
-                    self.with(now, of, |replica, around| {
+                    self.with(now, of, |replica, env| {
                         if replica.life == life {
-                            replica.worked(*worked, around);
+                            replica.worked(*worked, env);
                         }
                     });
                 }
             }
             Event::Leave => {
                 self.leaves = true;
-                self.end_empty_ones(now);
-                self.greet(true);
-                self.aim(now);
+                self.remove_empty_replicas(now);
+                self.send_hellos(true);
+                self.update_targets(now);
             }
             Event::AcceptLoss(groups) => {
                 self.accepted.extend(groups);
-                self.greet(true);
-                self.looks_at = now;
+                self.send_hellos(true);
+                self.maintenance_at = now;
             }
             Event::HoldWrites(hold) => self.coordinator.hold_writes(hold),
             Event::CannotBegin { keyspace, text } => {
@@ -445,36 +466,36 @@ impl Groups {
         }
     }
 
-    /// Runs something on a replica.
+    /// Calls `run` on a replica and marks it for settling. `None` if there is no such replica.
     fn with<T>(
         &mut self,
         now: u64,
         of: GroupId,
-        run: impl FnOnce(&mut Replica, &mut Around<'_>) -> T,
+        run: impl FnOnce(&mut Replica, &mut ReplicaContext<'_>) -> T,
     ) -> Option<T> {
         let replica = self.replicas.get_mut(&of)?;
         self.touched.insert(of);
-        let mut around = Around {
+        let mut env = ReplicaContext {
             now,
-            plots: &mut self.plots,
-            stones: &mut self.stones,
+            prefixes: &mut self.prefixes,
+            tombstones: &mut self.tombstones,
             out: &mut self.out,
-            born: &mut self.shards.born,
+            ready_children: &mut self.shards.ready_children,
             limits: self.limits,
             classes: self.classes,
             listed: self.view.as_ref().map_or(&[], |view| &view.groups),
             fault: self.options.fault,
         };
-        Some(run(replica, &mut around))
+        Some(run(replica, &mut env))
     }
 
     fn written(&mut self, now: u64, by: Writer, result: &Result<(), Error>) {
         match by {
-            Writer::Plots => self.plots.ended(now, result),
+            Writer::Plots => self.prefixes.ended(now, result),
             Writer::Replica(of, life) => {
-                self.with(now, of, |replica, around| {
+                self.with(now, of, |replica, env| {
                     if replica.life == life {
-                        replica.ended(result, around);
+                        replica.ended(result, env);
                     }
                 });
             }
@@ -483,28 +504,28 @@ impl Groups {
 
     fn opened(&mut self, now: u64, by: Writer, to: &ReplicaId, entries: Result<Scan, Error>) {
         if let Writer::Replica(of, life) = by {
-            self.with(now, of, |replica, around| {
+            self.with(now, of, |replica, env| {
                 if replica.life == life {
-                    replica.opened(to, entries, around);
+                    replica.opened(to, entries, env);
                 }
             });
         }
     }
 
-    fn hear(&mut self, now: u64, from: NodeName, message: GroupMessage, body: Bytes) {
-        self.hear_via(now, (from, None), message, body);
+    fn receive(&mut self, now: u64, from: NodeName, message: GroupMessage, body: Bytes) {
+        self.receive_via(now, (from, None), message, body);
     }
 
     /// Handles a message of node `from` that arrived directly or through the relay `via`.
-    fn hear_via(
+    fn receive_via(
         &mut self,
         now: u64,
         (from, via): (NodeName, Option<NodeName>),
         message: GroupMessage,
         mut body: Bytes,
     ) {
-        if self.outcasts.speaks(now, &from) {
-            self.is_known_to_be(now, &from, true);
+        if self.removed_nodes.speaks(now, &from) {
+            self.set_liveness(now, &from, true);
         }
         match message {
             GroupMessage::Letters(letters) => {
@@ -514,7 +535,7 @@ impl Groups {
                     }
                 }
             }
-            GroupMessage::Hello(hello) => self.greeted(now, from, hello),
+            GroupMessage::Hello(hello) => self.handle_hello(now, from, hello),
             GroupMessage::Ask {
                 group,
                 id,
@@ -524,8 +545,8 @@ impl Groups {
                 self.relays.request_came(&from, via);
                 let to = from.clone();
                 let asked = (id.boot, id.number);
-                let taken = self.with(now, group, |replica, around| {
-                    replica.ask(from, (id, attempt), part, body, around);
+                let taken = self.with(now, group, |replica, env| {
+                    replica.ask(from, (id, attempt), part, body, env);
                 });
                 if taken.is_none() {
                     let answer = match self.shards.heir(group) {
@@ -557,7 +578,7 @@ impl Groups {
             GroupMessage::Relayed { from: origin, to } => {
                 self.receive_relayed(now, from, (origin, to), body);
             }
-            GroupMessage::Shard(message) => self.hear_of_shards(now, from, message, body),
+            GroupMessage::Shard(message) => self.receive_shard_message(now, from, message, body),
             GroupMessage::Page {
                 group,
                 from,
@@ -567,8 +588,8 @@ impl Groups {
                 is_last,
             } => {
                 if self.is_here(now, group, Some(&to)) {
-                    self.with(now, group, |replica, around| {
-                        replica.page(from, base, (number, is_last), body, around);
+                    self.with(now, group, |replica, env| {
+                        replica.page(from, base, (number, is_last), body, env);
                     });
                 }
             }
@@ -580,15 +601,16 @@ impl Groups {
                 number,
             } => {
                 if self.is_here(now, group, Some(&to)) {
-                    self.with(now, group, |replica, around| {
-                        replica.paged(&from, index, number, around);
+                    self.with(now, group, |replica, env| {
+                        replica.paged(&from, index, number, env);
                     });
                 }
             }
         }
     }
 
-    /// Hands a letter to its replica. False: its entries are not there, nor those of the letters behind it.
+    /// Delivers a Raft message to its replica. Returns `false` if `body` lacks its entries, and
+    /// therefore those of all later messages.
     fn read(&mut self, now: u64, mut letter: Letter, body: &mut Bytes) -> bool {
         let is_whole = letter.message.put_bodies(body);
         if is_whole && self.shards.is_founded(letter.group) {
@@ -606,7 +628,10 @@ impl Groups {
             to,
             message,
         } = letter;
-        let is_over = self.stones.get(&group).is_some_and(|stone| stone.is_over);
+        let is_over = self
+            .tombstones
+            .get(&group)
+            .is_some_and(|tombstone| tombstone.is_over);
         if is_over && message == Message::Inquire {
             let nobody = ReplicaId {
                 site: self.me.clone(),
@@ -614,19 +639,18 @@ impl Groups {
             };
             self.out.letter(group, &nobody, from, Message::Dismissed);
         } else if message == Message::Dismissed && !self.replicas.contains_key(&group) {
-            // Nobody is here who could go.
+            // There is no replica to remove.
         } else if message == Message::Dismissed && self.is_here(now, group, to.as_ref()) {
-            self.with(now, group, |replica, around| {
-                replica.is_dismissed(from, around)
-            });
+            self.with(now, group, |replica, env| replica.is_dismissed(from, env));
         } else if self.is_here(now, group, to.as_ref()) {
-            self.with(now, group, |replica, around| {
-                replica.take(around.now, Happens::Heard { from, message });
+            self.with(now, group, |replica, env| {
+                replica.take(env.now, Happens::Heard { from, message });
             });
         }
     }
 
-    /// Whether this replica is here; one that never was is made, empty. `None` is whichever is here.
+    /// Returns whether the addressed replica exists, creating an empty one if it never has. A `to`
+    /// of `None` matches any local replica of the group.
     fn is_here(&mut self, now: u64, of: GroupId, to: Option<&ReplicaId>) -> bool {
         let view = self.view.as_ref();
         if view.is_none_or(|view| view.cluster != of.cluster) || self.shards.is_founded(of) {
@@ -637,37 +661,42 @@ impl Groups {
             return here.is_some();
         };
         if to.site != self.me {
-            // An emptied store is another one: it knows nothing of what its predecessor promised.
+            // A wiped store has a new identity and knows nothing of its predecessor's votes.
             return false;
         }
-        match Stone::receive(self.stones.get(&of), here, to.number) {
+        match Stone::receive(self.tombstones.get(&of), here, to.number) {
             Delivery::Deliver => true,
             Delivery::Drop => false,
-            // It would be let go only by and by, and this node goes before.
+            // This node would exit before the group could remove the new replica again.
             Delivery::Create if view.is_some_and(|view| view.lets_go) || self.leaves => false,
             Delivery::Create => {
                 let is_made = self.create(of, to.number, now);
-                // It may lead before anything changes.
-                self.aim(now);
+                // It may become leader before the next view arrives.
+                self.update_targets(now);
                 is_made
             }
         }
     }
 
-    // ---- what follows ------------------------------------------------------------------------------------------------
+    // ---- effects --------------------------------------------------------------------------------
 
-    /// Says what follows from all that was taken in.
+    /// Appends the effects of all events processed so far.
     pub fn settle(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let first_effect = effects.len();
         self.watch_space(now);
-        if now >= self.looks_at {
-            let had_news = std::mem::take(&mut self.has_news);
-            self.look(now, effects);
+        if now >= self.maintenance_at {
+            let had_activity = std::mem::take(&mut self.has_activity);
+            self.run_maintenance(now, effects);
             self.step_shards(now, effects);
-            // Who waits for a key to end is told by whoever looks.
+            // Maintenance expires keys, and clients may be waiting for those events.
             let no_key_ends = || self.replicas.values().all(|it| it.ending() == 0);
-            let is_calm = !had_news && self.rest() && self.policy.rests() && no_key_ends();
-            self.looks_at = now + if is_calm { LOOK_AT_REST_MS } else { LOOK_MS };
+            let is_calm = !had_activity && self.rest() && self.policy.rests() && no_key_ends();
+            self.maintenance_at = now
+                + if is_calm {
+                    IDLE_MAINTENANCE_MS
+                } else {
+                    MAINTENANCE_MS
+                };
         } else if self.shards.step_at.is_some_and(|at| now >= at) {
             self.step_shards(now, effects);
         }
@@ -685,12 +714,12 @@ impl Groups {
             self.coordinator
                 .settle(now, view, &self.me, &mut self.out, effects);
             self.out.post(&self.me.node, view, effects, &mut local);
-            if local.is_empty() && !self.open_born(now) {
+            if local.is_empty() && !self.open_children(now) {
                 break;
             }
-            // All before anybody is settled: what many clients ask shares a write.
+            // Deliver all messages before settling, so that concurrent requests share a write.
             for (message, body) in local.drain(..) {
-                self.hear(now, self.me.node.clone(), message, body);
+                self.receive(now, self.me.node.clone(), message, body);
             }
         }
         for node in self.coordinator.take_silent() {
@@ -698,7 +727,7 @@ impl Groups {
         }
         let new_effects = &mut effects[first_effect..];
         self.relays.reroute(&self.me.node, new_effects);
-        if let Some(batch) = self.plots.step(now) {
+        if let Some(batch) = self.prefixes.step(now) {
             effects.push(Effect::Write {
                 by: Writer::Plots,
                 batch: Arc::new(batch),
@@ -713,23 +742,26 @@ impl Groups {
             let space = self.space_of(of);
             self.with(now, of, |replica, _| replica.set_space(space));
         }
-        let new_leader = self.with(now, of, |replica, around| {
-            replica.settle(around);
+        let new_leader = self.with(now, of, |replica, env| {
+            replica.settle(env);
             replica.take_new_leader()
         });
         if let Some(leader) = new_leader.flatten() {
             self.coordinator.leader_changed(now, of, &leader);
         }
-        self.bear_all(now, of);
+        self.write_children(now, of);
         self.touched.remove(&of);
         let Some(replica) = self.replicas.get(&of) else {
             return;
         };
         let due = replica.due();
-        if let Some(&next) = self.successions.get(&of).filter(|_| replica.has_landed()) {
+        if let Some(&next) = self.successions.get(&of).filter(|_| replica.is_written()) {
             self.successions.remove(&of);
             if let Err(error) = self.succeed(of, next, now) {
-                tracing::error!(group = of.number, %error, "the next generation cannot begin");
+                tracing::error!(
+                    group = of.number, %error,
+                    "failed to start the group's next generation"
+                );
             }
             return;
         }
@@ -755,28 +787,28 @@ impl Groups {
         }
     }
 
-    /// What may have been forgotten.
-    fn look(&mut self, now: u64, effects: &mut Vec<Effect>) {
-        self.greet(false);
-        self.tell_news();
-        self.tell_versions();
-        self.look_after_outcasts(now);
+    /// Runs periodic maintenance.
+    fn run_maintenance(&mut self, now: u64, effects: &mut Vec<Effect>) {
+        self.send_hellos(false);
+        self.announce_groups();
+        self.update_versions();
+        self.poll_removed_nodes(now);
         self.test_direct_links();
         self.review_space(now);
         self.step_down_if_full(now);
-        let before = std::mem::replace(&mut self.looked_at, now);
+        let before = std::mem::replace(&mut self.maintained_at, now);
         let is_due = |(of, replica): &(&GroupId, &Replica)| {
-            let turn = |at: u64| (of.number + at / 1_000) / SELDOM;
+            let turn = |at: u64| (of.number + at / 1_000) / IDLE_REPLICA_MAINTENANCE_S;
             !replica.rests(now) || turn(now) > turn(before)
         };
         let due = self.replicas.iter().filter(is_due).map(|(of, _)| *of);
         for of in due.collect::<Vec<GroupId>>() {
-            self.with(now, of, |replica, around| replica.look_after(around));
+            self.with(now, of, |replica, env| replica.maintain(env));
         }
         if let Some(view) = self.view.clone() {
-            self.end_those_that_are_over(now, &view);
-            effects.extend(self.begin_anew(now, &view));
-            effects.extend(self.look_at_policies(now, &view));
+            self.remove_obsolete_replicas(now, &view);
+            effects.extend(self.recover_lost_groups(now, &view));
+            effects.extend(self.apply_policies(now, &view));
             self.balance_leaders(now, &view);
             self.probe_leaders(now, &view);
         }

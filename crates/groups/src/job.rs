@@ -1,27 +1,27 @@
-//! Requests that a thread of their own evaluates: scripts, and what reads all keys. The groups' thread goes on meanwhile, so a
-//! leader that runs a script for seconds stays one.
+//! Requests that are evaluated on a separate thread: scripts and reads of all keys. The driver
+//! keeps running meanwhile, so a long script does not cost the leader its leadership.
 
 use std::sync::Arc;
 
 use rkv_scripts::Scripts;
 use rkv_storage::Store;
 
-use crate::evaluate::{Evaluated, Setting, evaluate};
-use crate::ground::Ground;
-use crate::layers::{Layer, Plot};
+use crate::evaluate::{EvalContext, Evaluated, evaluate};
 use crate::outcome::Outcome;
+use crate::overlay::{Layer, StoredTable};
+use crate::prefix_map::PrefixMap;
 use crate::request::Request;
 
-/// What a leader has appended and not applied, and what is known of all keys behind that.
+/// A leader's appended but unapplied writes, with the resulting key count and last ID.
 #[derive(Clone)]
-pub(crate) struct Above {
+pub(crate) struct Unapplied {
     pub(crate) layer: Layer,
     pub(crate) keys: i64,
     pub(crate) last_id: u64,
 }
 
-impl Above {
-    /// An entry with this index makes these writes.
+impl Unapplied {
+    /// Adds the outcome of the entry at `index`.
     pub(crate) fn add(&mut self, index: u64, outcome: Outcome) {
         if outcome.empties {
             self.layer.empty(index);
@@ -33,26 +33,27 @@ impl Above {
     }
 }
 
-/// Requests, with the state that they find. While they are evaluated the leader appends nothing else, and what it applies stands
-/// in `above` already: so it may be read from the store too.
+/// Requests together with the state that they read. During the evaluation the leader appends
+/// nothing else. Entries that it applies meanwhile are already in `above`, so it is harmless to see
+/// them in the store too.
 pub struct Job {
     pub(crate) number: u64,
     pub(crate) requests: Vec<Request>,
-    pub(crate) above: Above,
+    pub(crate) above: Unapplied,
     pub(crate) fresh: Layer,
     pub(crate) store: Arc<dyn Store>,
-    pub(crate) ground: Arc<Ground>,
-    pub(crate) setting: Setting,
+    pub(crate) prefix_map: Arc<PrefixMap>,
+    pub(crate) setting: EvalContext,
 }
 
-/// What came of a [`Job`].
+/// The result of a [`Job`].
 pub struct Worked {
     pub(crate) number: u64,
     pub(crate) results: Vec<Result<Evaluated, String>>,
 }
 
 impl Job {
-    /// Evaluates the requests one after the other; each sees what those before it write.
+    /// Evaluates the requests in order. Each sees the writes of the earlier ones.
     pub fn run(self, scripts: &mut Scripts) -> Worked {
         let Job {
             number,
@@ -60,18 +61,18 @@ impl Job {
             mut above,
             fresh,
             store,
-            ground,
+            prefix_map,
             mut setting,
         } = self;
-        let plot = Plot {
+        let stored = StoredTable {
             store: &*store,
-            ground: &ground,
+            prefix_map: &prefix_map,
         };
         let evaluate_one = |request: &Request| {
             (setting.keys, setting.last_id) = (above.keys, above.last_id);
             setting.seed = setting.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
             let layers = [&above.layer, &fresh];
-            let evaluated = evaluate(request, &layers, &plot, setting, Some(scripts))?;
+            let evaluated = evaluate(request, &layers, &stored, setting, Some(scripts))?;
             above.add(u64::MAX, evaluated.outcome.clone());
             Ok(evaluated)
         };
@@ -79,14 +80,14 @@ impl Job {
         Worked { number, results }
     }
 
-    /// What is answered if the thread fails.
+    /// Returns the result for a job whose thread has failed.
     pub(crate) fn failed(number: u64, requests: usize) -> Worked {
-        let text = "ERR the script could not be run; nothing of it was applied";
+        let text = "ERR the script could not be run; none of its writes were applied";
         let results = (0..requests).map(|_| Err(text.to_owned())).collect();
         Worked { number, results }
     }
 
-    /// How many requests it has, and its number.
+    /// Returns the job's number and its number of requests.
     pub(crate) fn size(&self) -> (u64, usize) {
         (self.number, self.requests.len())
     }

@@ -1,8 +1,9 @@
-//! Where a node keeps its groups in the store.
+//! The layout of a node's groups in the store.
 //!
-//! The log space has what belongs to a group on this node, under the group's id: which replica it is, its vote, where its log
-//! begins, the entries, and a stone for replicas that have left. A replica's state lies among the data, under its plot; what
-//! it notes of itself lies in the same plot, behind the last slot, so that it is written, sent and dropped with the state.
+//! The log space holds each group's Raft records under the group's ID: the replica's identity, its
+//! vote, the log base, the entries, and a tombstone for removed replicas. A replica's state is in
+//! the data space, under its key prefix. Its metadata uses the same prefix, after the last slot, so
+//! that it is written, sent and dropped together with the state.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_raft::GroupId;
@@ -11,12 +12,12 @@ use rkv_ring::slot::SLOTS;
 use rkv_storage::{Space, StoreKey};
 use rkv_types::Place;
 
-/// Bytes of a group's id in a store key, and the space before them.
+/// Length of the space tag and group ID at the start of a store key.
 const GROUP_BYTES: usize = 1 + 16 + 8 + 4;
-/// No key lies in it.
-pub(crate) const NOTES_SLOT: u16 = u16::MAX;
+/// The pseudo-slot for metadata. No user key maps to it.
+pub(crate) const METADATA_SLOT: u16 = u16::MAX;
 
-/// What lies under a group's id, in this order.
+/// The records under a group's ID, in key order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Row {
@@ -27,7 +28,7 @@ pub(crate) enum Row {
     Entry = 4,
 }
 
-/// What a replica notes of its state.
+/// The metadata records of a replica's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Note {
@@ -35,10 +36,10 @@ pub(crate) enum Note {
     Session = 1,
     /// See [`crate::machine::running`].
     Machine = 2,
-    /// Which slots its group serves, and what that has decided about its neighbours.
+    /// The group's slots and merge decisions.
     Shard = 3,
-    /// Where the state lies on this store: of no meaning to others.
-    Ground = 4,
+    /// The location of the state in this store. It is not replicated.
+    PrefixMap = 4,
 }
 
 fn group(id: GroupId, more: usize) -> BytesMut {
@@ -50,14 +51,14 @@ fn group(id: GroupId, more: usize) -> BytesMut {
     key
 }
 
-/// The key of a row that a group has once.
+/// Returns the key of a record that exists once per group.
 pub(crate) fn row(id: GroupId, row: Row) -> Bytes {
     let mut key = group(id, 1);
     key.put_u8(row as u8);
     key.freeze()
 }
 
-/// The key of an entry of its log.
+/// Returns the key of a log entry.
 pub(crate) fn entry(id: GroupId, index: u64) -> Bytes {
     let mut key = group(id, 9);
     key.put_u8(Row::Entry as u8);
@@ -65,25 +66,25 @@ pub(crate) fn entry(id: GroupId, index: u64) -> Bytes {
     key.freeze()
 }
 
-/// All entries of its log: the first key, and the first behind them.
+/// Returns the half-open key range of a group's log entries.
 pub(crate) fn entries(id: GroupId) -> (Bytes, Bytes) {
     let mut end = group(id, 1);
     end.put_u8(Row::Entry as u8 + 1);
     (row(id, Row::Entry), end.freeze())
 }
 
-/// All that lies under a group's id.
+/// Returns the key range of all records of a group.
 pub(crate) fn rows(id: GroupId) -> (Bytes, Bytes) {
     (row(id, Row::Stone), entries(id).1)
 }
 
-/// All rows of all groups.
+/// Returns the key range of all records of all groups.
 pub(crate) fn logs() -> (Bytes, Bytes) {
     let key = |space: u8| Bytes::copy_from_slice(&[space]);
     (key(Space::Log as u8), key(Space::Log as u8 + 1))
 }
 
-/// Which group a key of the log space belongs to, which row it is, and an entry's index.
+/// Parses a key of the log space into its group, record type and entry index.
 pub(crate) fn read(key: &[u8]) -> Option<(GroupId, Row, u64)> {
     let (id, rest) = key.split_at_checked(GROUP_BYTES)?;
     let id = GroupId {
@@ -101,52 +102,52 @@ pub(crate) fn read(key: &[u8]) -> Option<(GroupId, Row, u64)> {
     Some((id, row, index))
 }
 
-/// The key of something that a replica notes of the state in `plot`.
-pub(crate) fn note(plot: u32, note: Note, rest: &[u8]) -> Bytes {
+/// Returns the key of a metadata record under a prefix.
+pub(crate) fn note(prefix: u32, note: Note, rest: &[u8]) -> Bytes {
     let place = Place::default();
     let mut key = BytesMut::with_capacity(9 + rest.len());
     key.put_u8(place.space);
     key.put_u8(place.service);
-    key.put_u16(NOTES_SLOT);
-    key.put_u32(plot);
+    key.put_u16(METADATA_SLOT);
+    key.put_u32(prefix);
     key.put_u8(note as u8);
     key.put_slice(rest);
     key.freeze()
 }
 
-/// All notes of one kind in `plot`.
-pub(crate) fn notes(plot: u32, kind: Note) -> (Bytes, Bytes) {
-    let start = note(plot, kind, &[]);
+/// Returns the key range of all metadata records of one kind under a prefix.
+pub(crate) fn notes(prefix: u32, kind: Note) -> (Bytes, Bytes) {
+    let start = note(prefix, kind, &[]);
     let mut end = start.to_vec();
-    *end.last_mut().expect("a key has bytes") += 1;
+    *end.last_mut().expect("the key is not empty") += 1;
     (start, end.into())
 }
 
-/// Whether a note tells where the state lies.
+/// Returns whether this is the key of the record that locates the state.
 pub(crate) fn is_of_place(key: &[u8]) -> bool {
-    key.get(2..4) == Some(&[0xff, 0xff]) && key.get(8) == Some(&(Note::Ground as u8))
+    key.get(2..4) == Some(&[0xff, 0xff]) && key.get(8) == Some(&(Note::PrefixMap as u8))
 }
 
-/// What stands before the rest of a note's key.
-pub(crate) const NOTE_BYTES: usize = 9;
+/// Length of the fixed part of a metadata key.
+pub(crate) const METADATA_KEY_BYTES: usize = 9;
 
-/// All states of this node, of whatever plot.
+/// Returns the key range of all states on this node.
 pub(crate) fn states() -> (Bytes, Bytes) {
     StoreKey::range(Space::Data, Place::default().service, 0..=u16::MAX)
 }
 
-/// The slots among these that a state may have entries in, its notes among them.
+/// Returns the slots in `first..=last` that can hold entries, including the metadata slot.
 pub(crate) fn slots(first: u16, last: u16) -> impl Iterator<Item = u16> {
-    let all = (0..SLOTS).chain([NOTES_SLOT]);
+    let all = (0..SLOTS).chain([METADATA_SLOT]);
     all.filter(move |slot| (first..=last).contains(slot))
 }
 
-/// What lies in one slot of a plot: keys' own entries, and all others.
-pub(crate) fn stretches(slot: u16, plot: u32) -> [(Bytes, Bytes); 2] {
+/// Returns the two key ranges of a slot under a prefix: keys' metadata records, and elements.
+pub(crate) fn slot_ranges(slot: u16, prefix: u32) -> [(Bytes, Bytes); 2] {
     let place = Place::default();
-    [plot, plot | PARTS].map(|plot| {
+    [prefix, prefix | PARTS].map(|prefix| {
         let [high, low] = slot.to_be_bytes();
-        let [a, b, c, d] = plot.to_be_bytes();
+        let [a, b, c, d] = prefix.to_be_bytes();
         let start = [place.space, place.service, high, low, a, b, c, d];
         let end = u64::from_be_bytes(start) + 1;
         let bytes = |key: [u8; 8]| Bytes::copy_from_slice(&key);
@@ -154,22 +155,21 @@ pub(crate) fn stretches(slot: u16, plot: u32) -> [(Bytes, Bytes); 2] {
     })
 }
 
-/// The plot that a key of a state lies in.
-pub(crate) fn plot_of(key: &[u8]) -> Option<u32> {
+/// Returns the prefix of a state's store key.
+pub(crate) fn prefix_of(key: &[u8]) -> Option<u32> {
     let number = key.get(4..8)?.try_into().ok()?;
     Some(u32::from_be_bytes(number) & !PARTS)
 }
 
-/// Set in the number of the plot for everything that is no key's own entry: see [`Place`].
+/// Set in the prefix of every entry that is not a key's metadata record; see [`Place`].
 const PARTS: u32 = 1 << 31;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Lost without it: a log that is taken for another group's, or not found after a restart.
     #[test]
-    fn keys_are_read_as_they_were_written() {
+    fn log_keys_round_trip_and_stay_in_their_group() {
         let id = GroupId {
             cluster: ClusterId(7 << 100),
             number: 1 << 40,
@@ -185,9 +185,8 @@ mod tests {
         assert_eq!(read(&[4]), None);
     }
 
-    /// Lost without it: notes stay behind when a state is sent or dropped, or are counted as keys.
     #[test]
-    fn notes_lie_in_their_plot_behind_all_keys() {
+    fn metadata_sorts_after_all_keys_of_its_prefix() {
         let (from, to) = states();
         let applied = note(5, Note::Applied, &[]);
         let head = Place {
@@ -196,7 +195,7 @@ mod tests {
         }
         .head(b"key");
         assert!(from <= head && head < applied && applied < to);
-        assert_eq!((plot_of(&applied), plot_of(&head)), (Some(5), Some(5)));
+        assert_eq!((prefix_of(&applied), prefix_of(&head)), (Some(5), Some(5)));
         let (start, end) = notes(5, Note::Session);
         assert!((start..end).contains(&note(5, Note::Session, b"\xff\xff")));
     }

@@ -1,8 +1,12 @@
-//! The state machines of a program: states that change only by commands, in the same order on every replica.
+//! Custom replicated state machines: state that changes only through commands, applied in the same
+//! order on every replica.
 //!
-//! To the groups a machine's states, commands and answers are bytes. Its commands are in the log, and each replica carries them
-//! out; so they must come to the same everywhere. `ask` what a client asks · `command` what the log says · `running` what a replica
-//! has of a machine.
+//! This crate treats states, commands and replies as bytes. Commands are logged and every replica
+//! applies them, so they must be deterministic.
+//!
+//! - `ask`: client requests.
+//! - `command`: log entries.
+//! - `running`: a replica's instance of a state machine.
 
 pub(crate) mod ask;
 pub(crate) mod command;
@@ -20,59 +24,60 @@ use rkv_ring::keyspace::Settings;
 
 pub use ask::{Ask, answered};
 
-/// Something that is to be done outside.
+/// A side effect to run outside the state machine.
 pub type Later = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// What a command is told beside the state. It is the same on every replica.
+/// The context of a command, which is identical on every replica.
 #[derive(Debug, Clone, Copy)]
 pub struct Context<'a> {
-    /// The leader that took the command on.
+    /// The leader that accepted the command.
     pub node: &'a str,
-    /// The key; empty where there is one state for all.
+    /// The key; empty for a single-state machine.
     pub key: &'a [u8],
-    /// The command's place in the log.
+    /// The command's log index.
     pub index: u64,
-    /// The log's time there, in unix milliseconds.
+    /// The log's time at that entry, in Unix milliseconds.
     pub unix_ms: u64,
-    /// The version that all members of the group understood when the command was taken on.
+    /// The version that all members supported when the command was accepted.
     pub version: u32,
 }
 
-/// What came of a command.
+/// The result of a command.
 #[derive(Default)]
 pub struct Applied {
-    /// What its caller is told.
+    /// The reply to the caller.
     pub reply: Bytes,
-    /// What the leader does that took it on, and nobody else.
+    /// Side effects, which run only on the leader that accepted the command.
     pub later: Vec<Later>,
 }
 
-/// What a replica is in its group.
+/// A replica's role in its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    /// It leads.
+    /// The replica is the leader.
     Leader,
-    /// Another one does.
+    /// The replica is not the leader.
     Follower {
-        /// Its node, if it is known.
+        /// The leader's node, if known.
         leader: Option<NodeName>,
     },
 }
 
-/// A machine that a program brings.
+/// A custom state machine, supplied by the embedding program.
 pub trait Machine: Send + Sync + 'static {
-    /// The latest version of its commands that this program understands, from 1 on.
+    /// Returns the latest command version that this program supports, starting at 1.
     fn version(&self) -> u32;
 
-    /// Whether there is one state for all. It is in memory; states by key lie in the store.
+    /// Returns whether there is a single state, which is kept in memory. Otherwise each key has a
+    /// state, which is kept in the store.
     fn is_one(&self) -> bool;
 
-    /// What its keyspace begins with, where it has a state for each key.
+    /// Returns the initial keyspace settings for a machine with a state per key.
     fn policy(&self) -> Settings {
         Settings::default()
     }
 
-    /// A state as [`State::written`] wrote it; `None`: the one that everything begins with.
+    /// Decodes a state from [`State::written`], or returns the initial state for `None`.
     fn state(&self, written: Option<&[u8]>) -> Result<Box<dyn State>, String>;
 
     /// Decodes a command without applying it, and returns the lowest version that can decode it.
@@ -85,51 +90,51 @@ pub trait Machine: Send + Sync + 'static {
     }
 }
 
-/// One state of a machine. Errors are texts for the caller.
+/// One state of a state machine. Errors are messages for the caller.
 pub trait State: Send {
-    /// Why a command may not enter the log.
+    /// Validates a command before it is logged.
     fn check(&self, command: &[u8]) -> Result<(), String>;
 
-    /// Carries out a command that a majority has.
+    /// Applies a committed command.
     fn apply(&mut self, cx: Context<'_>, command: &[u8]) -> Result<Applied, String>;
 
-    /// Answers.
+    /// Evaluates a read-only query.
     fn query(&self, query: &[u8]) -> Result<Bytes, String>;
 
-    /// Whether nothing of it need be kept.
+    /// Returns whether the state can be deleted.
     fn is_gone(&self) -> bool;
 
-    /// The state as bytes.
+    /// Serializes the state.
     fn written(&self) -> Result<Bytes, String>;
 
-    /// The replica here is something else from now on.
+    /// Called when the local replica's role changes.
     fn on_role(&self, role: &Role);
 
-    /// These nodes have a replica from now on.
+    /// Called when the set of nodes with a replica changes.
     fn on_members(&self, members: &[NodeName]);
 }
 
-/// The machines of a program, by name.
+/// A program's state machines, by name.
 #[derive(Clone, Default)]
 pub struct Machines(Arc<BTreeMap<String, Arc<dyn Machine>>>);
 
 impl Machines {
-    /// One more.
+    /// Registers a state machine.
     pub fn add(&mut self, name: &str, machine: Arc<dyn Machine>) {
         Arc::make_mut(&mut self.0).insert(name.to_owned(), machine);
     }
 
-    /// The one of this name.
+    /// Returns the state machine with this name.
     pub fn get(&self, name: &str) -> Option<&Arc<dyn Machine>> {
         self.0.get(name)
     }
 
-    /// The latest version that this program understands; 0: it lacks the machine.
+    /// Returns the latest supported version of a state machine; 0 if it is not registered.
     pub(crate) fn version(&self, name: &str) -> u32 {
         self.get(name).map_or(0, |machine| machine.version())
     }
 
-    /// The same of all.
+    /// Returns the latest supported version of each state machine.
     pub(crate) fn versions(&self) -> BTreeMap<String, u32> {
         let names = self.names();
         names
@@ -137,7 +142,7 @@ impl Machines {
             .collect()
     }
 
-    /// The names of all.
+    /// Returns the names of all state machines.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.keys().map(String::as_str)
     }

@@ -1,4 +1,4 @@
-//! Reads a node's groups from the store at its start.
+//! Reads a node's groups from the store at startup.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,29 +9,29 @@ use rkv_storage::{Batch, Error, Store, StoreKey};
 use serde::de::DeserializeOwned;
 
 use crate::layout::{self, Row};
-use crate::replica::Which;
-use crate::state::damaged;
+use crate::replica::ReplicaRecord;
+use crate::state::corrupt;
 
-/// What there is of one group.
+/// The stored records of one group.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
-    pub(crate) stone: Option<Stone>,
-    pub(crate) which: Option<Which>,
+    pub(crate) tombstone: Option<Stone>,
+    pub(crate) which: Option<ReplicaRecord>,
     pub(crate) saved: Saved,
     /// Whether entries were found.
     pub(crate) has_log: bool,
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
-    rmp_serde::from_slice(bytes).map_err(damaged)
+    rmp_serde::from_slice(bytes).map_err(corrupt)
 }
 
-/// All groups of which something is there.
+/// Reads all groups that have any records.
 pub(crate) fn groups(store: &Arc<dyn Store>) -> Result<BTreeMap<GroupId, Found>, Error> {
     between(store, layout::logs())
 }
 
-/// What there is of this one.
+/// Reads the records of one group.
 pub(crate) fn group(store: &Arc<dyn Store>, of: GroupId) -> Result<Found, Error> {
     let found = between(store, layout::rows(of))?.remove(&of);
     Ok(found.unwrap_or_default())
@@ -43,10 +43,10 @@ fn between(
 ) -> Result<BTreeMap<GroupId, Found>, Error> {
     let mut all: BTreeMap<GroupId, Found> = BTreeMap::new();
     for (key, value) in store.page(&from, &to, usize::MAX, usize::MAX)? {
-        let (group, row, index) = layout::read(&key).ok_or_else(|| damaged("a key of a log"))?;
+        let (group, row, index) = layout::read(&key).ok_or_else(|| corrupt("invalid log key"))?;
         let found = all.entry(group).or_default();
         match row {
-            Row::Stone => found.stone = Some(parse(&value)?),
+            Row::Stone => found.tombstone = Some(parse(&value)?),
             Row::Replica => found.which = Some(parse(&value)?),
             Row::Vote => found.saved.vote = parse(&value)?,
             Row::Base => found.saved.base = parse(&value)?,
@@ -54,7 +54,7 @@ fn between(
                 found.has_log = true;
                 let next = found.saved.base.at.index + 1 + found.saved.entries.len() as u64;
                 if found.which.is_some() && index != next {
-                    return Err(damaged(format!("entry {index} follows {}", next - 1)));
+                    return Err(corrupt(format!("entry {index} follows {}", next - 1)));
                 }
                 found.saved.entries.push(value);
             }
@@ -63,12 +63,12 @@ fn between(
     Ok(all)
 }
 
-/// The store's identity: drawn when it is asked for first. `is_another`: this store may lack what it once acknowledged, so it
-/// counts as another one from now on.
+/// Returns the store's ID, using `drawn` if it has none yet. With `is_another`, the store may have
+/// lost acknowledged writes, so its groups are deleted and it gets a new ID.
 pub(crate) fn identity(
     store: &Arc<dyn Store>,
     is_another: bool,
-    drawn: u64,
+    random: u64,
 ) -> Result<StoreId, Error> {
     let key = StoreKey::meta(b"groups/store");
     if let Some(bytes) = store.get(&key)?.filter(|_| !is_another) {
@@ -80,7 +80,7 @@ pub(crate) fn identity(
         let (from, to) = layout::states();
         store.drop_now(&from, &to)?;
     }
-    let id = StoreId(drawn.max(1));
+    let id = StoreId(random.max(1));
     let mut batch = Batch::default();
     let bytes = rmp_serde::to_vec(&id).expect("a number");
     batch.put(key, bytes.into());

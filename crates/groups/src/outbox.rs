@@ -14,12 +14,12 @@ use crate::event::{Effect, View, Writer};
 use crate::job::Job;
 use crate::layout;
 use crate::machine::Later;
-use crate::routes::are_kin;
+use crate::routes::same_keyspace;
 
 /// Maximum size of the entries that share a message. None is acknowledged before all have arrived.
 const BODY_BYTES: usize = 1 << 20;
 
-/// What replicas wish for, gathered.
+/// The collected effects of the replicas.
 #[derive(Default)]
 pub(crate) struct Outbox {
     letters: BTreeMap<NodeName, Vec<Letter>>,
@@ -62,7 +62,7 @@ impl Outbox {
         self.messages.push((to, message, body));
     }
 
-    /// Asks for the state as it is before any further write.
+    /// Requests a snapshot of the state before any further write.
     pub(crate) fn snapshot(&mut self, of: GroupId, life: u64, to: ReplicaId) {
         self.snapshots.push((Writer::Replica(of, life), to));
     }
@@ -71,22 +71,22 @@ impl Outbox {
         self.writes.push((Writer::Replica(of, life), batch, sync));
     }
 
-    /// Has requests evaluated on a thread of their own.
+    /// Queues a job for the script thread.
     pub(crate) fn evaluate(&mut self, of: GroupId, life: u64, job: Job) {
         self.jobs.push((Writer::Replica(of, life), job));
     }
 
-    /// Has done what a machine's command asks of its leader.
+    /// Queues the side effects of a state machine command.
     pub(crate) fn run(&mut self, later: Vec<Later>) {
         self.later.extend(later);
     }
 
-    /// Has keyspace events published.
+    /// Queues keyspace events for publishing.
     pub(crate) fn notify(&mut self, of: GroupId, events: Vec<KeyEvent>) {
         self.events.push((of, events));
     }
 
-    /// Hands on what was gathered: what is for this node itself goes to `local`.
+    /// Moves the collected effects to `effects`, and messages for this node to `local`.
     pub(crate) fn post(
         &mut self,
         me: &NodeName,
@@ -109,9 +109,9 @@ impl Outbox {
         }));
         effects.extend(out.later.into_iter().map(Effect::Run));
         for (of, events) in out.events {
-            // The ring may not list a group yet that came from a split.
+            // The ring may not list a newly split group yet, so match any group of its keyspace.
             let mut listed = view.iter().flat_map(|view| &view.groups);
-            if let Some(listed) = listed.find(|it| are_kin(it.group, of)) {
+            if let Some(listed) = listed.find(|it| same_keyspace(it.group, of)) {
                 let keyspace = listed.keyspace.clone();
                 effects.push(Effect::Notify { keyspace, events });
             }
@@ -136,7 +136,7 @@ impl Outbox {
     }
 }
 
-/// Packs the letters to one node into few messages, each of a single traffic class.
+/// Packs the Raft messages for one node into few batches, each of a single traffic class.
 fn bundle(mut letters: Vec<Letter>) -> Vec<(GroupMessage, Bytes)> {
     letters.sort_by_key(|letter| letter.message.class());
     let mut messages = Vec::new();

@@ -1,7 +1,7 @@
 //! The log entry of evaluated commands: their writes and their replies.
 //!
-//! The leader evaluates, all replicas apply this. So nothing random, no clock and no difference between programs can make
-//! replicas differ.
+//! Only the leader evaluates commands, and all replicas apply the outcome. Randomness, clocks and
+//! version differences therefore cannot make replicas diverge.
 
 use bytes::{Buf, Bytes};
 use rkv_types::Write;
@@ -13,30 +13,30 @@ const PUT: u8 = 1;
 const DELETE: u8 = 0;
 const HEAD_BYTES: usize = 1 + 8 + 8 + 4;
 
-/// What came of commands.
+/// The writes and replies of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Outcome {
-    /// Everything that was there before is deleted first.
+    /// Whether all existing keys are deleted first.
     pub(crate) empties: bool,
-    /// By how many keys there are more afterwards; with `empties` how many there are.
+    /// The change in the number of keys; with `empties`, the resulting number.
     pub(crate) keys: i64,
     /// See [`rkv_types::Outcome::last_id`].
     pub(crate) last_id: u64,
     /// See [`crate::Replies`].
     pub(crate) replies: Bytes,
-    /// Under keys of plot 0.
+    /// The writes, with keys under prefix 0.
     pub(crate) writes: Vec<Write>,
 }
 
 impl Outcome {
-    /// How long it is as bytes, at most.
+    /// Returns an upper bound of the encoded size.
     pub(crate) fn bytes(&self) -> usize {
         let write = |(key, value): &Write| 9 + key.len() + value.as_ref().map_or(0, Bytes::len);
         let writes: usize = self.writes.iter().map(write).sum();
         HEAD_BYTES + self.replies.len() + writes
     }
 
-    /// Whether the state is another one afterwards.
+    /// Returns whether the outcome changes the state.
     pub(crate) fn changes(&self) -> bool {
         self.empties || !self.writes.is_empty()
     }
@@ -57,7 +57,8 @@ impl Outcome {
         out.into()
     }
 
-    /// Reads what [`Outcome::encode`] wrote; none: it is damaged, or a later program wrote it. Who has the writes still gives them.
+    /// Decodes the output of [`Outcome::encode`]; `None` if it is corrupt or from a newer version.
+    /// A caller that still has the writes passes them to skip decoding them.
     pub(crate) fn decode(mut bytes: Bytes, writes: Option<Vec<Write>>) -> Option<Outcome> {
         if bytes.len() < HEAD_BYTES || bytes[0] > EMPTIES {
             return None;
@@ -73,7 +74,7 @@ impl Outcome {
             outcome.writes = writes;
             return Some(outcome);
         }
-        // About as many as short ones that fill it.
+        // Estimate the capacity, assuming short writes.
         outcome.writes.reserve((bytes.len() / 64).min(256));
         while !bytes.is_empty() {
             let kind = bytes.get_u8();
@@ -93,9 +94,8 @@ impl Outcome {
 mod tests {
     use super::*;
 
-    /// Lost without it: followers write something else than the leader, or a restart loses the log.
     #[test]
-    fn outcomes_are_read_as_they_were_written() {
+    fn outcomes_round_trip() {
         let outcome = Outcome {
             empties: true,
             keys: -3,

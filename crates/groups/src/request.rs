@@ -1,17 +1,17 @@
-//! Encodes a client's request to a strong keyspace, and the replies.
+//! Encodes client requests to a strong keyspace, and their replies.
 //!
-//! The commands of one request take effect together, at one moment: those of a MULTI, or what has come in a pipeline.
+//! The commands of one request take effect atomically. They come from a MULTI or a pipeline.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_resp::{CommandError, Protocol, Reply};
 use rkv_types::Spec;
 
-use crate::own::{Deed, Own};
+use crate::keyspace_commands::{KeyspaceCommand, MachineOp};
 
-/// Room for a pipeline of some short commands.
+/// Initial capacity, enough for a pipeline of a few short commands.
 const FIRST_BYTES: usize = 512;
 
-/// Room for a status or a number, with its length.
+/// Capacity for a status or integer reply with its length.
 const SHORT_REPLY_BYTES: usize = 16;
 
 const RESP3: u8 = 1;
@@ -20,62 +20,63 @@ const WAITS: u8 = 2;
 /// Commands of one client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// In which protocol the replies are written.
+    /// The protocol of the replies.
     pub protocol: Protocol,
-    /// In order; the name of each is its first argument.
+    /// The commands in order, each with its name as the first argument.
     pub commands: Vec<Vec<Bytes>>,
-    /// So long its only command waits for something to take, in milliseconds; `u64::MAX`: for ever. None: it does not wait.
+    /// The timeout of its single blocking command in milliseconds, or `u64::MAX` for no timeout.
+    /// `None` if it does not block.
     pub waits_ms: Option<u64>,
 }
 
-/// What a leader is to know of a request before it carries it out.
+/// The properties of a request that determine how it is executed.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Nature {
-    /// Something in it can write.
+pub(crate) struct RequestTraits {
+    /// Whether any command can write.
     pub(crate) is_write: bool,
-    /// It may take so long that others must go on meanwhile.
+    /// Whether it may run long enough to need the script thread.
     pub(crate) is_long: bool,
-    /// It becomes an entry of the log.
+    /// Whether it becomes a log entry.
     pub(crate) is_logged: bool,
-    /// Any replica may answer it.
+    /// Whether any replica may serve it.
     pub(crate) is_stale: bool,
-    /// Some of it relies on keys that are watched.
+    /// Whether it has WATCH conditions.
     pub(crate) is_conditional: bool,
 }
 
-impl Nature {
-    /// Takes a command in.
-    fn add(&mut self, args: &[Bytes]) -> Option<Own> {
-        let own = Own::find(args);
+impl RequestTraits {
+    /// Includes the properties of one command.
+    fn add(&mut self, args: &[Bytes]) -> Option<KeyspaceCommand> {
+        let own = KeyspaceCommand::find(args);
         self.is_write |= writes(own, args);
         self.is_long |= is_long_one(own, args);
         self.is_stale |= is_stale_one(own);
-        self.is_conditional |= own == Some(Own::Watched);
+        self.is_conditional |= own == Some(KeyspaceCommand::Watched);
         self.is_logged |= self.is_write || self.is_long;
         own
     }
 }
 
-/// A request as it travels, with what whoever sends it is to know.
+/// An encoded request, with the properties that its coordinator needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Parcel {
     /// See [`Request::encode`].
     pub(crate) body: Bytes,
-    /// How many commands it has.
+    /// The number of commands.
     pub commands: usize,
-    /// Whether it may not be one request with those of other clients.
+    /// Whether it must not be batched with other clients' requests.
     pub(crate) is_alone: bool,
     pub(crate) waits_ms: Option<u64>,
     /// See [`Request::only_reads`].
     pub(crate) is_write: bool,
-    /// See [`Nature::is_long`].
+    /// See [`RequestTraits::is_long`].
     pub(crate) is_long: bool,
-    /// See [`Nature::is_stale`].
+    /// See [`RequestTraits::is_stale`].
     pub(crate) is_stale: bool,
 }
 
 impl Parcel {
-    /// Commands of one client, as a [`Request`] has them.
+    /// Encodes one client's commands. The arguments correspond to the fields of [`Request`].
     pub fn of<'a>(
         protocol: Protocol,
         waits_ms: Option<u64>,
@@ -88,27 +89,27 @@ impl Parcel {
         let waits = if waits_ms.is_some() { WAITS } else { 0 };
         body.put_u8(u8::from(protocol == Protocol::Resp3) | waits);
         waits_ms.iter().for_each(|ms| body.put_u64(*ms));
-        let mut nature = Nature::default();
+        let mut traits = RequestTraits::default();
         let (mut count, mut is_alone) = (0, waits_ms.is_some());
         for args in commands {
             count += 1;
             put_command(&mut body, args);
-            let own = nature.add(args);
-            is_alone |= own.is_some_and(Own::stands_alone);
+            let own = traits.add(args);
+            is_alone |= own.is_some_and(KeyspaceCommand::stands_alone);
         }
         Parcel {
             body: body.into(),
             commands: count,
             is_alone,
             waits_ms,
-            is_write: nature.is_write,
-            is_long: nature.is_long,
-            is_stale: nature.is_stale,
+            is_write: traits.is_write,
+            is_long: traits.is_long,
+            is_stale: traits.is_stale,
         }
     }
 }
 
-/// Plain commands and scripts of one client that are asked together, encoded as they come.
+/// A pipeline batch: one client's plain commands and scripts, encoded as they arrive.
 #[derive(Debug)]
 pub struct Bundle {
     body: Vec<u8>,
@@ -118,7 +119,7 @@ pub struct Bundle {
 }
 
 impl Bundle {
-    /// One without commands, whose replies are to be in this protocol.
+    /// Returns an empty batch whose replies use `protocol`.
     pub fn new(protocol: Protocol) -> Bundle {
         let mut body = Vec::with_capacity(FIRST_BYTES);
         body.put_u8(u8::from(protocol == Protocol::Resp3));
@@ -130,7 +131,7 @@ impl Bundle {
         }
     }
 
-    /// Adds a command, whose row [`is_plain`](Spec::is_plain).
+    /// Adds a command whose spec [`is_plain`](Spec::is_plain).
     pub fn add(&mut self, spec: &Spec, args: &[&[u8]]) {
         put_command(&mut self.body, args);
         self.commands += 1;
@@ -145,12 +146,12 @@ impl Bundle {
         self.has_scripts = true;
     }
 
-    /// How many bytes it has.
+    /// Returns the encoded size.
     pub fn bytes(&self) -> usize {
         self.body.len()
     }
 
-    /// Takes its commands out, to be asked. None is added after that.
+    /// Takes the commands as one request. No command may be added afterwards.
     pub fn finish(&mut self) -> Parcel {
         Parcel {
             body: std::mem::take(&mut self.body).into(),
@@ -177,28 +178,28 @@ fn put_command(body: &mut Vec<u8>, args: &[impl AsRef<[u8]>]) {
 }
 
 impl Parcel {
-    /// Its commands.
+    /// Decodes the commands.
     pub fn to_commands(&self) -> Vec<Vec<Bytes>> {
         let request = Request::decode(self.body.clone());
         request.map(|it| it.commands).unwrap_or_default()
     }
 
-    /// Whether it has scripts, or else KEYS.
+    /// Returns whether it contains a script or KEYS.
     pub fn is_long(&self) -> bool {
         self.is_long
     }
 
-    /// Whether both may be one request.
-    pub(crate) fn goes_with(&self, other: &Parcel) -> bool {
+    /// Returns whether both requests can be batched.
+    pub(crate) fn can_batch_with(&self, other: &Parcel) -> bool {
         !self.is_alone
             && !other.is_alone
             && (self.is_write, self.is_long) == (other.is_write, other.is_long)
             && self.body.first() == other.body.first()
     }
 
-    /// What stands behind the other's commands then.
+    /// Returns the encoded commands without the header, for appending to a batch.
     pub(crate) fn commands(&self) -> &[u8] {
-        // Only who waits has more in front of them.
+        // Only blocking requests have a longer header, and they are never batched.
         &self.body[1..]
     }
 }
@@ -209,41 +210,45 @@ impl From<Request> for Parcel {
     }
 }
 
-fn writes(own: Option<Own>, args: &[Bytes]) -> bool {
+fn writes(own: Option<KeyspaceCommand>, args: &[Bytes]) -> bool {
     match own {
         Some(own) => own.writes(),
         None => !rkv_types::command::find(args).is_ok_and(|spec| !spec.writes),
     }
 }
 
-fn is_long_one(own: Option<Own>, args: &[Bytes]) -> bool {
-    matches!(own, Some(Own::Script { .. })) || is_about_each_key(args)
+fn is_long_one(own: Option<KeyspaceCommand>, args: &[Bytes]) -> bool {
+    matches!(own, Some(KeyspaceCommand::Script { .. })) || is_about_each_key(args)
 }
 
-/// Whether it looks at all keys at once: KEYS.
+/// Returns whether the command reads all keys in one step, as KEYS does.
 pub(crate) fn is_about_each_key(args: &[Bytes]) -> bool {
     let name = args.first();
     name.is_some_and(|name| name.eq_ignore_ascii_case(b"keys"))
 }
 
-fn is_stale_one(own: Option<Own>) -> bool {
-    matches!(own, Some(Own::Stale | Own::Machine(Deed::Stale)))
+fn is_stale_one(own: Option<KeyspaceCommand>) -> bool {
+    matches!(
+        own,
+        Some(KeyspaceCommand::Stale | KeyspaceCommand::Machine(MachineOp::Stale))
+    )
 }
 
-/// The reply to each command, written in the request's protocol.
+/// The reply to each command, encoded in the request's protocol.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Replies(pub Vec<Bytes>);
 
-/// What a PUBLISH or SPUBLISH has published. Subscribers hear it once the commands hold, from the node whose client sent them.
+/// A message from PUBLISH or SPUBLISH. The client's node delivers it to subscribers once the
+/// commands have taken effect.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Published {
-    /// Which of the request's commands it was; none: one of a script.
+    /// The index of the command in the request; `None` if a script published it.
     pub command: Option<usize>,
     /// Whether it was SPUBLISH.
     pub is_sharded: bool,
-    /// Where.
+    /// The channel.
     pub channel: Bytes,
-    /// What.
+    /// The message.
     pub text: Bytes,
 }
 
@@ -253,7 +258,7 @@ fn put_length(out: &mut Vec<u8>, length: usize) {
     out.extend_from_slice(&length.to_be_bytes());
 }
 
-/// Appends bytes behind their length.
+/// Appends length-prefixed bytes.
 #[inline]
 pub(crate) fn put(out: &mut Vec<u8>, bytes: &[u8]) {
     put_length(out, bytes.len());
@@ -264,33 +269,33 @@ fn take_length(bytes: &mut Bytes) -> Option<usize> {
     (bytes.len() >= 4).then(|| bytes.get_u32() as usize)
 }
 
-/// Takes off the front what [`put`] wrote.
+/// Splits off the front what [`put`] wrote; `None` if it is truncated.
 pub(crate) fn take(bytes: &mut Bytes) -> Option<Bytes> {
     let length = take_length(bytes)?;
     (length <= bytes.len()).then(|| bytes.split_to(length))
 }
 
 impl Request {
-    /// Whether nothing in it can write.
+    /// Returns whether no command can write.
     pub fn only_reads(&self) -> bool {
         let mut commands = self.commands.iter();
-        !commands.any(|args| writes(Own::find(args), args))
+        !commands.any(|args| writes(KeyspaceCommand::find(args), args))
     }
 
-    /// See [`Nature`].
-    pub(crate) fn nature(&self) -> Nature {
-        let mut nature = Nature::default();
-        // A pipeline often repeats one command, whose name and arity say all.
+    /// See [`RequestTraits`].
+    pub(crate) fn traits(&self) -> RequestTraits {
+        let mut traits = RequestTraits::default();
+        // Pipelines often repeat a command, and its name and arity determine its properties.
         let is_like = |one: &Vec<Bytes>, other: &Vec<Bytes>| {
             (one.len(), one.first()) == (other.len(), other.first())
         };
         for alike in self.commands.chunk_by(is_like) {
-            nature.add(&alike[0]);
+            traits.add(&alike[0]);
         }
-        nature
+        traits
     }
 
-    /// Takes its commands out. One that waits keeps them too: it may be evaluated again.
+    /// Takes the commands. A blocking request keeps a copy, since it may be evaluated again.
     pub(crate) fn for_a_job(&mut self) -> Request {
         let commands = match self.waits_ms {
             Some(_) => self.commands.clone(),
@@ -299,23 +304,31 @@ impl Request {
         Request { commands, ..*self }
     }
 
-    /// The texts of its scripts.
+    /// Returns the sources of its scripts.
     pub(crate) fn scripts(&self) -> impl Iterator<Item = &Bytes> {
-        let is_script = |args: &&Vec<Bytes>| matches!(Own::find(args), Some(Own::Script { .. }));
+        let is_script = |args: &&Vec<Bytes>| {
+            matches!(
+                KeyspaceCommand::find(args),
+                Some(KeyspaceCommand::Script { .. })
+            )
+        };
         let scripts = self.commands.iter().filter(is_script);
         scripts.filter_map(|args| args.get(1))
     }
 
-    /// Reads a value from any replica, by what that has.
+    /// Returns a request that reads a value from any replica's applied state.
     pub fn of_stale_get(key: Bytes) -> Request {
         Request {
             protocol: Protocol::Resp2,
-            commands: vec![vec![Bytes::from_static(Own::STALE.as_bytes()), key]],
+            commands: vec![vec![
+                Bytes::from_static(KeyspaceCommand::STALE.as_bytes()),
+                key,
+            ]],
             waits_ms: None,
         }
     }
 
-    /// The GET that a stale one stands for.
+    /// Returns the plain GET for a stale read.
     pub(crate) fn stale_get(&self) -> Option<Request> {
         let [args] = &self.commands[..] else {
             return None;
@@ -327,7 +340,7 @@ impl Request {
         })
     }
 
-    /// The keys that it waits for, and how long.
+    /// Returns the keys and the timeout of a blocking request.
     pub(crate) fn waits_for(&self) -> Option<(Vec<Bytes>, u64)> {
         let args = self.commands.first()?;
         let spec = rkv_types::command::find(args).ok()?;
@@ -335,14 +348,15 @@ impl Request {
         Some((keys.collect(), self.waits_ms?))
     }
 
-    /// Whether it waits for what a stream's group of consumers has not had.
+    /// Returns whether the command is XREADGROUP.
     pub(crate) fn is_of_stream_group(&self) -> bool {
         let name = self.commands.first().and_then(|args| args.first());
         name.is_some_and(|name| name.eq_ignore_ascii_case(b"xreadgroup"))
     }
 
-    /// The commands of a transaction, which take effect only if no key has changed that was watched: each of `watched` is the
-    /// answer to a WATCH, with its keys. If one has, all replies are null, also that which stands for each WATCH.
+    /// Returns the commands of a transaction that takes effect only if no watched key has changed.
+    /// Each element of `watched` is the token from a WATCH, with its keys. If a key has changed,
+    /// all replies are nil, including the one for each WATCH condition.
     pub fn unless_changed(
         watched: &[(Bytes, Vec<Bytes>)],
         commands: Vec<Vec<Bytes>>,
@@ -350,31 +364,35 @@ impl Request {
         let all = watched.len() + commands.len();
         let conditions = watched.iter().enumerate().map(|(at, (token, keys))| {
             let behind = Bytes::from((all - at - 1).to_string());
-            let args = [Own::WATCHED.into(), behind, token.clone()];
+            let args = [KeyspaceCommand::WATCHED.into(), behind, token.clone()];
             args.into_iter().chain(keys.iter().cloned()).collect()
         });
         conditions.chain(commands).collect()
     }
 
-    /// Decides which conditions hold, just before it is carried out; `have_changed` is asked for each with its token and keys.
-    pub(crate) fn judge(&mut self, have_changed: impl Fn(&[u8], &[Bytes]) -> bool) {
+    /// Resolves the WATCH conditions just before evaluation, by calling `have_changed` with each
+    /// token and its keys.
+    pub(crate) fn resolve_watches(&mut self, have_changed: impl Fn(&[u8], &[Bytes]) -> bool) {
         let conditions = self.commands.iter_mut();
-        for args in conditions.filter(|args| args.first().is_some_and(|it| it == Own::WATCHED)) {
+        for args in conditions.filter(|args| {
+            args.first()
+                .is_some_and(|it| it == KeyspaceCommand::WATCHED)
+        }) {
             if let [_, _, token, keys @ ..] = &args[..] {
                 if !have_changed(token, keys) {
-                    args[1] = Bytes::from_static(Own::HELD);
+                    args[1] = Bytes::from_static(KeyspaceCommand::HELD);
                 }
                 args.truncate(2);
             }
         }
     }
 
-    /// As it travels.
+    /// Encodes the request for the network.
     pub fn encode(&self) -> Bytes {
         Parcel::of(self.protocol, self.waits_ms, self.commands.iter()).body
     }
 
-    /// The same request, encoded, when it waits for so long still.
+    /// Returns a copy of an encoded blocking request with the remaining timeout.
     pub(crate) fn still_waits(encoded: &Bytes, waits_ms: u64) -> Bytes {
         let mut bytes = BytesMut::from(&encoded[..]);
         if let Some(ms) = bytes.get_mut(1..9) {
@@ -383,7 +401,7 @@ impl Request {
         bytes.freeze()
     }
 
-    /// Reads what [`Request::encode`] wrote; arguments are slices of it.
+    /// Decodes the output of [`Request::encode`]. The arguments are slices of `bytes`.
     pub fn decode(mut bytes: Bytes) -> Option<Request> {
         let flags = bytes.try_get_u8().ok()?;
         let protocol = protocol_of(flags);
@@ -391,7 +409,7 @@ impl Request {
             0 => None,
             _ => Some(bytes.try_get_u64().ok()?),
         };
-        // About as many as short ones that fill it.
+        // Estimate the capacity, assuming short commands.
         let mut commands = Vec::with_capacity((bytes.len() / 32).clamp(1, 256));
         while !bytes.is_empty() {
             let count = take_length(&mut bytes)?;
@@ -409,16 +427,17 @@ impl Request {
     }
 }
 
-/// Whether a strong keyspace carries out this command; an error is its reply. False: it is about the connection or the node.
-/// In a MULTI it also carries out some that any node answers itself.
+/// Returns whether a strong keyspace executes this command; `false` if it concerns the connection
+/// or the node. Within MULTI, the keyspace also executes some commands that nodes otherwise serve
+/// locally. An error is the command's reply.
 pub fn serves(args: &[Bytes], is_in_multi: bool) -> Result<bool, CommandError> {
-    match Own::find(args) {
-        // Only a node says that.
+    match KeyspaceCommand::find(args) {
+        // Internal commands, which only nodes send.
         Some(
-            Own::Watched
-            | Own::Stale
-            | Own::Machine(_)
-            | Own::Script {
+            KeyspaceCommand::Watched
+            | KeyspaceCommand::Stale
+            | KeyspaceCommand::Machine(_)
+            | KeyspaceCommand::Script {
                 is_limited: true, ..
             },
         ) => return Ok(false),
@@ -429,7 +448,7 @@ pub fn serves(args: &[Bytes], is_in_multi: bool) -> Result<bool, CommandError> {
     match rkv_types::command::find(args) {
         // Not for Redis clients.
         Ok(spec) if spec.name.starts_with("rkv.") => Ok(false),
-        // The others of its subcommands are about the node.
+        // Its other subcommands concern the node.
         Ok(spec) if spec.name == "memory" && !args[1].eq_ignore_ascii_case(b"usage") => Ok(false),
         Ok(_) => Ok(true),
         Err(CommandError::UnknownCommand { .. }) => Ok(false),
@@ -437,22 +456,22 @@ pub fn serves(args: &[Bytes], is_in_multi: bool) -> Result<bool, CommandError> {
     }
 }
 
-/// Replies in the making, as [`Replies`] are encoded.
+/// A buffer of replies in the encoding of [`Replies`].
 #[derive(Debug, Default)]
-pub(crate) struct Answers(BytesMut);
+pub(crate) struct ReplyBuffer(BytesMut);
 
-impl Answers {
-    /// None yet, of so many.
-    pub(crate) fn with_room_for(replies: usize) -> Answers {
-        Answers(BytesMut::with_capacity(replies * SHORT_REPLY_BYTES))
+impl ReplyBuffer {
+    /// Returns an empty buffer with capacity for this many short replies.
+    pub(crate) fn with_room_for(replies: usize) -> ReplyBuffer {
+        ReplyBuffer(BytesMut::with_capacity(replies * SHORT_REPLY_BYTES))
     }
 
-    /// How long they are so far.
+    /// Returns the encoded size so far.
     pub(crate) fn bytes(&self) -> usize {
         self.0.len()
     }
 
-    /// Adds one.
+    /// Appends a reply.
     pub(crate) fn push(&mut self, reply: &Reply, protocol: Protocol) {
         let begin = self.0.len();
         self.0.put_u32(0);
@@ -462,7 +481,7 @@ impl Answers {
         self.0[begin..begin + 4].copy_from_slice(&length.to_be_bytes());
     }
 
-    /// Adds what was published, behind the last reply.
+    /// Appends the published messages after the last reply.
     pub(crate) fn push_published(&mut self, all: Vec<Published>) {
         for published in all {
             let command = published.command.and_then(|at| u32::try_from(at).ok());
@@ -480,7 +499,7 @@ impl Answers {
 }
 
 impl Replies {
-    /// Takes off what was published and stands behind the replies to so many commands.
+    /// Removes and returns the published messages that follow the first `commands` replies.
     pub fn take_published(&mut self, commands: usize) -> Vec<Published> {
         let behind = self.0.split_off(commands.min(self.0.len()));
         let (all, _) = behind.as_chunks::<3>();
@@ -498,7 +517,7 @@ impl Replies {
         all.iter().filter_map(published).collect()
     }
 
-    /// The same of encoded ones, which stay as they are.
+    /// Like [`Replies::take_published`], but reads encoded replies without changing them.
     pub fn published(encoded: &Bytes, commands: usize) -> Vec<Published> {
         if Replies::each(encoded).nth(commands).is_none() {
             return Vec::new();
@@ -507,7 +526,7 @@ impl Replies {
         all.take_published(commands)
     }
 
-    /// As they travel and as they are logged.
+    /// Encodes the replies for the network and the log.
     pub fn encode(&self) -> Bytes {
         let bytes: usize = self.0.iter().map(|reply| reply.len() + 4).sum();
         let mut out = Vec::with_capacity(bytes);
@@ -515,7 +534,7 @@ impl Replies {
         out.into()
     }
 
-    /// Encoded ones, each as it is sent. Behind a damaged one there are no more.
+    /// Iterates over encoded replies, yielding each in RESP. Stops at a corrupt one.
     pub fn each(mut encoded: &[u8]) -> impl Iterator<Item = &[u8]> {
         std::iter::from_fn(move || {
             let (length, behind) = encoded.split_first_chunk()?;
@@ -526,12 +545,12 @@ impl Replies {
         })
     }
 
-    /// Takes the first off encoded ones; none: there is none, or it is damaged.
+    /// Splits the first reply off encoded replies; `None` if there is none or it is corrupt.
     pub fn take_first(encoded: &mut Bytes) -> Option<Bytes> {
         take(encoded)
     }
 
-    /// Reads what [`Replies::encode`] wrote.
+    /// Decodes the output of [`Replies::encode`].
     pub fn decode(mut bytes: Bytes) -> Option<Replies> {
         let mut replies = Vec::new();
         while !bytes.is_empty() {
@@ -559,9 +578,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: a leader carries out something else than what a client asked of another node.
     #[test]
-    fn requests_are_read_as_they_were_written() {
+    fn requests_and_replies_round_trip() {
         let sent = request(&["set a 1", "get a", "dbsize"]);
         let bytes = sent.encode();
         assert_eq!(Request::decode(bytes.clone()), Some(sent));
@@ -577,9 +595,8 @@ mod tests {
         assert_eq!(Replies::decode(replies.encode()), Some(replies));
     }
 
-    /// Lost without it: subscribers hear nothing of what a transaction publishes, or its reply names another command's count.
     #[test]
-    fn what_was_published_stands_behind_the_replies() {
+    fn published_messages_follow_the_replies() {
         let published = |command, is_sharded| Published {
             command,
             is_sharded,
@@ -588,7 +605,7 @@ mod tests {
         };
         let all = vec![published(Some(1), false), published(None, true)];
         let only_replies = Replies(vec!["+OK\r\n".into(), ":0\r\n".into()]);
-        let mut answers = Answers::default();
+        let mut answers = ReplyBuffer::default();
         answers.push(&Reply::OK, Protocol::Resp2);
         answers.push(&Reply::Integer(0), Protocol::Resp2);
         answers.push_published(all.clone());
@@ -598,9 +615,8 @@ mod tests {
         assert_eq!(replies.take_published(2), []);
     }
 
-    /// Lost without it: a write is answered without being logged, or each read costs an fsync.
     #[test]
-    fn who_only_reads_is_known_before() {
+    fn read_only_requests_are_recognized() {
         assert!(request(&["get a", "DBSIZE", "exists a b"]).only_reads());
         for line in ["set a 1", "incr a", "flushdb", "FLUSHALL async", "del a"] {
             assert!(!request(&["get a", line]).only_reads(), "{line}");

@@ -1,7 +1,7 @@
-//! Routes a slot to its group: by the ring's list of shards, and by what groups have corrected since.
+//! Routes a slot to its group, using the ring's shard list and later redirects from groups.
 //!
-//! A split or a merge is known to its groups before the ring follows. Whoever asks the wrong group is told who has its slots; that holds
-//! until the next ring.
+//! Groups know of a split or merge before the ring does. A group redirects a misrouted request to
+//! the new owner of the slots, and that route is kept until the ring changes.
 
 use rkv_messages::groups::Elsewhere;
 use rkv_raft::GroupId;
@@ -9,15 +9,15 @@ use rkv_ring::NodeName;
 
 use crate::event::{Listed, View};
 
-/// What groups have said of themselves, and of others.
+/// The slots that groups have reported for themselves and for other groups.
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     own: Vec<Elsewhere>,
     others: Vec<Elsewhere>,
 }
 
-/// Whether both belong to one keyspace.
-pub(crate) fn are_kin(one: GroupId, other: GroupId) -> bool {
+/// Returns whether both groups belong to the same keyspace.
+pub(crate) fn same_keyspace(one: GroupId, other: GroupId) -> bool {
     one.cluster == other.cluster && one.number >> 32 == other.number >> 32
 }
 
@@ -26,13 +26,13 @@ fn has(slots: (u16, u16), slot: u16) -> bool {
 }
 
 impl Routes {
-    /// There is another ring, which may know all of it.
+    /// Discards all learned routes, which a new ring may supersede.
     pub(crate) fn forget(&mut self) {
         self.own.clear();
         self.others.clear();
     }
 
-    /// A group that was asked says which slots it has, and where others are.
+    /// Records a redirect: the group's own slots, and the owners of its former slots.
     pub(crate) fn learn(&mut self, of: Elsewhere, others: Vec<Elsewhere>) {
         self.own.retain(|known| known.group != of.group);
         if of.slots.0 < of.slots.1 {
@@ -50,12 +50,12 @@ impl Routes {
         listed.filter(move |it| it.keyspace == keyspace && !it.is_expected)
     }
 
-    /// The only group of a keyspace; none: it has several, or none.
+    /// Returns the only group of a keyspace; `None` if it has none or several.
     pub(crate) fn only(&self, view: &View, keyspace: &str) -> Option<GroupId> {
         let mut listed = Routes::listed(view, keyspace);
         let first = listed.next()?.group;
         let mut known = self.own.iter().chain(&self.others);
-        let is_only = listed.next().is_none() && !known.any(|it| are_kin(it.group, first));
+        let is_only = listed.next().is_none() && !known.any(|it| same_keyspace(it.group, first));
         is_only.then_some(first)
     }
 
@@ -64,7 +64,7 @@ impl Routes {
         Routes::listed(view, keyspace).next().is_some()
     }
 
-    /// Which group has this slot, and its slots.
+    /// Returns the group that owns a slot, with its slot range.
     pub(crate) fn find(
         &self,
         view: &View,
@@ -72,7 +72,7 @@ impl Routes {
         slot: u16,
     ) -> Option<(GroupId, (u16, u16))> {
         let kin = Routes::listed(view, keyspace).next()?.group;
-        let is_it = |it: &&Elsewhere| are_kin(it.group, kin) && has(it.slots, slot);
+        let is_it = |it: &&Elsewhere| same_keyspace(it.group, kin) && has(it.slots, slot);
         let told = self.own.iter().rev().find(is_it);
         let told = told.or_else(|| self.others.iter().rev().find(is_it));
         let told = told.map(|it| (it.group, it.slots));
@@ -83,7 +83,7 @@ impl Routes {
         })
     }
 
-    /// Where a group may be.
+    /// Returns the nodes that may have a replica of a group.
     pub(crate) fn nodes<'a>(&'a self, view: &'a View, group: GroupId) -> &'a [NodeName] {
         let mut known = self.own.iter().chain(&self.others);
         let known = known.find(|it| it.group == group && !it.nodes.is_empty());
@@ -103,9 +103,8 @@ mod tests {
     use super::*;
     use crate::event::tests::view_of;
 
-    /// Lost without it: a client waits for the ring after a split, or asks two groups in turn for ever.
     #[test]
-    fn groups_correct_the_ring() {
+    fn redirects_override_the_ring() {
         let group = |number| GroupId {
             cluster: ClusterId(1),
             number: (1_u64 << 32) + number,

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use rkv_ring::Slot;
 use rkv_ring::slot::SLOTS;
 
-use crate::reach::{is_about_all, keys_of};
+use crate::request_slots::{is_about_all, keys_of};
 
-const OTHER_SLOT: &str = "CROSSSLOT the script accessed a key outside the slot of its declared keys, \
-    in a keyspace that may have several shards; nothing of it was applied";
+const OTHER_SLOT: &str = "CROSSSLOT the script accessed a key outside the slot of its declared \
+    keys, in a keyspace that may have several shards; none of its writes were applied";
 const ALL_KEYS: &str = "ERR a script cannot run a command on all keys in a keyspace that may have \
-    several shards; nothing of it was applied";
+    several shards; none of its writes were applied";
 
 /// The slots that a script may access.
 pub(crate) struct ScriptSlots(BTreeSet<u16>);

@@ -1,7 +1,9 @@
-//! The shard of a group as its log has it: the slots it serves, where others went, and its decisions about merges.
+//! A group's replicated shard state: its slots, the owners of its former slots, and its merge
+//! decisions.
 //!
-//! The ring lists shards, the logs decide. So whoever asks the wrong group is told which one has the slots now, and of a merge the left
-//! group alone decides: what it has decided goes with its state, also into a group that takes it in.
+//! The ring lists shards, but the logs decide. A group therefore redirects misrouted requests
+//! itself. The left group alone decides a merge, and its decisions are part of its state, so they
+//! survive when it is absorbed in turn.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,43 +15,43 @@ use rkv_ring::NodeName;
 use rkv_ring::slot::SLOTS;
 use serde::{Deserialize, Serialize};
 
-/// So many decisions are remembered. Who asks for an older one was away while the ring forgot it too.
-const MOST_FATES: usize = 1_000;
+/// Maximum number of remembered merge decisions. The ring has forgotten older merges too.
+const MAX_MERGE_DECISIONS: usize = 1_000;
 
 /// A group's shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Shard {
     /// Its first slot.
     pub(crate) first: u16,
-    /// The first slot behind it.
+    /// The exclusive end of its slots.
     pub(crate) end: u16,
-    /// The log's time when that changed last; 0: never.
+    /// The log's time at the last split or merge; 0 if there was none.
     pub(crate) changed_ms: u64,
-    /// Where slots are that it has had.
+    /// The owners of its former slots.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) gone: Vec<Elsewhere>,
-    /// It serves nothing until its left neighbour has taken it in, or declined.
+    /// Set while it waits for its left neighbour to absorb it or decline, and serves nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sealed: Option<Seal>,
-    /// The last wish that its left neighbour has declined.
+    /// The last merge request that its left neighbour declined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) declined: Option<u32>,
-    /// What came of wishes to merge, by their numbers: whether the right group was taken in.
+    /// For each merge request, by number: whether the right group was absorbed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) fates: BTreeMap<u32, bool>,
-    /// The numbers of groups that it has taken in.
+    /// The numbers of the groups that it has absorbed.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) was: BTreeSet<u64>,
 }
 
-/// Why a group serves nothing.
+/// The pending merge for which a group is sealed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Seal {
-    /// Who is to take it in.
+    /// The number of the absorbing group.
     pub(crate) left: u64,
-    /// The number of the wish.
+    /// The number of the merge request.
     pub(crate) wish: u32,
-    /// The entry that says so.
+    /// The log index of the seal.
     pub(crate) index: u64,
 }
 
@@ -78,24 +80,24 @@ impl Shard {
         self.first..self.end
     }
 
-    /// Whether the keyspace has no other shard.
+    /// Returns whether the shard covers all slots.
     pub(crate) fn is_whole(&self) -> bool {
         (self.first, self.end) == (0, SLOTS)
     }
 
-    /// Whether a new group can begin at this slot.
+    /// Returns whether the shard can be split at this slot.
     pub(crate) fn can_split(&self, at: u16) -> bool {
         self.sealed.is_none() && self.first < at && at < self.end
     }
 
-    /// Whether it has given slots to this group once.
+    /// Returns whether it has split slots off to this group.
     pub(crate) fn has_founded(&self, group: GroupId) -> bool {
         let number = |group: GroupId| (group.cluster, group.number);
         let mut gone = self.gone.iter();
         gone.any(|gone| number(gone.group) == number(group))
     }
 
-    /// Gives the slots from `at` on to another group; returns what that has.
+    /// Moves the slots from `at` onwards to another group, and returns that group's shard.
     pub(crate) fn split_off(
         &mut self,
         at: u16,
@@ -116,12 +118,12 @@ impl Shard {
         upper
     }
 
-    /// Whether it may take in the shard that begins there, by this wish.
+    /// Returns whether this merge request may absorb the shard that starts at `first`.
     pub(crate) fn can_absorb(&self, wish: u32, first: u16) -> bool {
         self.sealed.is_none() && !self.fates.contains_key(&wish) && self.end == first
     }
 
-    /// Takes in the shard behind it, with all that this has decided.
+    /// Absorbs the right neighbour, including its merge decisions.
     pub(crate) fn absorb(&mut self, wish: u32, time_ms: u64, right: u64, shard: &Shard) {
         (self.end, self.changed_ms) = (shard.end, time_ms);
         let is_behind = |gone: &&Elsewhere| gone.slots.0 >= shard.end;
@@ -134,25 +136,25 @@ impl Shard {
         self.decide(wish, true);
     }
 
-    /// It serves nothing from this entry on.
+    /// Stops serving from this entry onwards.
     pub(crate) fn seal(&mut self, left: u64, wish: u32, index: u64) {
         self.sealed.get_or_insert(Seal { left, wish, index });
     }
 
-    /// It serves again.
+    /// Resumes serving.
     pub(crate) fn unseal(&mut self, wish: u32, time_ms: u64) {
         if self.sealed.take_if(|seal| seal.wish == wish).is_some() {
             (self.changed_ms, self.declined) = (time_ms, Some(wish));
         }
     }
 
-    /// What came of a wish, once for all.
+    /// Records the outcome of a merge request. The first decision is final.
     pub(crate) fn decide(&mut self, wish: u32, is_absorbed: bool) {
         self.fates.entry(wish).or_insert(is_absorbed);
-        while self.fates.len() > MOST_FATES {
+        while self.fates.len() > MAX_MERGE_DECISIONS {
             self.fates.pop_first();
         }
-        while self.was.len() > MOST_FATES {
+        while self.was.len() > MAX_MERGE_DECISIONS {
             self.was.pop_first();
         }
     }
@@ -177,9 +179,8 @@ mod tests {
         }
     }
 
-    /// Lost without it: what was split off is looked for here after it came back, or a merge is decided twice.
     #[test]
-    fn what_was_split_off_comes_back_once() {
+    fn merge_restores_split_slots_and_is_decided_once() {
         let mut left = Shard::default();
         let mut right = left.split_off(100, 7, group(1), Vec::new());
         assert_eq!((left.slots(), right.slots()), (0..100, 100..SLOTS));

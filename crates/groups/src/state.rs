@@ -1,6 +1,8 @@
-//! A replica's applied state: its place in the store, its last entry, its slots and its sessions.
+//! A replica's applied state: its location in the store, its applied index, its slots and its
+//! sessions.
 //!
-//! Everything is in the store, changed by the batch that applies an entry; here stands what is asked for with each command.
+//! All of it is stored, and updated in the batch that applies an entry. This module caches the
+//! parts that every command needs.
 
 use std::sync::Arc;
 
@@ -10,25 +12,25 @@ use rkv_storage::{Batch, Error, Store};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::ground::Ground;
-use crate::layers::{Layer, Plot};
-use crate::layout::{self, NOTE_BYTES, Note};
+use crate::layout::{self, METADATA_KEY_BYTES, Note};
 use crate::machine::Machines;
 use crate::machine::running::{Found, Running};
+use crate::overlay::{Layer, StoredTable};
+use crate::prefix_map::PrefixMap;
 use crate::replica::Stop;
 use crate::shard::Shard;
 
-/// Rows that are read at once.
+/// Number of records read at a time.
 const PAGE: usize = 1_024;
 
-/// How far a state is, and what is known of all its keys.
+/// The applied index and the keyspace-wide counters at that index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Applied {
-    /// The last entry.
+    /// The index of the last applied entry.
     pub(crate) index: u64,
-    /// The log's time there.
+    /// The log's time at that entry.
     pub(crate) time_ms: u64,
-    /// How many keys there are.
+    /// The number of keys.
     pub(crate) keys: i64,
     /// See [`rkv_types::Outcome::last_id`].
     pub(crate) last_id: u64,
@@ -37,50 +39,50 @@ pub(crate) struct Applied {
 /// The state of one replica.
 pub(crate) struct State {
     pub(crate) store: Arc<dyn Store>,
-    pub(crate) ground: Arc<Ground>,
+    pub(crate) prefix_map: Arc<PrefixMap>,
     pub(crate) applied: Applied,
     pub(crate) shard: Shard,
     pub(crate) sessions: Sessions,
-    /// Applied writes that the store may not show yet.
+    /// Applied writes that may not have reached the store yet.
     pub(crate) fresh: Layer,
-    /// Those of this program.
+    /// The state machines of this program.
     pub(crate) machines: Machines,
-    /// The group's machine; none: it serves Redis commands, or no command of a machine was carried out yet.
+    /// The group's state machine; `None` if it serves Redis commands or has applied no command yet.
     pub(crate) running: Option<Running>,
-    /// Why this program cannot go on with what is there.
+    /// The reason why this program cannot use the stored state.
     pub(crate) lacks: Option<Stop>,
 }
 
-/// A note that stands alone.
+/// Reads a singleton metadata record.
 fn read<T: DeserializeOwned>(
     store: &Arc<dyn Store>,
-    plot: u32,
+    prefix: u32,
     note: Note,
 ) -> Result<Option<T>, Error> {
-    let bytes = store.get(&layout::note(plot, note, &[]))?;
+    let bytes = store.get(&layout::note(prefix, note, &[]))?;
     let read = bytes.map(|bytes| rmp_serde::from_slice(&bytes));
-    read.transpose().map_err(damaged)
+    read.transpose().map_err(corrupt)
 }
 
-/// Where the state lies whose notes are in this plot, and which slots it has.
-pub(crate) fn places(store: &Arc<dyn Store>, plot: u32) -> Result<(Ground, Shard), Error> {
-    let shard: Shard = read(store, plot, Note::Shard)?.unwrap_or_default();
-    let ground = read(store, plot, Note::Ground)?;
-    let ground = ground.unwrap_or_else(|| Ground::new(shard.slots(), plot));
-    Ok((ground, shard))
+/// Reads the prefix map and the shard of the state whose metadata is under this prefix.
+pub(crate) fn places(store: &Arc<dyn Store>, prefix: u32) -> Result<(PrefixMap, Shard), Error> {
+    let shard: Shard = read(store, prefix, Note::Shard)?.unwrap_or_default();
+    let prefix_map = read(store, prefix, Note::PrefixMap)?;
+    let prefix_map = prefix_map.unwrap_or_else(|| PrefixMap::new(shard.slots(), prefix));
+    Ok((prefix_map, shard))
 }
 
 impl State {
-    /// The state whose notes are in `plot`; nothing there is an empty one.
+    /// Opens the state whose metadata is under this prefix. An unused prefix yields an empty state.
     pub(crate) fn open(
         store: Arc<dyn Store>,
-        plot: u32,
+        prefix: u32,
         machines: Machines,
     ) -> Result<State, Error> {
-        let applied = read(&store, plot, Note::Applied)?.unwrap_or_default();
-        let (ground, shard) = places(&store, plot)?;
+        let applied = read(&store, prefix, Note::Applied)?.unwrap_or_default();
+        let (prefix_map, shard) = places(&store, prefix)?;
         let mut sessions = Sessions::default();
-        let (mut from, to) = layout::notes(plot, Note::Session);
+        let (mut from, to) = layout::notes(prefix, Note::Session);
         loop {
             let page = store.page(&from, &to, PAGE, usize::MAX)?;
             let Some((last, _)) = page.last() else {
@@ -88,23 +90,23 @@ impl State {
             };
             from = rkv_storage::order::after(last);
             for (key, value) in page {
-                if !sessions.load(&key[NOTE_BYTES..], value) {
-                    return Err(damaged("a session"));
+                if !sessions.load(&key[METADATA_KEY_BYTES..], value) {
+                    return Err(corrupt("invalid session record"));
                 }
             }
         }
-        let (running, lacks) = match Running::open(&*store, plot, &machines)? {
+        let (running, lacks) = match Running::open(&*store, prefix, &machines)? {
             Found::Nothing => (None, None),
             Found::Running(running) => {
-                let (store, ground) = (&*store, &ground);
-                let stop = running.check_keyed_states(&Plot { store, ground });
-                (Some(running), stop.map_err(damaged)?)
+                let (store, prefix_map) = (&*store, &prefix_map);
+                let stop = running.check_keyed_states(&StoredTable { store, prefix_map });
+                (Some(running), stop.map_err(corrupt)?)
             }
-            Found::Lacking(why) => (None, Some(why)),
+            Found::Unsupported(why) => (None, Some(why)),
         };
         Ok(State {
             store,
-            ground: Arc::new(ground),
+            prefix_map: Arc::new(prefix_map),
             applied,
             shard,
             sessions,
@@ -115,46 +117,46 @@ impl State {
         })
     }
 
-    pub(crate) fn table(&self) -> Plot<'_> {
-        Plot {
+    pub(crate) fn table(&self) -> StoredTable<'_> {
+        StoredTable {
             store: &*self.store,
-            ground: &self.ground,
+            prefix_map: &self.prefix_map,
         }
     }
 
-    /// Whether the store has it only as it was when it was saved last.
+    /// Returns whether the state is in memory, and stored only as of the last checkpoint.
     pub(crate) fn is_in_memory(&self) -> bool {
         self.running.as_ref().is_some_and(|it| it.one.is_some())
     }
 
-    /// Writes what is noted of the state into another plot.
-    pub(crate) fn write_notes(&self, plot: u32, batch: &mut Batch) {
+    /// Writes the sessions and the applied index under a prefix.
+    pub(crate) fn write_notes(&self, prefix: u32, batch: &mut Batch) {
         for (key, value) in self.sessions.rows() {
-            batch.put(layout::note(plot, Note::Session, &key), value);
+            batch.put(layout::note(prefix, Note::Session, &key), value);
         }
         batch.put(
-            layout::note(plot, Note::Applied, &[]),
-            packed(&self.applied),
+            layout::note(prefix, Note::Applied, &[]),
+            to_msgpack(&self.applied),
         );
     }
 
-    /// Notes how far the state is.
+    /// Writes the applied index.
     pub(crate) fn note_applied(&self, batch: &mut Batch) {
-        let key = layout::note(self.ground.notes, Note::Applied, &[]);
-        batch.put(key, packed(&self.applied));
+        let key = layout::note(self.prefix_map.notes, Note::Applied, &[]);
+        batch.put(key, to_msgpack(&self.applied));
     }
 
-    /// Notes which slots it has, and where they lie.
+    /// Writes the shard and the prefix map.
     pub(crate) fn note_places(&self, batch: &mut Batch) {
-        let note = |note| layout::note(self.ground.notes, note, &[]);
+        let note = |note| layout::note(self.prefix_map.notes, note, &[]);
         batch.put(note(Note::Shard), self.shard.encode());
-        batch.put(note(Note::Ground), self.ground.encode());
+        batch.put(note(Note::PrefixMap), self.prefix_map.encode());
     }
 
-    /// Writes the rows of sessions that changed.
+    /// Writes the changed session records.
     pub(crate) fn write_sessions(&self, changes: Vec<Change>, batch: &mut Batch) {
         for Change { key, value } in changes {
-            let key = layout::note(self.ground.notes, Note::Session, &key);
+            let key = layout::note(self.prefix_map.notes, Note::Session, &key);
             match value {
                 Some(value) => batch.put(key, value),
                 None => batch.delete(key),
@@ -162,36 +164,36 @@ impl State {
         }
     }
 
-    /// Writes all of its notes: it is new.
+    /// Writes all metadata of a new state.
     pub(crate) fn write_all_notes(&self, batch: &mut Batch) {
-        self.write_notes(self.ground.notes, batch);
+        self.write_notes(self.prefix_map.notes, batch);
         self.note_places(batch);
         let machine = self.running.iter().filter(|it| it.one.is_none());
-        let heads = machine.map(|it| it.head(self.ground.notes, None));
+        let heads = machine.map(|it| it.head(self.prefix_map.notes, None));
         batch.ops.extend(heads);
     }
 
-    /// From this entry on it has no keys, and new ones lie in another plot.
-    pub(crate) fn move_to(&mut self, plot: u32, batch: &mut Batch) {
-        self.ground = Arc::new(self.ground.emptied(plot));
+    /// Flushes the state by switching its keys to a new prefix.
+    pub(crate) fn move_to(&mut self, prefix: u32, batch: &mut Batch) {
+        self.prefix_map = Arc::new(self.prefix_map.emptied(prefix));
         self.fresh = Layer::default();
         batch.put(
-            layout::note(self.ground.notes, Note::Ground, &[]),
-            self.ground.encode(),
+            layout::note(self.prefix_map.notes, Note::PrefixMap, &[]),
+            self.prefix_map.encode(),
         );
     }
 }
 
-pub(crate) fn packed(value: &impl Serialize) -> Bytes {
-    let packed = rmp_serde::to_vec_named(value);
-    packed.expect("a plain structure").into()
+pub(crate) fn to_msgpack(value: &impl Serialize) -> Bytes {
+    let to_msgpack = rmp_serde::to_vec_named(value);
+    to_msgpack.expect("a plain structure").into()
 }
 
-pub(crate) fn damaged(what: impl std::fmt::Display) -> Error {
-    Error::Corrupt(format!("of a strong keyspace: {what}"))
+pub(crate) fn corrupt(what: impl std::fmt::Display) -> Error {
+    Error::Corrupt(format!("in a strong keyspace: {what}"))
 }
 
-/// A copy that does not keep the buffer that the bytes came in.
+/// Returns a copy that does not retain the original buffer.
 pub(crate) fn detached(bytes: &Bytes) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }

@@ -4,7 +4,7 @@ use rkv_ring::keyspace::{Keyspace, Rule, group_number};
 use rkv_ring::{NodeName, Partition, Ring, Slot, Status};
 
 use crate::event::View;
-use crate::listed::listed;
+use crate::from_ring::listed;
 
 impl View {
     /// Returns the view of node `me`.

@@ -1,18 +1,18 @@
-//! Tells EXEC whether watched keys have changed.
+//! Determines for EXEC whether watched keys have changed.
 //!
-//! WATCH stores nothing: its client keeps a token, which says up to which entry of the log it has seen the keys. A leader
-//! notes for each of 4,096 cells of keys' hashes which entry changed a key there last. A false alarm only makes a client try
-//! again.
+//! WATCH stores nothing. The client's node keeps a token with the log index at which the keys were
+//! seen. The leader hashes keys into 4,096 cells and records the last entry that changed a key in
+//! each. A false positive only makes the client retry.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_types::place;
 
 const CELLS: usize = 4_096;
 
-/// When keys were changed last.
+/// The log indexes at which keys last changed.
 #[derive(Debug)]
 pub(crate) struct Changed {
-    /// Of what was before this entry nothing is known.
+    /// Changes before this entry are unknown.
     since: u64,
     /// The last entry that deleted all keys.
     flushed: u64,
@@ -20,7 +20,7 @@ pub(crate) struct Changed {
 }
 
 impl Changed {
-    /// A leader that begins behind this entry.
+    /// Returns the tracker of a leader that starts after this entry.
     pub(crate) fn since(index: u64) -> Changed {
         Changed {
             since: index,
@@ -29,17 +29,17 @@ impl Changed {
         }
     }
 
-    /// This entry changes a key.
+    /// Records that an entry changes a key.
     pub(crate) fn note(&mut self, key: &[u8], index: u64) {
         self.cells[cell(key)] = index;
     }
 
-    /// This entry deletes all keys, which does not change the absent ones.
+    /// Records a flush, which does not change absent keys.
     pub(crate) fn flush(&mut self, index: u64) {
         self.flushed = index;
     }
 
-    /// This entry may change any key.
+    /// Records an entry that may change any key.
     pub(crate) fn empty(&mut self, index: u64) {
         self.since = index;
     }
@@ -54,14 +54,15 @@ fn cell(key: &[u8]) -> usize {
     usize::from(u16::from_be_bytes([a, b])) % CELLS
 }
 
-/// What WATCH answers.
+/// The reply to WATCH.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Token {
-    /// The group's number and generation: another one has another log.
+    /// The group's number and generation, which identify the log.
     pub(crate) group: (u64, u32),
     /// The last entry whose writes the client can see.
     pub(crate) index: u64,
-    /// When each key ends, in unix milliseconds; 0: never; [`Token::ABSENT`]: it does not exist.
+    /// Each key's expiry time in Unix milliseconds: 0 for no TTL, [`Token::ABSENT`] if the key does
+    /// not exist.
     pub(crate) ends_ms: Vec<u64>,
 }
 
@@ -91,7 +92,7 @@ impl Token {
     }
 }
 
-/// Whether one of the keys may have changed since their token was given.
+/// Returns whether any of the keys may have changed since the token was issued.
 pub(crate) fn have_changed(
     changed: &Changed,
     group: (u64, u32),
@@ -114,9 +115,8 @@ pub(crate) fn have_changed(
 mod tests {
     use super::*;
 
-    /// Lost without it: a transaction takes effect although another client has changed what it relies on.
     #[test]
-    fn what_happened_since_the_token_counts() {
+    fn changes_since_the_token_are_detected() {
         let mut changed = Changed::since(10);
         let have = |changed: &Changed, token: &Token, key: &'static str| {
             let keys = [Bytes::from_static(key.as_bytes())];
@@ -128,12 +128,15 @@ mod tests {
             ends_ms: vec![ends_ms],
         };
         assert!(!have(&changed, &token(10, 0), "a"));
-        assert!(have(&changed, &token(9, 0), "a"), "another leader's");
+        assert!(
+            have(&changed, &token(9, 0), "a"),
+            "issued under an earlier leader"
+        );
         changed.note(b"a", 12);
         assert!(have(&changed, &token(11, 0), "a"));
         assert!(!have(&changed, &token(12, 0), "a"));
         assert!(!have(&changed, &token(11, 0), "b"));
-        assert!(have(&changed, &token(12, 5_000), "a"), "it has ended");
+        assert!(have(&changed, &token(12, 5_000), "a"), "expired");
         assert!(!have(&changed, &token(12, 5_001), "a"));
         changed.flush(13);
         assert!(have(&changed, &token(12, 0), "b"));

@@ -1,4 +1,4 @@
-//! Orders that wait for whoever carries them out next.
+//! The queue of orders for the driver thread or an inline caller.
 
 use std::collections::VecDeque;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
@@ -11,9 +11,9 @@ pub(super) struct Inbox<T> {
 
 struct Waiting<T> {
     orders: VecDeque<T>,
-    /// The thread sleeps, and nobody has woken it.
+    /// Whether the driver thread is asleep and has not been notified.
     sleeps: bool,
-    /// It is to look, whatever has come.
+    /// Whether it must run even if the queue is empty.
     is_called: bool,
 }
 
@@ -36,26 +36,27 @@ impl<T> Inbox<T> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// For the thread.
+    /// Queues an order and wakes the driver thread.
     pub(super) fn send(&self, order: T) {
         let mut waiting = self.lock();
         waiting.orders.push_back(order);
         self.wake(waiting);
     }
 
-    /// For somebody who looks soon: the thread is not woken.
+    /// Queues an order without waking the thread. The caller will process it soon.
     pub(super) fn leave(&self, order: T) {
         self.lock().orders.push_back(order);
     }
 
-    /// Has the thread look.
+    /// Makes the driver thread run.
     pub(super) fn call(&self) {
         let mut waiting = self.lock();
         waiting.is_called = true;
         self.wake(waiting);
     }
 
-    /// Wakes the thread once for each sleep, since that is a system call; and without the lock, which it needs at once.
+    /// Notifies the thread at most once per sleep, because that is a system call. The lock is
+    /// released first, since the thread needs it immediately.
     fn wake(&self, mut waiting: MutexGuard<'_, Waiting<T>>) {
         let sleeps = std::mem::take(&mut waiting.sleeps);
         drop(waiting);
@@ -68,24 +69,24 @@ impl<T> Inbox<T> {
         self.lock().orders.is_empty()
     }
 
-    /// Whether all are of this kind.
+    /// Returns whether all queued orders satisfy the predicate.
     pub(super) fn has_only(&self, is: impl Fn(&T) -> bool) -> bool {
         self.lock().orders.iter().all(is)
     }
 
-    /// The oldest, at most so many.
-    pub(super) fn take(&self, most: usize) -> VecDeque<T> {
+    /// Removes and returns up to `max` of the oldest orders.
+    pub(super) fn take(&self, max: usize) -> VecDeque<T> {
         let orders = &mut self.lock().orders;
-        let behind = orders.split_off(orders.len().min(most));
+        let behind = orders.split_off(orders.len().min(max));
         std::mem::replace(orders, behind)
     }
 
-    /// The thread sleeps until something is sent, or it is called, or for so long.
-    pub(super) fn wait(&self, most: Duration) {
+    /// Sleeps until an order is sent, the thread is called, or `max` has elapsed.
+    pub(super) fn wait(&self, max: Duration) {
         let mut waiting = self.lock();
         if waiting.orders.is_empty() && !waiting.is_called {
             waiting.sleeps = true;
-            let woken = self.came.wait_timeout(waiting, most);
+            let woken = self.came.wait_timeout(waiting, max);
             waiting = woken.unwrap_or_else(PoisonError::into_inner).0;
             waiting.sleeps = false;
         }

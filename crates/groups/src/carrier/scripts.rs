@@ -1,4 +1,4 @@
-//! The thread that evaluates what may take seconds.
+//! The thread that evaluates long-running requests.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Sender, channel};
@@ -8,10 +8,10 @@ use rkv_scripts::{Kill, Limits, Scripts};
 use crate::event::{Event, Writer};
 use crate::job::Job;
 
-/// Scripts call functions within each other, and so do patterns and JSON.
+/// Scripts, pattern matching and JSON all recurse.
 const STACK_BYTES: usize = 16 << 20;
 
-/// Begins it. `done` is told what came of each job.
+/// Starts the thread. `done` is called with the result of each job.
 pub(super) fn run(done: impl Fn(Event) + Send + 'static, kill: Kill) -> Sender<(Writer, Box<Job>)> {
     let (jobs, inbox) = channel::<(Writer, Box<Job>)>();
     let thread = std::thread::Builder::new().name("rkv-scripts".to_owned());
@@ -21,7 +21,7 @@ pub(super) fn run(done: impl Fn(Event) + Send + 'static, kill: Kill) -> Sender<(
             let (number, requests) = job.size();
             let run = AssertUnwindSafe(|| job.run(&mut scripts));
             let worked = catch_unwind(run).unwrap_or_else(|_| {
-                // It has said why. What it left is thrown away.
+                // The panic has been reported. Discard the interpreter's state.
                 scripts = Scripts::new(Limits::default(), kill.clone());
                 Job::failed(number, requests)
             });
@@ -30,7 +30,7 @@ pub(super) fn run(done: impl Fn(Event) + Send + 'static, kill: Kill) -> Sender<(
         }
     };
     if let Err(error) = thread.stack_size(STACK_BYTES).spawn(run) {
-        tracing::error!(%error, "scripts cannot be run");
+        tracing::error!(%error, "failed to start the script thread");
     }
     jobs
 }

@@ -14,10 +14,10 @@ use crate::event::tests::view_of;
 use crate::groups::Identity;
 use crate::request::{Replies, Request};
 
-/// A node that nobody else is beside.
-struct Nobody(Instant);
+/// The environment of a single node.
+struct NoPeers(Instant);
 
-impl Surroundings for Nobody {
+impl Surroundings for NoPeers {
     fn now_ms(&self) -> u64 {
         1 + self.0.elapsed().as_millis() as u64
     }
@@ -28,7 +28,7 @@ impl Surroundings for Nobody {
     fn shards(&self, _: String, _: ShardChange) {}
 }
 
-/// A node's groups, which are alone and in memory.
+/// Starts the groups of a single in-memory node.
 fn alone() -> Carrier {
     let store: Arc<dyn Store> = Arc::new(Direct::new(Arc::new(Memory::new()), Faults::default()));
     let identity = Identity {
@@ -52,15 +52,14 @@ fn alone() -> Carrier {
     view.others.clear();
     view.groups[0].founder = Some(("a".into(), groups.store()));
     view.groups[0].row = vec!["a".into()];
-    let carrier = Carrier::start(groups, store, Nobody(Instant::now())).unwrap();
+    let carrier = Carrier::start(groups, store, NoPeers(Instant::now())).unwrap();
     carrier.clock(Some(1_700_000_000_000));
     carrier.sees(view);
     carrier
 }
 
-/// Lost without it: a request that two threads carry out, or none does.
 #[test]
-fn each_request_is_carried_out_once_whoever_does_the_work() {
+fn each_request_executes_once_inline_or_on_the_driver_thread() {
     const THREADS: u64 = 8;
     const EACH: u64 = 200;
     let carrier = &alone();
@@ -73,7 +72,7 @@ fn each_request_is_carried_out_once_whoever_does_the_work() {
         };
         let done = Box::new(move |result| drop(told.send(result)));
         let (_, hand) = carrier.ask_and_help("strong", request.into(), u64::MAX, done);
-        // Every third is dropped, and the thread is to do it.
+        // Every third guard is dropped, which leaves the work to the driver thread.
         if let Some(hand) = hand.filter(|_| !turn.is_multiple_of(3)) {
             hand.help();
         }
@@ -86,14 +85,13 @@ fn each_request_is_carried_out_once_whoever_does_the_work() {
             scope.spawn(|| (0..EACH).for_each(|turn| drop(increment(turn))));
         }
     });
-    assert!(carrier.shared.takes_hands.load(Ordering::Relaxed));
+    assert!(carrier.shared.allows_inline.load(Ordering::Relaxed));
     assert_eq!(increment(0), format!(":{}\r\n", THREADS * EACH + 2));
     carrier.close();
 }
 
-/// Lost without it: of many clients' requests on one thread, all but the first wake the groups' thread.
 #[test]
-fn who_asks_behind_another_leaves_the_work_to_its_hand() {
+fn requests_from_one_thread_share_an_inline_guard() {
     let carrier = &alone();
     let ask = |told: std::sync::mpsc::Sender<()>| {
         let request = Request {
@@ -109,8 +107,8 @@ fn who_asks_behind_another_leaves_the_work_to_its_hand() {
     };
     let (told, heard) = channel();
     let long = Duration::from_secs(30);
-    // Until the keyspace serves, the thread has much to do by itself.
-    while !carrier.shared.takes_hands.load(Ordering::Relaxed) {
+    // Inline execution is enabled only after the driver thread has run.
+    while !carrier.shared.allows_inline.load(Ordering::Relaxed) {
         std::thread::yield_now();
     }
     let hand = ask(told.clone());
@@ -128,12 +126,12 @@ fn who_asks_behind_another_leaves_the_work_to_its_hand() {
     carrier.close();
 }
 
-/// What a script returns on a node alone, as its client reads it.
+/// Runs a script and returns its RESP reply.
 fn eval(carrier: &Carrier, script: &str) -> String {
     ask(carrier, &["eval", script, "1", "a"])
 }
 
-/// The reply to a command; the test's thread does the work.
+/// Runs a command inline and returns its reply.
 fn ask(carrier: &Carrier, args: &[&str]) -> String {
     let (told, heard) = channel();
     let args = args.iter();
@@ -152,9 +150,8 @@ fn ask(carrier: &Carrier, args: &[&str]) -> String {
     String::from_utf8_lossy(&reply).into_owned()
 }
 
-/// Lost without it: a script that does not end soon has no reply, or what it did before it began anew holds twice.
 #[test]
-fn scripts_are_carried_out_once_however_long_they_take() {
+fn scripts_take_effect_once_however_long_they_run() {
     let carrier = &alone();
     let count = "return redis.call('incr', KEYS[1])";
     assert_eq!(eval(carrier, count), ":1\r\n");
@@ -173,14 +170,13 @@ fn scripts_are_carried_out_once_however_long_they_take() {
     carrier.close();
 }
 
-/// Lost without it: a leader counts on with members that a script has removed on another thread, and tells wrong ranks from then on.
 #[test]
-fn ranks_are_right_behind_a_long_script() {
+fn ranks_are_correct_after_a_long_script_removes_members() {
     let carrier = &alone();
     let member = |at: usize| format!("m{at:05}");
     let add = |at: usize| ask(carrier, &["zadd", "a", &at.to_string(), &member(at)]);
     let long = "for i = 1, 200000 do end return redis.call('zremrangebyrank', KEYS[1], 700, 2099)";
-    // Then it is known to be long.
+    // The first run marks the script as long.
     assert_eq!(eval(carrier, long), ":0\r\n");
     let mut left: Vec<usize> = (0..3_000).collect();
     left.iter().for_each(|at| drop(add(*at)));
@@ -197,9 +193,8 @@ fn ranks_are_right_behind_a_long_script() {
     carrier.close();
 }
 
-/// Lost without it: a script that calls itself ends the node where threads have little room.
 #[test]
-fn scripts_within_themselves_end_by_themselves() {
+fn recursive_scripts_do_not_overflow_the_stack() {
     let carrier = &alone();
     assert_eq!(eval(carrier, "return 1"), ":1\r\n");
     for deep in [

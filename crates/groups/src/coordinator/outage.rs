@@ -9,9 +9,9 @@ use rkv_resp::Protocol;
 use rkv_ring::NodeName;
 
 use super::Coordinator;
-use crate::company::Asking;
 use crate::event::{AskId, Listed};
 use crate::request::Request;
+use crate::request_batch::PendingRequest;
 
 /// A group counts as unserved after this long. An election or a switch to a relay takes less.
 const UNSERVED_MS: u64 = 3_000;
@@ -89,13 +89,13 @@ impl Coordinator {
             commands: vec![vec!["ping".into()]],
             waits_ms: None,
         };
-        let asking = Asking {
+        let pending = PendingRequest {
             ask: AskId(0),
             keyspace: listed.keyspace.clone(),
             request: ping.into(),
             until_ms: u64::MAX,
         };
-        self.begin(now, asking.request.clone(), vec![asking]);
+        self.begin(now, pending.request.clone(), vec![pending]);
         if let Some(open) = self.open.get_mut(&self.last) {
             open.probes = Some(listed.group);
         }

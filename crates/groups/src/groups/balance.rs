@@ -1,8 +1,10 @@
-//! Spreads leaders over the nodes: a node that leads more than its share hands groups to the nodes that the ring prefers for them.
+//! Balances leaders: a node that leads more than its share of groups transfers some to the nodes
+//! that the ring prefers.
 //!
-//! The first node of a group's row is preferred, and as groups have different homes each node is that of as many. Who leads no more
-//! than its share keeps it: so a leader that was elected when a node died does not go back and forth with it. A leader that a client
-//! has chosen is pinned for a while, and does not count towards its node's share.
+//! The first node of a group's preference list is preferred. Groups have different home slots, so
+//! preferences are spread evenly. A node keeps the groups within its share, so that leadership does
+//! not flap with a failing node. A leader that a client has chosen is pinned for a while and does
+//! not count towards its node's share.
 
 use std::collections::BTreeMap;
 
@@ -13,10 +15,10 @@ use super::Groups;
 use crate::event::View;
 use crate::replica::Replica;
 
-/// So long a node must have been up to be given any.
-const STEADY_MS: u64 = 10_000;
-/// At most so many are handed over at a time.
-const AT_ONCE: usize = 16;
+/// Minimum uptime of a node before leadership is transferred to it.
+const MIN_UPTIME_MS: u64 = 10_000;
+/// Maximum number of leadership transfers per round.
+const MAX_TRANSFERS: usize = 16;
 
 /// Since when each of the others has been up.
 #[derive(Debug, Default)]
@@ -34,10 +36,10 @@ impl Balance {
     fn is_steady(&self, now: u64, node: &NodeName) -> bool {
         self.0
             .get(node)
-            .is_some_and(|since| now >= since + STEADY_MS)
+            .is_some_and(|since| now >= since + MIN_UPTIME_MS)
     }
 
-    /// Which of the groups that are led here others should lead, and who.
+    /// Returns the locally led groups to transfer, each with its target node.
     fn excess(
         &self,
         now: u64,
@@ -61,13 +63,13 @@ impl Balance {
                 others.push((group, node));
             }
         }
-        others.truncate(led.saturating_sub(share + 1).min(AT_ONCE));
+        others.truncate(led.saturating_sub(share + 1).min(MAX_TRANSFERS));
         others
     }
 }
 
 impl Groups {
-    /// Hands over what others should lead.
+    /// Transfers leadership of the groups that exceed this node's share.
     pub(super) fn balance_leaders(&mut self, now: u64, view: &View) {
         self.balance.look(now, view);
         let is_movable = |replica: &Replica| replica.leads() && !replica.is_pinned(now);
@@ -77,7 +79,9 @@ impl Groups {
             if self.is_node_full(&to) {
                 continue;
             }
-            self.with(now, of, |replica, around| replica.let_lead(&to, around));
+            self.with(now, of, |replica, env| {
+                replica.transfer_leadership(&to, env)
+            });
         }
     }
 }
@@ -90,9 +94,8 @@ mod tests {
     use super::*;
     use crate::event::tests::view_of;
 
-    /// Lost without it: the node that begins a keyspace leads all of its shards for ever, or leaders wander without end.
     #[test]
-    fn who_leads_more_than_its_share_hands_over() {
+    fn node_above_its_share_transfers_leadership() {
         let group = |number| GroupId {
             cluster: ClusterId(1),
             number,
@@ -113,15 +116,19 @@ mod tests {
         let excess = |balance: &Balance, now, leads: &dyn Fn(GroupId) -> bool| {
             balance.excess(now, &view, &me, leads).len()
         };
-        assert_eq!(excess(&balance, STEADY_MS - 1, &|_| true), 0, "too early");
         assert_eq!(
-            excess(&balance, STEADY_MS, &|_| true),
+            excess(&balance, MIN_UPTIME_MS - 1, &|_| true),
+            0,
+            "too early"
+        );
+        assert_eq!(
+            excess(&balance, MIN_UPTIME_MS, &|_| true),
             5,
             "one more than a third stays"
         );
-        assert_eq!(excess(&balance, STEADY_MS, &|of| of.number < 4), 0);
+        assert_eq!(excess(&balance, MIN_UPTIME_MS, &|of| of.number < 4), 0);
         view.others.insert("b".into(), false);
-        balance.look(STEADY_MS, &view);
-        assert!(!balance.is_steady(STEADY_MS, &"b".into()));
+        balance.look(MIN_UPTIME_MS, &view);
+        assert!(!balance.is_steady(MIN_UPTIME_MS, &"b".into()));
     }
 }

@@ -1,7 +1,8 @@
-//! Decides when shards are split and merged: each leader checks the size and load of its shard once a second.
+//! Decides when shards are split and merged. Each leader checks the size and load of its shard once
+//! a second.
 //!
-//! A split or a merge is only wished for here; see `shards` for how it is carried out. A shard rests after a change, so that nothing goes
-//! back and forth.
+//! This module only requests a change; `shards` executes it. A cooldown after each change prevents
+//! oscillation.
 
 use std::collections::BTreeMap;
 
@@ -14,30 +15,31 @@ use super::Groups;
 use super::shards::number_of;
 use crate::event::{Effect, Listed, View};
 
-/// So long a shard rests after a change.
-const REST_MS: u64 = 10_000;
-/// What a neighbour has said counts for so long.
+/// Cooldown of a shard after a split or merge.
+const COOLDOWN_MS: u64 = 10_000;
+/// How long a neighbour's usage report remains valid.
 const FRESH_MS: u64 = 3_000;
-/// A shard with more bytes is not taken in by another: its group would stand still for too long.
+/// Maximum size of a shard that can be merged into another. A larger one would be unavailable for
+/// too long.
 pub const MERGE_BYTES: u64 = 8 << 20;
 
-/// What is known of shards that may change.
+/// The inputs and status of split and merge decisions.
 #[derive(Default)]
 pub(super) struct Policies {
-    /// What neighbours are used for, whether they have rested, and when they said so.
+    /// For each neighbour: the time of its report, its usage, and whether its cooldown is over.
     neighbours: BTreeMap<GroupId, (u64, Usage, bool)>,
-    /// What stands in the way.
+    /// The reason why each blocked change cannot proceed.
     waits: BTreeMap<GroupId, String>,
-    /// A shard is to change, is counted still, or was used a moment ago.
+    /// Whether any shard needs a change, is still being counted, or has recent load.
     is_busy: bool,
 }
 
-/// What a shard needs.
+/// The change that a shard needs.
 #[derive(Debug, PartialEq, Eq)]
 enum Need {
     Nothing,
     Split,
-    /// If its right neighbour is as small.
+    /// Only if its right neighbour is small too.
     Merge,
 }
 
@@ -58,7 +60,7 @@ impl Policies {
         self.neighbours.insert(of, (now, usage, has_rested));
     }
 
-    /// Whether all shards are as they should be, and stay so while nothing happens.
+    /// Returns whether no shard needs a change, now or while the node stays idle.
     pub(super) fn rests(&self) -> bool {
         !self.is_busy
     }
@@ -70,8 +72,8 @@ impl Policies {
 }
 
 impl Groups {
-    /// Looks at each shard that is led here and may change.
-    pub(super) fn look_at_policies(&mut self, now: u64, view: &View) -> Vec<Effect> {
+    /// Applies the policy to each locally led shard that can change.
+    pub(super) fn apply_policies(&mut self, now: u64, view: &View) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.policy.waits.clear();
         self.policy.is_busy = false;
@@ -92,7 +94,7 @@ impl Groups {
                     |usage: &Usage| usage.load == 0 && need(listed, *usage) == Need::Nothing;
                 self.policy.is_busy |= !usage.as_ref().is_some_and(is_well);
             }
-            match self.weigh(now, listed, view) {
+            match self.decide_change(now, listed, view) {
                 Some(Ok(change)) => effects.push(Effect::Shards {
                     keyspace: listed.keyspace.clone(),
                     change,
@@ -110,12 +112,13 @@ impl Groups {
         let replica = self.replicas.get(&of);
         replica.is_some_and(|it| {
             let changed_ms = it.shard().changed_ms;
-            changed_ms == 0 || it.log_time_ms(now) >= changed_ms + REST_MS
+            changed_ms == 0 || it.log_time_ms(now) >= changed_ms + COOLDOWN_MS
         })
     }
 
-    /// What is to be wished for, or what stands in the way. None: the shard is as it should be.
-    fn weigh(
+    /// Returns the change to request, or the reason why it is blocked. `None` if there is nothing
+    /// to do.
+    fn decide_change(
         &mut self,
         now: u64,
         listed: &Listed,
@@ -130,9 +133,7 @@ impl Groups {
             return None;
         } else if !self.has_rested(now, of) {
             return match need {
-                Need::Split => {
-                    wait("it is split once it has rested for 10 seconds after its last change")
-                }
+                Need::Split => wait("it will be split 10 seconds after its last change"),
                 _ => None,
             };
         }
@@ -170,13 +171,13 @@ impl Groups {
         if !(is_forced || is_small) || !has_rested || next.wish.is_some() {
             None
         } else if theirs.bytes > MERGE_BYTES {
-            wait("the shard behind it is too large to be merged: it holds more than 8 MiB")
+            wait("the next shard is too large to be merged: it holds more than 8 MiB")
         } else {
             Some(Ok(ShardChange::Merge { left: group }))
         }
     }
 
-    /// Tells a neighbour what the shard that is led here is used for.
+    /// Returns a usage report of a locally led shard for its neighbour.
     pub(super) fn measured(
         &mut self,
         now: u64,
@@ -204,9 +205,8 @@ mod tests {
     use super::*;
     use crate::event::tests::view_of;
 
-    /// Lost without it: shards are split and merged in turn, or there are never as many as an operator has asked for.
     #[test]
-    fn what_is_needed_depends_on_use_and_on_the_number_of_shards() {
+    fn needed_change_depends_on_usage_and_shard_count() {
         let group = GroupId {
             cluster: ClusterId(1),
             number: 1 << 32,

@@ -14,7 +14,7 @@ use rkv_raft::Fault;
 use rkv_ring::NodeName;
 
 use super::Groups;
-use crate::coordinator::ANSWER_MS;
+use crate::coordinator::ATTEMPT_TIMEOUT_MS;
 use crate::event::Effect;
 
 /// The detours in use.
@@ -93,7 +93,7 @@ impl Groups {
     pub(super) fn choose_relay(&mut self, now: u64, node: NodeName) {
         let current = self.relays.requests.get(&node);
         // The request was sent before the current relay was chosen.
-        let is_untried = current.is_some_and(|(_, chosen_at)| now < chosen_at + ANSWER_MS);
+        let is_untried = current.is_some_and(|(_, chosen_at)| now < chosen_at + ATTEMPT_TIMEOUT_MS);
         if is_untried || node == self.me.node || self.options.fault == Fault::NoRelay {
             return;
         }
@@ -140,7 +140,7 @@ impl Groups {
                 self.out.send(to, message, body);
             }
         } else if let Some((message, body)) = unwrap(body) {
-            self.hear_via(now, (from, Some(sender)), message, body);
+            self.receive_via(now, (from, Some(sender)), message, body);
         }
     }
 }

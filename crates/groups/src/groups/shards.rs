@@ -1,6 +1,7 @@
-//! Carries out the splits and merges that the ring asks for, and reports their results to it.
+//! Executes the splits and merges that the ring requests, and reports their results to it.
 //!
-//! Between the wish and the report only the groups' logs decide. `policy` is who wishes.
+//! Between the request and the report, only the groups' logs decide. Requests originate in
+//! `policy`.
 
 use std::collections::BTreeMap;
 
@@ -13,38 +14,39 @@ use rkv_ring::keyspace::ShardChange;
 use super::Groups;
 use crate::event::{Effect, Listed, View, Wished};
 use crate::opening;
-use crate::replica::{Replica, Taken};
-use crate::state::damaged;
+use crate::replica::{Replica, SealedState};
+use crate::state::corrupt;
 
-/// How often it is looked after what is wished.
+/// Interval between steps of a pending split or merge.
 const STEP_MS: u64 = 50;
-/// How often the ring is told the same.
-const TELL_MS: u64 = 500;
-/// A sealed group wants to open again after this.
+/// Interval between repeated reports to the ring.
+const REPORT_INTERVAL_MS: u64 = 500;
+/// Time after which a sealed group asks to cancel the merge.
 const GIVE_UP_MS: u64 = 1_500;
-/// A sealed group hands out its state as often.
-const HAND_OUT_MS: u64 = 300;
-/// Who is to take a group in declines if that does not hand out its state for so long.
+/// Minimum interval between transfers of a sealed group's state.
+const SEND_STATE_INTERVAL_MS: u64 = 300;
+/// Time after which the left group declines a merge if it has not received the state.
 const PULL_MS: u64 = 5_000;
-/// So many letters to a group that is being founded are kept.
-const MOST_KEPT: usize = 256;
+/// Maximum number of Raft messages buffered for a group that is being created.
+const MAX_BUFFERED_MESSAGES: usize = 256;
 
-/// What is known of shards beside their groups' logs.
+/// The unreplicated state of splits and merges.
 #[derive(Default)]
 pub(super) struct Shards {
-    /// When it is looked after them next, if anything is wished.
+    /// The time of the next step, if a change is pending.
     pub(super) step_at: Option<u64>,
-    /// Groups that are being founded, and letters for them.
+    /// Groups that are being created, with their buffered messages.
     founded: BTreeMap<GroupId, Vec<Letter>>,
     /// Groups that are on disk and can be opened.
-    pub(super) born: Vec<GroupId>,
-    /// Who has the slots of groups that are over.
+    pub(super) ready_children: Vec<GroupId>,
+    /// The successors of merged groups.
     heirs: BTreeMap<GroupId, Elsewhere>,
-    /// Since when a neighbour is to be taken in, by the wish, and how often it was asked for its state.
+    /// For each pending merge: its start time, and the number of requests for the neighbour's
+    /// state.
     pulls: BTreeMap<(u64, u32), (u64, usize)>,
-    /// When a sealed group handed out its state last.
+    /// When each sealed group last sent its state.
     handed: BTreeMap<GroupId, u64>,
-    /// When the ring was told something of a group last.
+    /// When each group last reported to the ring.
     told: BTreeMap<GroupId, u64>,
 }
 
@@ -53,55 +55,56 @@ pub(super) fn number_of(group: GroupId) -> u32 {
     (group.number & u64::from(u32::MAX)) as u32
 }
 
-fn are_kin(one: GroupId, other: GroupId) -> bool {
+fn same_keyspace(one: GroupId, other: GroupId) -> bool {
     one.cluster == other.cluster && one.number >> 32 == other.number >> 32
 }
 
 impl Shards {
-    /// Whether a group is being founded here.
+    /// Returns whether a group is being created here.
     pub(super) fn is_founded(&self, group: GroupId) -> bool {
         self.founded.contains_key(&group)
     }
 
-    /// Keeps a letter until its group is founded.
+    /// Buffers a message until its group has been created.
     pub(super) fn keep(&mut self, letter: Letter) {
         if let Some(kept) = self.founded.get_mut(&letter.group)
-            && kept.len() < MOST_KEPT
+            && kept.len() < MAX_BUFFERED_MESSAGES
         {
             kept.push(letter);
         }
     }
 
-    /// Who has the slots of a group that is over.
+    /// Returns the group that took over the slots of a merged group.
     pub(super) fn heir(&self, group: GroupId) -> Option<&Elsewhere> {
         self.heirs.get(&group)
     }
 }
 
 impl Groups {
-    // ---- new groups --------------------------------------------------------------------------------------------------
+    // ---- new groups -----------------------------------------------------------------------------
 
-    /// Writes what splits have founded, with what was applied.
-    pub(super) fn bear_all(&mut self, now: u64, of: GroupId) {
+    /// Writes the groups created by splits, in the batch that applies the split.
+    pub(super) fn write_children(&mut self, now: u64, of: GroupId) {
         loop {
-            let births = self.replicas.get_mut(&of).map(Replica::births);
-            let births = births.filter(|births| !births.is_empty());
-            let Some(births) = births else {
+            let split_children = self.replicas.get_mut(&of).map(Replica::split_children);
+            let split_children = split_children.filter(|split_children| !split_children.is_empty());
+            let Some(split_children) = split_children else {
                 return;
             };
-            for mut birth in births {
-                let founder = birth.founder.take();
-                birth.founder = founder.filter(|id| self.may_found(now, birth.group, id));
-                self.with(now, of, |replica, around| replica.bear(birth, around));
+            for mut child in split_children {
+                let founder = child.founder.take();
+                child.founder = founder.filter(|id| self.may_found(now, child.group, id));
+                self.with(now, of, |replica, env| replica.write_child(child, env));
             }
             self.with(now, of, Replica::settle);
         }
     }
 
-    /// Whether nothing of a new group is here yet but an empty replica, which then ends: what it has voted stays on disk.
+    /// Returns whether the new group can be created here, which requires that at most an empty
+    /// replica of it exists. That replica is stopped, and its vote stays on disk.
     fn may_found(&mut self, now: u64, group: GroupId, id: &ReplicaId) -> bool {
-        let stone = self.stones.get(&group);
-        let has_left = stone.is_some_and(|it| it.is_over || it.left.contains(&id.number));
+        let tombstone = self.tombstones.get(&group);
+        let has_left = tombstone.is_some_and(|it| it.is_over || it.left.contains(&id.number));
         if has_left || self.shards.is_founded(group) {
             return false;
         }
@@ -115,15 +118,20 @@ impl Groups {
         true
     }
 
-    /// Opens the groups that have been written. True: there were some.
-    pub(super) fn open_born(&mut self, now: u64) -> bool {
-        let has_landed = |of: &GroupId| self.replicas.get(of).is_none_or(Replica::has_landed);
-        let ready = self.shards.born.iter().copied().filter(has_landed);
+    /// Opens the new groups that have been written. Returns whether there were any.
+    pub(super) fn open_children(&mut self, now: u64) -> bool {
+        let is_written = |of: &GroupId| self.replicas.get(of).is_none_or(Replica::is_written);
+        let ready = self
+            .shards
+            .ready_children
+            .iter()
+            .copied()
+            .filter(is_written);
         let ready: Vec<GroupId> = ready.collect();
-        self.shards.born.retain(|of| !ready.contains(of));
+        self.shards.ready_children.retain(|of| !ready.contains(of));
         for of in &ready {
             if let Err(error) = self.open_one(*of, now) {
-                tracing::error!(group = of.number, %error, "a new shard cannot be opened");
+                tracing::error!(group = of.number, %error, "failed to open a new shard");
             }
             let letters = self.shards.founded.remove(of);
             for letter in letters.unwrap_or_default() {
@@ -137,19 +145,19 @@ impl Groups {
         let found = opening::group(&self.store, of)?;
         let which = found
             .which
-            .ok_or_else(|| damaged("a group without a replica"))?;
+            .ok_or_else(|| corrupt("missing replica record of a new shard"))?;
         let opening = self.opening(of, which, found.saved);
         let replica = Replica::open(self.store.clone(), opening, now)?;
         self.replicas.remove(&of);
         self.is_due(of, None);
         self.add(replica, now);
-        self.aim(now);
+        self.update_targets(now);
         Ok(())
     }
 
-    // ---- wishes ------------------------------------------------------------------------------------------------------
+    // ---- requested changes ----------------------------------------------------------------------
 
-    /// Takes the next steps of all that is wished.
+    /// Advances all pending splits and merges.
     pub(super) fn step_shards(&mut self, now: u64, effects: &mut Vec<Effect>) {
         let Some(view) = self.view.clone() else {
             return;
@@ -160,21 +168,21 @@ impl Groups {
         let mut is_busy = listed.values().any(wants);
         let may_want = |(of, replica): &(&GroupId, &Replica)| {
             let listed = listed.get(of);
-            // So it is with nearly all of many groups.
+            // Fast path: nearly all groups match the ring.
             let is_as_listed =
                 listed.is_some_and(|it| !wants(it) && replica.shard().end <= it.slots.1);
             replica.holds() && !(is_as_listed && replica.shard().sealed.is_none())
         };
         let held = self.replicas.iter().filter(may_want);
         for of in held.map(|(of, _)| *of).collect::<Vec<GroupId>>() {
-            is_busy |= self.ask_for_fate(now, of, &view);
+            is_busy |= self.poll_merge_outcome(now, of, &view);
             let leads = self.replicas.get(&of).is_some_and(Replica::leads);
             if !leads {
                 continue;
             }
             let change = match listed.get(&of) {
                 Some(listed) if !listed.is_expected => self.step_shard(now, listed, &view),
-                // It serves, and the ring lists it not yet.
+                // The group is serving, but the ring does not list it yet.
                 _ if view.retired.contains(&of.number) => None,
                 _ => self.replicas.get(&of).map(|replica| ShardChange::IsSplit {
                     group: number_of(of),
@@ -183,13 +191,13 @@ impl Groups {
             };
             if let Some(change) = change {
                 is_busy = true;
-                self.tell_ring(now, of, &view, change, effects);
+                self.report_to_ring(now, of, &view, change, effects);
             }
         }
         self.shards.step_at = is_busy.then_some(now + STEP_MS);
     }
 
-    fn tell_ring(
+    fn report_to_ring(
         &mut self,
         now: u64,
         of: GroupId,
@@ -197,16 +205,19 @@ impl Groups {
         change: ShardChange,
         effects: &mut Vec<Effect>,
     ) {
-        let kin = view.groups.iter().find(|listed| are_kin(listed.group, of));
+        let kin = view
+            .groups
+            .iter()
+            .find(|listed| same_keyspace(listed.group, of));
         let told_at = self.shards.told.get(&of);
-        if let Some(kin) = kin.filter(|_| told_at.is_none_or(|at| now >= at + TELL_MS)) {
+        if let Some(kin) = kin.filter(|_| told_at.is_none_or(|at| now >= at + REPORT_INTERVAL_MS)) {
             self.shards.told.insert(of, now);
             let keyspace = kin.keyspace.clone();
             effects.push(Effect::Shards { keyspace, change });
         }
     }
 
-    /// What a leader does about a wish, or tells the ring.
+    /// Advances a leader's pending change. Returns the result to report to the ring, if any.
     fn step_shard(&mut self, now: u64, listed: &Listed, view: &View) -> Option<ShardChange> {
         let of = listed.group;
         let shard = self.replicas.get(&of)?.shard().clone();
@@ -218,12 +229,13 @@ impl Groups {
                     return Some(ShardChange::CalledOff { wish });
                 }
                 if shard.has_founded(into) {
-                    // It should have said so itself, and may have lost its majority.
+                    // The new group should have reported this itself, but may have lost its
+                    // majority.
                     let is_late = self.has_rested(now, of);
                     let group = number_of(into);
                     return is_late.then_some(ShardChange::IsSplit { group, at });
                 }
-                self.with(now, of, |it, around| it.split(at, into, true, around));
+                self.with(now, of, |it, env| it.split(at, into, true, env));
                 None
             }
             Some((wish, Wished::Absorb { right })) => match shard.fates.get(&wish) {
@@ -239,13 +251,14 @@ impl Groups {
             },
             Some((wish, Wished::Yield { left })) => {
                 if shard.sealed.is_none() && shard.declined != Some(wish) {
-                    self.with(now, of, |it, around| it.seal(left.number, wish, around));
+                    self.with(now, of, |it, env| it.seal(left.number, wish, env));
                 }
                 None
             }
-            // A ring that was recovered may have forgotten a merge; a group that was, a split.
+            // A recovered ring may have forgotten a merge, and a recovered group a split.
             None if end > listed.slots.1 => {
-                let behind = |it: &&Listed| it.slots.0 == listed.slots.1 && are_kin(it.group, of);
+                let behind =
+                    |it: &&Listed| it.slots.0 == listed.slots.1 && same_keyspace(it.group, of);
                 let next = view
                     .groups
                     .iter()
@@ -256,21 +269,21 @@ impl Groups {
                     return Some(ShardChange::IsMerged { left, right });
                 }
                 let (at, into) = (listed.slots.1, next.group);
-                self.with(now, of, |it, around| it.split(at, into, false, around));
+                self.with(now, of, |it, env| it.split(at, into, false, env));
                 None
             }
             None => None,
         }
     }
 
-    /// Asks a sealed neighbour for its state, one node after the other.
+    /// Requests a sealed neighbour's state, trying one node after another.
     fn pull(&mut self, now: u64, (left, right, wish): (GroupId, GroupId, u32), view: &View) {
         let pull = self.shards.pulls.entry((left.number, wish));
         let (since, tries) = pull.or_insert((now, 0));
         *tries += 1;
         let (since, tries) = (*since, *tries);
         if now >= since + PULL_MS {
-            self.with(now, left, |it, around| it.decline(wish, around));
+            self.with(now, left, |it, env| it.decline(wish, env));
             return;
         }
         let row = view.groups.iter().filter(|listed| listed.group == right);
@@ -282,8 +295,8 @@ impl Groups {
             .send(to, GroupMessage::Shard(message), Bytes::new());
     }
 
-    /// A sealed group asks what became of it, until it knows.
-    fn ask_for_fate(&mut self, now: u64, of: GroupId, view: &View) -> bool {
+    /// Polls for the outcome of a sealed group's merge. Returns whether the group is sealed.
+    fn poll_merge_outcome(&mut self, now: u64, of: GroupId, view: &View) -> bool {
         let fault = self.options.fault;
         let replica = self.replicas.get(&of);
         let sealed = replica.and_then(|it| Some((it.shard().sealed?, it.sealed_for(now))));
@@ -296,7 +309,7 @@ impl Groups {
         });
         let gives_up = for_ms > GIVE_UP_MS || !is_wished;
         if fault == Fault::SealForgotten && for_ms > STEP_MS {
-            self.with(now, of, |it, around| it.unseal(seal.wish, around));
+            self.with(now, of, |it, env| it.unseal(seal.wish, env));
         }
         let message = GroupMessage::Shard(ShardMessage::Fate {
             right: of,
@@ -310,9 +323,9 @@ impl Groups {
         true
     }
 
-    // ---- what groups say to each other -------------------------------------------------------------------------------
+    // ---- messages between groups ----------------------------------------------------------------
 
-    pub(super) fn hear_of_shards(
+    pub(super) fn receive_shard_message(
         &mut self,
         now: u64,
         from: NodeName,
@@ -332,9 +345,9 @@ impl Groups {
             }
             ShardMessage::Pull { right, left, wish } => {
                 let handed_at = self.shards.handed.get(&right);
-                let is_due = handed_at.is_none_or(|at| now >= at + HAND_OUT_MS);
+                let is_due = handed_at.is_none_or(|at| now >= at + SEND_STATE_INTERVAL_MS);
                 let replica = self.replicas.get(&right).filter(|_| is_due);
-                let content = replica.and_then(|it| it.hand_out(left.number, wish));
+                let content = replica.and_then(|it| it.sealed_state(left.number, wish));
                 content.map(|content| {
                     self.shards.handed.insert(right, now);
                     let message = ShardMessage::Content { right, left, wish };
@@ -342,9 +355,9 @@ impl Groups {
                 })
             }
             ShardMessage::Content { right, left, wish } => {
-                if let Some(content) = Taken::decode(body) {
-                    self.with(now, left, |it, around| {
-                        it.absorb(wish, right.number, content, around);
+                if let Some(content) = SealedState::decode(body) {
+                    self.with(now, left, |it, env| {
+                        it.absorb(wish, right.number, content, env);
                     });
                 }
                 None
@@ -356,7 +369,7 @@ impl Groups {
                 gives_up,
             } => self.fate(now, right, (left, wish), gives_up),
             ShardMessage::FateIs { right, wish, heir } => {
-                self.learn_fate(now, right, wish, heir);
+                self.handle_merge_outcome(now, right, wish, heir);
                 None
             }
         };
@@ -365,7 +378,7 @@ impl Groups {
         }
     }
 
-    /// What became of a sealed group, as far as a replica here knows.
+    /// Returns the outcome of a sealed group's merge, if a local replica knows it.
     fn fate(
         &mut self,
         now: u64,
@@ -374,7 +387,7 @@ impl Groups {
         gives_up: bool,
     ) -> Option<(ShardMessage, Bytes)> {
         let kin = self.replicas.iter();
-        let kin = kin.filter(|(of, it)| are_kin(**of, right) && **of != right && it.holds());
+        let kin = kin.filter(|(of, it)| same_keyspace(**of, right) && **of != right && it.holds());
         let mut decides = None;
         for (of, replica) in kin {
             let shard = replica.shard();
@@ -392,23 +405,23 @@ impl Groups {
             }
         }
         if let Some(of) = decides.filter(|_| gives_up) {
-            self.with(now, of, |it, around| it.decline(wish, around));
+            self.with(now, of, |it, env| it.decline(wish, env));
         }
         None
     }
 
-    fn learn_fate(&mut self, now: u64, of: GroupId, wish: u32, heir: Option<Elsewhere>) {
+    fn handle_merge_outcome(&mut self, now: u64, of: GroupId, wish: u32, heir: Option<Elsewhere>) {
         let replica = self.replicas.get(&of).filter(|it| !it.has_left());
         let seal = replica.and_then(|it| it.shard().sealed);
         if seal.is_none_or(|seal| seal.wish != wish) {
             return;
         }
         let Some(heir) = heir else {
-            self.with(now, of, |it, around| it.unseal(wish, around));
+            self.with(now, of, |it, env| it.unseal(wish, env));
             return;
         };
         self.shards.heirs.insert(of, heir);
-        self.stones.entry(of).or_default().is_over = true;
+        self.tombstones.entry(of).or_default().is_over = true;
         self.with(now, of, Replica::leave);
     }
 }

@@ -17,7 +17,7 @@ impl Groups {
         let is_blind = self.options.fault == Fault::FullStoreBlocksGroup;
         let is_full = !is_blind && self.store.refusal().is_some();
         if std::mem::replace(&mut self.is_full, is_full) != is_full {
-            self.greet(true);
+            self.send_hellos(true);
             self.review_space(now);
         }
     }
@@ -56,7 +56,8 @@ impl Groups {
         }
     }
 
-    /// Transfers leadership away from this node while it is full and the group can go on without it.
+    /// Transfers leadership away from this node while it is full and the group can go on without
+    /// it.
     pub(super) fn step_down_if_full(&mut self, now: u64) {
         if !self.is_full {
             return;
@@ -69,7 +70,9 @@ impl Groups {
             is_needed.then(|| (*of, to.site.node.clone()))
         });
         for (of, to) in transfers.collect::<Vec<_>>() {
-            self.with(now, of, |replica, around| replica.let_lead(&to, around));
+            self.with(now, of, |replica, env| {
+                replica.transfer_leadership(&to, env)
+            });
         }
     }
 }

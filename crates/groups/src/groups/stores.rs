@@ -1,4 +1,4 @@
-//! Exchanges between nodes which store each has and which groups it holds, since the ring does not say.
+//! Exchanges store IDs and held groups between nodes, since the ring records neither.
 
 use bytes::Bytes;
 use rkv_messages::groups::{GroupMessage, Held, Hello};
@@ -8,7 +8,7 @@ use super::Groups;
 use crate::event::View;
 
 impl Groups {
-    /// The replicas here that have something in them.
+    /// Returns the non-empty local replicas.
     pub(super) fn held(&self) -> impl Iterator<Item = Held> {
         let holds = self.replicas.iter().filter(|(_, replica)| replica.holds());
         holds.map(|(of, replica)| Held {
@@ -32,8 +32,8 @@ impl Groups {
         })
     }
 
-    /// Tells the others what this node has: all of them, or those that have not said it themselves.
-    pub(super) fn greet(&mut self, all: bool) {
+    /// Sends a hello to all live nodes, or only to those whose own hello is missing.
+    pub(super) fn send_hellos(&mut self, all: bool) {
         let Some(view) = self.view.as_ref().filter(|view| !view.groups.is_empty()) else {
             return;
         };
@@ -43,7 +43,7 @@ impl Groups {
         let is_due = |node: &NodeName| self.hellos.get(node).is_none_or(|hello| hello.is_full);
         let asked = others.filter(|node| all || self.is_full || is_due(node));
         let asked = asked.cloned().collect::<Vec<NodeName>>();
-        // It names all groups: so it is made only for somebody.
+        // A hello lists all groups, so build it only if there is a recipient.
         let hello = (!asked.is_empty()).then(|| self.hello(view, true));
         for (node, hello) in asked.into_iter().zip(hello.iter().cycle()) {
             self.out.send(node, hello.clone(), Bytes::new());
@@ -53,18 +53,18 @@ impl Groups {
         }
     }
 
-    /// Tells the others if other groups than before are held here.
-    pub(super) fn tell_news(&mut self) {
+    /// Announces the set of locally held groups if it has changed.
+    pub(super) fn announce_groups(&mut self) {
         let is_same = self
             .held()
             .map(|held| held.group)
             .eq(self.told.iter().copied());
         if !is_same || self.leaves {
-            self.greet(true);
+            self.send_hellos(true);
         }
     }
 
-    pub(super) fn greeted(&mut self, now: u64, from: NodeName, hello: Hello) {
+    pub(super) fn handle_hello(&mut self, now: u64, from: NodeName, hello: Hello) {
         let Some(view) = self.view.clone() else {
             return;
         };
@@ -77,7 +77,7 @@ impl Groups {
             self.out.send(from.clone(), answer, Bytes::new());
         }
         if !view.others.contains_key(&from) {
-            self.outcasts.holds(&from, &hello.holds);
+            self.removed_nodes.holds(&from, &hello.holds);
             return;
         }
         if hello.ring == view.ring {
@@ -85,26 +85,27 @@ impl Groups {
             for answered in self.suspected.values_mut() {
                 is_news |= answered.insert(from.clone());
             }
-            // An answer that changes nothing asks nobody again, else all would ask each other without end.
+            // Only a new reply triggers another round. Otherwise nodes would poll each other for
+            // ever.
             if is_news {
-                self.looks_at = now;
+                self.maintenance_at = now;
             }
         }
         if !hello.accepts.is_subset(&self.accepted) {
             self.accepted.extend(&hello.accepts);
-            self.looks_at = now;
+            self.maintenance_at = now;
         }
         let place = |hello: &Hello| (hello.store, hello.leaves);
         let groups = |hello: &Hello| -> Vec<_> { hello.holds.iter().map(|it| it.group).collect() };
         let before = self.hellos.insert(from, hello.clone());
         if before.as_ref().map(place) != Some(place(&hello)) {
-            self.aim(now);
+            self.update_targets(now);
         }
         if before.as_ref().is_some_and(|it| it.is_full) != hello.is_full {
             self.review_space(now);
         }
         if before.as_ref().map(groups) != Some(groups(&hello)) {
-            self.end_those_that_are_over(now, &view);
+            self.remove_obsolete_replicas(now, &view);
         }
     }
 }

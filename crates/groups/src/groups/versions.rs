@@ -1,4 +1,5 @@
-//! Finds the version of a machine's commands that all members understand: no leader logs a newer one.
+//! Determines the state machine version that all members support. A leader never logs a command of
+//! a newer version.
 
 use rkv_ring::NodeName;
 
@@ -7,7 +8,8 @@ use crate::event::Listed;
 use crate::replica::Replica;
 
 impl Groups {
-    /// The latest version that a node's program understands; 0: it lacks the machine. None: nothing is known of it.
+    /// Returns the latest version that a node supports: 0 if it lacks the state machine, `None` if
+    /// unknown.
     fn understands(&self, node: &NodeName, machine: &str) -> Option<u32> {
         if *node == self.me.node {
             return Some(self.machines.version(machine));
@@ -16,7 +18,7 @@ impl Groups {
         Some(hello.machines.get(machine).copied().unwrap_or(0))
     }
 
-    /// Whether a node's program cannot carry out what is in the log of this group's machine.
+    /// Returns whether a node's program is too old for the commands in this group's log.
     pub(super) fn is_too_old(&self, replica: &Replica, node: &NodeName) -> bool {
         let Some((machine, version)) = replica.machine() else {
             return false;
@@ -25,8 +27,8 @@ impl Groups {
         latest.is_some_and(|latest| latest < version)
     }
 
-    /// Tells each machine which version all of its members understand.
-    pub(super) fn tell_versions(&mut self) {
+    /// Informs each state machine replica of the version that all members support.
+    pub(super) fn update_versions(&mut self) {
         let lowest = |listed: &Listed| {
             let machine = &listed.keyspace;
             self.machines.get(machine)?;

@@ -1,32 +1,34 @@
-//! What a client asks of a machine, and what it is answered, as they travel: a [`Request`] whose only command no Redis client can send.
+//! Encodes requests to a state machine and their replies. Each is a [`Request`] with a single
+//! internal command that Redis clients cannot send.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use rkv_messages::machine::check_size;
 use rkv_resp::Protocol;
 use rkv_ring::NodeName;
 
-use crate::own::{Deed, Own};
+use crate::keyspace_commands::{KeyspaceCommand, MachineOp};
 use crate::request::Request;
 
-/// What a client asks.
+/// A request to a state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Ask {
-    /// Carry out this command.
+    /// Apply this command.
     Write(Bytes),
-    /// Answer this, by all that was acknowledged before.
+    /// Evaluate this query linearizably.
     Read(Bytes),
-    /// Answer this from any replica, by what it has.
+    /// Evaluate this query on any replica's applied state.
     Stale(Bytes),
-    /// Who leads? The answer is its name.
+    /// Return the leader's name.
     Leader,
-    /// Let this node lead; none: whichever is furthest. The answer is its name.
+    /// Transfer leadership to this node, or to any up-to-date replica for `None`. Returns the
+    /// target's name.
     HandOver(Option<NodeName>),
 }
 
-/// The same, as a replica finds it.
+/// A decoded state machine request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Asked {
-    pub(crate) deed: Deed,
+pub(crate) struct MachineRequest {
+    pub(crate) op: MachineOp,
     pub(crate) machine: String,
     pub(crate) key: Bytes,
     pub(crate) body: Bytes,
@@ -39,21 +41,21 @@ const FAILED: u8 = 1;
 const MAX_REPLY_BYTES: usize = rkv_messages::MAX_BODY - 1;
 
 impl Ask {
-    /// The request to the group of this machine; `key` is empty where there is one state for all.
+    /// Returns the request for this machine's group. `key` is empty for a single-state machine.
     pub fn of(self, machine: &str, key: Bytes) -> Request {
-        let (deed, body) = match self {
-            Ask::Write(command) => (Deed::Write, command),
-            Ask::Read(query) => (Deed::Read, query),
-            Ask::Stale(query) => (Deed::Stale, query),
-            Ask::Leader => (Deed::Leader, Bytes::new()),
+        let (op, body) = match self {
+            Ask::Write(command) => (MachineOp::Write, command),
+            Ask::Read(query) => (MachineOp::Read, query),
+            Ask::Stale(query) => (MachineOp::Stale, query),
+            Ask::Leader => (MachineOp::Leader, Bytes::new()),
             Ask::HandOver(to) => {
                 let to = to.map_or(Bytes::new(), |to| {
                     Bytes::copy_from_slice(to.as_str().as_bytes())
                 });
-                (Deed::HandOver, to)
+                (MachineOp::HandOver, to)
             }
         };
-        let name = Bytes::from_static(deed.name().as_bytes());
+        let name = Bytes::from_static(op.name().as_bytes());
         let machine = Bytes::copy_from_slice(machine.as_bytes());
         Request {
             protocol: Protocol::Resp2,
@@ -64,14 +66,14 @@ impl Ask {
 }
 
 impl Request {
-    /// What it asks of a machine; none: it has Redis commands.
-    pub(crate) fn machine(&self) -> Option<Asked> {
+    /// Returns the state machine request; `None` if these are Redis commands.
+    pub(crate) fn machine(&self) -> Option<MachineRequest> {
         let [args] = &self.commands[..] else {
             return None;
         };
-        match (Own::find(args), &args[..]) {
-            (Some(Own::Machine(deed)), [_, machine, key, body]) => Some(Asked {
-                deed,
+        match (KeyspaceCommand::find(args), &args[..]) {
+            (Some(KeyspaceCommand::Machine(op)), [_, machine, key, body]) => Some(MachineRequest {
+                op,
                 machine: String::from_utf8_lossy(machine).into_owned(),
                 key: key.clone(),
                 body: body.clone(),
@@ -81,7 +83,7 @@ impl Request {
     }
 }
 
-/// The answer as it is logged and as it travels.
+/// Encodes a reply for the log and the network.
 pub(crate) fn answer(result: Result<Bytes, String>) -> Bytes {
     let result = result.and_then(|reply| {
         check_size("the machine's reply", reply.len(), MAX_REPLY_BYTES).map(|()| reply)
@@ -96,12 +98,13 @@ pub(crate) fn answer(result: Result<Bytes, String>) -> Bytes {
     out.freeze()
 }
 
-/// What a machine has answered. An error says why a command that was carried out has no reply, or a question no answer.
+/// Decodes a state machine's reply. An error explains why an applied command or a query produced
+/// none.
 pub fn answered(bytes: &Bytes) -> Result<Bytes, String> {
     match bytes.first() {
         Some(&DONE) => Ok(bytes.slice(1..)),
         Some(_) => Err(String::from_utf8_lossy(&bytes[1..]).into_owned()),
-        None => Err("an empty answer".to_owned()),
+        None => Err("empty reply".to_owned()),
     }
 }
 
@@ -109,25 +112,24 @@ pub fn answered(bytes: &Bytes) -> Result<Bytes, String> {
 mod tests {
     use super::*;
 
-    /// Lost without it: a machine gets another command than its caller sent, or a write is taken for a read and not logged.
     #[test]
-    fn what_is_asked_of_a_machine_arrives() {
+    fn machine_requests_and_replies_round_trip() {
         let body = Bytes::from_static(b"\x00body");
         let asks = [
-            (Ask::Write(body.clone()), Deed::Write, &body[..]),
-            (Ask::Read(body.clone()), Deed::Read, &body),
-            (Ask::Stale(body.clone()), Deed::Stale, &body),
-            (Ask::Leader, Deed::Leader, b""),
-            (Ask::HandOver(Some("b".into())), Deed::HandOver, b"b"),
+            (Ask::Write(body.clone()), MachineOp::Write, &body[..]),
+            (Ask::Read(body.clone()), MachineOp::Read, &body),
+            (Ask::Stale(body.clone()), MachineOp::Stale, &body),
+            (Ask::Leader, MachineOp::Leader, b""),
+            (Ask::HandOver(Some("b".into())), MachineOp::HandOver, b"b"),
         ];
-        for (ask, deed, body) in asks {
+        for (ask, op, body) in asks {
             let request = ask.of("store", Bytes::from_static(b"key"));
             let read = Request::decode(request.encode()).unwrap();
             let asked = read.machine().unwrap();
-            assert_eq!((asked.deed, &asked.body[..]), (deed, body));
+            assert_eq!((asked.op, &asked.body[..]), (op, body));
             assert_eq!((&asked.machine[..], &asked.key[..]), ("store", &b"key"[..]));
-            assert_eq!(read.only_reads(), deed != Deed::Write);
-            assert_eq!(read.nature().is_stale, deed == Deed::Stale);
+            assert_eq!(read.only_reads(), op != MachineOp::Write);
+            assert_eq!(read.traits().is_stale, op == MachineOp::Stale);
             assert_eq!(
                 crate::serves(&read.commands[0], true),
                 Ok(false),

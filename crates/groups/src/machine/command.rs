@@ -2,26 +2,26 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// What an outcome of Redis commands never begins with.
+/// The first byte of the entry. An outcome of Redis commands never starts with it.
 const TAG: u8 = 2;
 
 /// A command in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Command {
-    /// Whose.
+    /// The state machine's name.
     pub(crate) machine: String,
-    /// The leader that took it on.
+    /// The leader that accepted the command.
     pub(crate) node: String,
     /// See [`super::Context::version`].
     pub(crate) version: u32,
-    /// Empty where there is one state for all.
+    /// Empty for a single-state machine.
     pub(crate) key: Bytes,
-    /// The machine's own bytes.
+    /// The command as the state machine encoded it.
     pub(crate) body: Bytes,
 }
 
 impl Command {
-    /// Whether an entry's body is one.
+    /// Returns whether an entry's body is a state machine command.
     pub(crate) fn is_in(body: &[u8]) -> bool {
         body.first() == Some(&TAG)
     }
@@ -40,7 +40,7 @@ impl Command {
         out.freeze()
     }
 
-    /// Reads what [`Command::encode`] wrote; none: it is damaged.
+    /// Decodes the output of [`Command::encode`]; `None` if it is corrupt.
     pub(crate) fn decode(mut bytes: Bytes) -> Option<Command> {
         if bytes.try_get_u8().ok()? != TAG {
             return None;
@@ -66,9 +66,8 @@ impl Command {
 mod tests {
     use super::*;
 
-    /// Lost without it: replicas carry out something else than the leader has logged, or take what Redis commands wrote for a command.
     #[test]
-    fn commands_are_read_as_they_were_written() {
+    fn commands_round_trip_and_differ_from_outcomes() {
         let command = Command {
             machine: "store".to_owned(),
             node: "node1".to_owned(),

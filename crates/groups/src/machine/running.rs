@@ -1,7 +1,7 @@
-//! A machine's state on one replica.
+//! A state machine's instance on one replica.
 //!
-//! A head says which machine it is. Beside it lies the only state, in pages, as it was when it was saved last; states by key
-//! lie where keys do.
+//! A header record names the state machine. A single state is stored next to it, in pages, as of
+//! the last checkpoint. Per-key states are stored like keys.
 
 use std::sync::Arc;
 
@@ -11,22 +11,22 @@ use rkv_types::{Place, Table as _, Unreadable};
 use serde::{Deserialize, Serialize};
 
 use super::{Machine, Machines, State, guarded};
-use crate::layers::Plot;
 use crate::layout::{self, Note};
+use crate::overlay::StoredTable;
 use crate::replica::Stop;
-use crate::state::damaged;
+use crate::state::corrupt;
 
-/// So long is a part of the state in the store.
+/// Size of one stored page of a single state.
 const PART_BYTES: usize = 256 << 10;
 /// Maximum number of per-key states that are decoded when a replica opens.
 const SAMPLED_STATES: usize = 16;
 
-/// As it lies in the store.
+/// The stored header record.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Head {
     machine: String,
     version: u32,
-    /// How long the only state is; none: there is one for each key.
+    /// The size of the single state; `None` if each key has a state.
     bytes: Option<u64>,
 }
 
@@ -34,33 +34,33 @@ struct Head {
 pub(crate) struct Running {
     pub(crate) name: String,
     pub(crate) machine: Arc<dyn Machine>,
-    /// The highest of its commands so far.
+    /// The highest command version so far.
     pub(crate) version: u32,
-    /// The only state; none: there is one for each key, in the store.
+    /// The single state; `None` if each key has a state in the store.
     pub(crate) one: Option<One>,
 }
 
 /// A state in memory.
 pub(crate) struct One {
     pub(crate) state: Box<dyn State>,
-    /// How long it was when it was saved last.
+    /// Its size at the last checkpoint.
     pub(crate) saved_bytes: usize,
-    /// How long the log has become since.
+    /// Bytes logged since that checkpoint.
     pub(crate) logged_bytes: usize,
 }
 
-/// What a plot says of a machine.
+/// The state machine found under a prefix.
 pub(crate) enum Found {
-    /// Nothing: no command was carried out yet, or it holds what Redis commands wrote.
+    /// None: no command has been applied yet, or the group holds Redis data.
     Nothing,
     /// A machine that this program runs.
     Running(Running),
-    /// One that it does not run, or whose state it cannot read: why.
-    Lacking(Stop),
+    /// A machine that this program lacks or whose state it cannot decode.
+    Unsupported(Stop),
 }
 
 impl Running {
-    /// A machine that nothing was asked of yet. An error says why this program cannot run it.
+    /// Creates a state machine in its initial state. Fails if this program cannot run it.
     pub(crate) fn begin(name: &str, machines: &Machines) -> Result<Running, Stop> {
         let machine = machines.get(name);
         let machine = machine.ok_or_else(|| Stop::machine_missing(name))?;
@@ -80,7 +80,7 @@ impl Running {
         })
     }
 
-    /// The same machine for another group of its keyspace. An only state has none.
+    /// Returns an instance for another group of the keyspace; `None` for a single-state machine.
     pub(crate) fn for_another(&self) -> Option<Running> {
         self.one.is_none().then(|| Running {
             name: self.name.clone(),
@@ -90,24 +90,28 @@ impl Running {
         })
     }
 
-    /// What lies in a plot.
-    pub(crate) fn open(store: &dyn Store, plot: u32, machines: &Machines) -> Result<Found, Error> {
-        let (from, to) = layout::notes(plot, Note::Machine);
+    /// Opens the state machine stored under a prefix.
+    pub(crate) fn open(
+        store: &dyn Store,
+        prefix: u32,
+        machines: &Machines,
+    ) -> Result<Found, Error> {
+        let (from, to) = layout::notes(prefix, Note::Machine);
         let Some(head) = store.get(&from)? else {
             return Ok(Found::Nothing);
         };
-        let head: Head = rmp_serde::from_slice(&head).map_err(damaged)?;
+        let head: Head = rmp_serde::from_slice(&head).map_err(corrupt)?;
         let mut running = match Running::begin(&head.machine, machines) {
             Ok(running) => running,
-            Err(why) => return Ok(Found::Lacking(why)),
+            Err(why) => return Ok(Found::Unsupported(why)),
         };
         running.version = head.version;
         let machine = &running.machine;
         if let Err(stop) = check_version(&head.machine, &**machine, head.version) {
-            return Ok(Found::Lacking(stop));
+            return Ok(Found::Unsupported(stop));
         }
         if head.bytes.is_some() != machine.is_one() {
-            return Ok(Found::Lacking(Stop::new(format!(
+            return Ok(Found::Unsupported(Stop::new(format!(
                 "machine {} has changed between `Node::machine` and `Node::machines`",
                 head.machine
             ))));
@@ -122,11 +126,11 @@ impl Running {
             .flat_map(|(_, part)| part.iter().copied())
             .collect();
         if written.len() as u64 != bytes {
-            return Err(damaged("a part of a machine's state"));
+            return Err(corrupt("incomplete state machine checkpoint"));
         }
         match guarded(|| machine.state(Some(&written))) {
             Ok(state) => one.state = state,
-            Err(error) => return Ok(Found::Lacking(Stop::bad_state(&head.machine, &error))),
+            Err(error) => return Ok(Found::Unsupported(Stop::bad_state(&head.machine, &error))),
         }
         one.saved_bytes = written.len();
         Ok(Found::Running(running))
@@ -136,17 +140,20 @@ impl Running {
     ///
     /// An incompatible program is thus noticed when it starts, and not only at the next command.
     /// A single undecodable state fails the calls for its key alone.
-    pub(crate) fn check_keyed_states(&self, plot: &Plot<'_>) -> Result<Option<Stop>, Unreadable> {
+    pub(crate) fn check_keyed_states(
+        &self,
+        stored: &StoredTable<'_>,
+    ) -> Result<Option<Stop>, Unreadable> {
         if self.one.is_some() {
             return Ok(None);
         }
         let (place, mut slot, mut stop) = (Place::default(), 0, None);
         for _ in 0..SAMPLED_STATES {
-            let Some(used) = plot.next_slot(place, slot)? else {
+            let Some(used) = stored.next_slot(place, slot)? else {
                 break;
             };
             let (from, to) = place.heads(used, 0);
-            for (_, written) in plot.range(&from, &to, 1)? {
+            for (_, written) in stored.range(&from, &to, 1)? {
                 match guarded(|| self.machine.state(Some(&written))) {
                     Ok(_) => return Ok(None),
                     Err(error) => stop = Some(Stop::bad_state(&self.name, &error)),
@@ -157,28 +164,28 @@ impl Running {
         Ok(stop)
     }
 
-    /// The row that names it, in a plot.
-    pub(crate) fn head(&self, plot: u32, bytes: Option<u64>) -> Op {
+    /// Returns the write of the header record.
+    pub(crate) fn head(&self, prefix: u32, bytes: Option<u64>) -> Op {
         let head = Head {
             machine: self.name.clone(),
             version: self.version,
             bytes,
         };
         let head = rmp_serde::to_vec_named(&head).expect("a plain structure");
-        Op::Put(layout::note(plot, Note::Machine, &[]), head.into())
+        Op::Put(layout::note(prefix, Note::Machine, &[]), head.into())
     }
 
-    /// The only state, as rows of a plot.
-    pub(crate) fn rows(&self, plot: u32, written: &Bytes) -> Vec<Op> {
+    /// Returns the writes that store a single state under a prefix.
+    pub(crate) fn rows(&self, prefix: u32, written: &Bytes) -> Vec<Op> {
         let parts = (0..written.len()).step_by(PART_BYTES).zip(0_u32..);
         let parts = parts.map(|(at, number)| {
             let part = written.slice(at..written.len().min(at + PART_BYTES));
             Op::Put(
-                layout::note(plot, Note::Machine, &number.to_be_bytes()),
+                layout::note(prefix, Note::Machine, &number.to_be_bytes()),
                 part,
             )
         });
-        let head = self.head(plot, Some(written.len() as u64));
+        let head = self.head(prefix, Some(written.len() as u64));
         std::iter::once(head).chain(parts).collect()
     }
 }

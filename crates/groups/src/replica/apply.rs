@@ -1,16 +1,16 @@
-//! Makes the writes of committed entries in the state.
+//! Applies committed entries to the state.
 
 use bytes::Bytes;
 use rkv_raft::{Content, Entry, Proposal, RequestId};
 use rkv_storage::{Batch, Op};
 use rkv_types::place::{put_replotted, slot_of};
 
-use super::{Around, Replica};
-use crate::journal::After;
+use super::{Replica, ReplicaContext};
 use crate::machine::command::Command;
 use crate::outcome::Outcome;
+use crate::shard_entry::ShardEntry;
 use crate::state::detached;
-use crate::step::Step;
+use crate::write_queue::After;
 
 impl Replica {
     pub(super) fn apply(
@@ -18,16 +18,16 @@ impl Replica {
         index: u64,
         entry: Entry,
         request: Option<RequestId>,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
         if self.has_ended {
-            // It has stopped at the entry before.
+            // The replica stopped at an earlier entry.
             return;
         }
         let content = match entry.content {
             Content::Proposal(Proposal::Command { id, body }) if Command::is_in(&body) => {
                 let at = (index, entry.time_ms);
-                return self.carry_out_command(at, (id, body), request, around);
+                return self.apply_machine_entry(at, (id, body), request, env);
             }
             content => content,
         };
@@ -36,16 +36,17 @@ impl Replica {
         let mut batch = Batch::default();
         let mut replies = None;
         match content {
-            Content::Proposal(Proposal::Command { body, .. }) if Step::is_one(&body) => {
-                let Some((step, entries)) = Step::decode(body) else {
+            Content::Proposal(Proposal::Command { body, .. }) if ShardEntry::is_one(&body) => {
+                let Some((step, entries)) = ShardEntry::decode(body) else {
                     return self.cannot_read(index);
                 };
-                self.take_step(step, entries, &mut batch, around);
+                self.take_step(step, entries, &mut batch, env);
             }
             Content::Proposal(Proposal::Command { id, body }) => {
-                // Who leads has evaluated it.
-                let ahead = self.ahead.as_mut();
-                let writes = ahead.and_then(|ahead| ahead.above.layer.take(index));
+                // The leader still has the writes from its evaluation.
+                let leader_state = self.leader_state.as_mut();
+                let writes =
+                    leader_state.and_then(|leader_state| leader_state.above.layer.take(index));
                 let Some(outcome) = Outcome::decode(body, writes) else {
                     return self.cannot_read(index);
                 };
@@ -55,26 +56,30 @@ impl Replica {
                     self.state.write_sessions(changes, &mut batch);
                 }
                 replies = Some(outcome.replies.clone());
-                self.make(index, outcome, &mut batch, around);
-                if let Some(events) = self.ahead.as_mut().and_then(|it| it.events.remove(&index)) {
-                    around.out.notify(self.of, events);
+                self.make(index, outcome, &mut batch, env);
+                if let Some(events) = self
+                    .leader_state
+                    .as_mut()
+                    .and_then(|it| it.events.remove(&index))
+                {
+                    env.out.notify(self.of, events);
                 }
             }
             Content::Proposal(Proposal::EndLife { node, boot }) => {
                 let changes = self.state.sessions.end_life(&node, boot);
                 self.state.write_sessions(changes, &mut batch);
             }
-            Content::Members(members) => self.tell_members(&members),
+            Content::Members(members) => self.notify_members(&members),
             Content::Begin | Content::Proposal(Proposal::Time) => {}
         }
-        self.has_carried_out(index);
+        self.update_machine_keys(index);
         match self.state.is_in_memory() {
-            true => self.has_logged(0, around),
-            false => self.journal.write_all(batch.ops.into_vec(), true),
+            true => self.has_logged(0, env),
+            false => self.write_queue.write_all(batch.ops.into_vec(), true),
         }
         let asked = request.and_then(|request| self.asked.remove(&request));
         if let Some(asked) = asked {
-            asked.done(replies.unwrap_or_default(), around);
+            asked.done(replies.unwrap_or_default(), env);
         }
     }
 
@@ -83,26 +88,29 @@ impl Replica {
         index: u64,
         outcome: Outcome,
         batch: &mut Batch,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
         if outcome.empties {
-            self.empty(batch, around);
+            self.empty(batch, env);
         }
         let (state, applied) = (&mut self.state, outcome.last_id);
         state.applied.keys += outcome.keys;
         state.applied.last_id = state.applied.last_id.max(applied);
-        if let Some(ahead) = &mut self.ahead {
-            ahead.above.layer.shown_upto(index);
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.above.layer.drop_through(index);
         }
         let bytes = outcome.writes.iter().map(|(key, _)| key.len()).sum();
         let mut keys = Vec::with_capacity(bytes);
         let mut writes = outcome.writes;
         writes.retain(|(key, _)| {
-            let Some(plot) = state.ground.plot_at(slot_of(key).0) else {
-                tracing::error!(group = self.of.number, "a write to slots of another group");
+            let Some(prefix) = state.prefix_map.prefix_at(slot_of(key).0) else {
+                tracing::error!(
+                    group = self.of.number,
+                    "ignored a write to another group's slots"
+                );
                 return false;
             };
-            put_replotted(&mut keys, key, plot);
+            put_replotted(&mut keys, key, prefix);
             true
         });
         let mut keys = Bytes::from(keys);
@@ -116,10 +124,10 @@ impl Replica {
         state.fresh.write(index, writes);
     }
 
-    /// Everything is deleted: the state goes on in another plot.
-    fn empty(&mut self, batch: &mut Batch, around: &mut Around<'_>) {
-        self.abandon(self.state.ground.keys());
-        self.state.move_to(around.plots.allot(), batch);
+    /// Deletes all keys by switching to a new prefix.
+    fn empty(&mut self, batch: &mut Batch, env: &mut ReplicaContext<'_>) {
+        self.abandon(self.state.prefix_map.keys());
+        self.state.move_to(env.prefixes.allocate(), batch);
         self.state.applied.keys = 0;
     }
 
@@ -127,7 +135,7 @@ impl Replica {
         self.stop(super::Stop::bad_entry(index, "it cannot be decoded"));
     }
 
-    /// Notes how far the state is, in the batch that brings it there.
+    /// Records the applied index in the same batch as the applied writes.
     pub(super) fn note_applied(&mut self) {
         let index = self.state.applied.index;
         if self.has_ended || index == self.noted || self.state.is_in_memory() {
@@ -136,8 +144,8 @@ impl Replica {
         self.noted = index;
         let mut batch = Batch::default();
         self.state.note_applied(&mut batch);
-        self.journal.write(batch.ops, true);
-        let ground = self.state.ground.clone();
-        self.journal.then(After::Applied { index, ground });
+        self.write_queue.write(batch.ops, true);
+        let prefix_map = self.state.prefix_map.clone();
+        self.write_queue.then(After::Applied { index, prefix_map });
     }
 }

@@ -1,70 +1,70 @@
-//! Deletes expired keys that nobody asks for: the leader walks all keys, some each second.
+//! Active expiry: the leader scans some keys each second and deletes the expired ones.
 
 use bytes::Bytes;
 use rkv_raft::{Event, Proposal, RequestId};
 use rkv_resp::Protocol;
 use rkv_types::Ended;
 
-use super::{Around, Replica};
-use crate::layers::Layered;
+use super::{Replica, ReplicaContext};
+use crate::overlay::Layered;
 use crate::request::Request;
 
-/// So many keys are looked at at once.
+/// Number of keys scanned per page.
 const PAGE: usize = 1_000;
-/// So many pages in a row, if many of their keys have ended.
+/// Maximum number of consecutive pages, while many of their keys have expired.
 const PAGES: usize = 10;
 
-/// How far the walk is.
+/// The progress of the scan.
 #[derive(Default)]
 pub(super) struct Expiry {
     position: u64,
-    /// The last entry when it began.
+    /// The last log index when the scan started.
     index: u64,
-    /// When the first key ends that it has seen.
+    /// The earliest expiry time seen.
     then_ms: u64,
-    /// How many it has seen that end, and how many the walk before has.
+    /// The number of keys with a TTL, in the current scan and in the previous one.
     ending: (u64, u64),
-    /// Until this time nothing ends, as long as this is the last entry.
+    /// A log index and a time: while that index is the last, no key expires before that time.
     rests: (u64, u64),
 }
 
 impl Expiry {
-    /// Whether nothing ends yet behind this last entry, at this time.
+    /// Returns whether no key can have expired at this last index and time.
     pub(super) fn rests(&self, (last, now_ms): (u64, u64)) -> bool {
         self.rests.0 == last && now_ms < self.rests.1
     }
 }
 
 impl Replica {
-    /// How many keys end at some time, as a leader has counted them last.
+    /// Returns the number of keys with a TTL, as of the leader's last scan.
     pub(crate) fn ending(&self) -> u64 {
-        let ahead = self.ahead.as_ref();
-        ahead.map_or(0, |ahead| ahead.expiry.ending.1)
+        let leader_state = self.leader_state.as_ref();
+        leader_state.map_or(0, |leader_state| leader_state.expiry.ending.1)
     }
 
-    /// Looks at the next keys.
-    pub(super) fn expire(&mut self, around: &mut Around<'_>) {
+    /// Scans the next keys.
+    pub(super) fn expire(&mut self, env: &mut ReplicaContext<'_>) {
         for _ in 0..PAGES {
-            match self.expire_page(around) {
-                // Where few have ended there is no hurry.
+            match self.expire_page(env) {
+                // Continue only while more than a tenth of the keys have expired.
                 Some(ended) if ended > PAGE / 10 => {}
                 _ => return,
             }
         }
     }
 
-    /// Returns how many had ended; none: nothing could be looked at.
-    fn expire_page(&mut self, around: &mut Around<'_>) -> Option<usize> {
-        let ahead = self.ahead.as_ref().filter(|it| it.may_write())?;
-        let now_ms = self.group.log_time_ms(around.now);
-        let (last, expiry) = (self.group.last(), &ahead.expiry);
+    /// Scans one page and returns the number of expired keys; `None` if the scan cannot continue.
+    fn expire_page(&mut self, env: &mut ReplicaContext<'_>) -> Option<usize> {
+        let leader_state = self.leader_state.as_ref().filter(|it| it.may_write())?;
+        let now_ms = self.group.log_time_ms(env.now);
+        let (last, expiry) = (self.group.last(), &leader_state.expiry);
         if expiry.rests((last, now_ms)) {
             return None;
         }
         let position = expiry.position;
-        let layers = &[&ahead.above.layer, &self.state.fresh];
-        let plot = self.state.table();
-        let table = Layered { layers, plot };
+        let layers = &[&leader_state.above.layer, &self.state.fresh];
+        let stored = self.state.table();
+        let table = Layered { layers, stored };
         let Ended {
             keys,
             next,
@@ -73,11 +73,11 @@ impl Replica {
         } = match rkv_types::ended(&table, now_ms, position, PAGE) {
             Ok(found) => found,
             Err(error) => {
-                tracing::warn!(%error, "keys whose time has come stay for now");
+                tracing::warn!(%error, "failed to scan for expired keys; will retry");
                 return None;
             }
         };
-        let expiry = &mut self.ahead.as_mut()?.expiry;
+        let expiry = &mut self.leader_state.as_mut()?.expiry;
         if position == 0 {
             (expiry.index, expiry.then_ms, expiry.ending.0) = (last, u64::MAX, 0);
         }
@@ -95,16 +95,16 @@ impl Replica {
                 commands: vec![[name].into_iter().chain(keys).collect()],
                 waits_ms: None,
             };
-            let evaluated = self.evaluate(&mut request, None, around)?.ok()?;
+            let evaluated = self.evaluate(&mut request, None, env)?.ok()?;
             let (id, body) = (None, evaluated.outcome.encode());
-            // Nobody waits for it.
+            // No client waits for this proposal.
             let request = RequestId(0);
             let proposal = Proposal::Command { id, body };
             let before = self.group.last();
-            self.take(around.now, Event::Propose { request, proposal });
+            self.take(env.now, Event::Propose { request, proposal });
             let index = self.group.last();
-            let ahead = self.ahead.as_mut().filter(|_| index > before)?;
-            ahead.has_appended(index, evaluated);
+            let leader_state = self.leader_state.as_mut().filter(|_| index > before)?;
+            leader_state.has_appended(index, evaluated);
         }
         (next != 0).then_some(count)
     }

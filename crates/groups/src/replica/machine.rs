@@ -1,9 +1,11 @@
-//! Runs a program's own state machines: the leader logs their commands, and each replica applies them once a majority has them.
+//! Runs custom state machines: the leader logs their commands, and each replica applies them once
+//! they are committed.
 //!
-//! A command that is in the log takes effect on all replicas or on none, whatever becomes of it: where the machine's own code fails
-//! or panics, it does so everywhere, and the caller is told. Decoding is the exception, because it depends on the program: a replica
-//! that cannot decode a command or its state stops (see `stop`). What a command wants done outside is done by the leader that took
-//! it on, if that still leads in the same term when it applies it.
+//! A logged command has the same result on all replicas. If the state machine's code fails or
+//! panics, it does so everywhere, and the caller gets the error. Decoding is the exception, because
+//! it depends on the program: a replica that cannot decode a command or its state stops (see
+//! `stop`). A command's side effects run on the leader that accepted it, provided that it still
+//! leads in the same term when it applies the command.
 
 use bytes::Bytes;
 use rkv_messages::groups::GroupAnswer;
@@ -12,20 +14,20 @@ use rkv_ring::NodeName;
 use rkv_types::place::slot_of;
 use rkv_types::{Place, Table, Unreadable};
 
-use super::leader::{Ahead, Asked};
+use super::leader::{LeaderRequest, LeaderState};
 use super::stop::{Stop, check_command};
-use super::{Around, Replica};
-use crate::layers::Layered;
+use super::{Replica, ReplicaContext};
+use crate::keyspace_commands::MachineOp;
 use crate::machine::command::Command;
 use crate::machine::running::{Running, check_version};
 use crate::machine::{Applied, Context, Role, State, ask, guarded};
 use crate::outcome::Outcome;
-use crate::own::Deed;
+use crate::overlay::Layered;
 use crate::state::detached;
 
-/// A leader that is to split its shard takes no commands on for so long, unless it can do so before.
+/// Maximum time for which a leader defers commands before a split.
 const HOLD_MS: u64 = 200;
-/// An entry without a command is taken for so long.
+/// Estimated size of a log entry, excluding its command.
 const OTHER_BYTES: usize = 64;
 /// Duration for which the balancer leaves a leader in place that a client has chosen.
 const PIN_MS: u64 = 15 * 60 * 1_000;
@@ -40,31 +42,31 @@ pub(super) struct Hosting {
 }
 
 impl Replica {
-    // ---- the leader --------------------------------------------------------------------------------------------------
+    // ---- leader ---------------------------------------------------------------------------------
 
-    /// Puts a command into the log, if the machine has nothing against it.
+    /// Logs a command if the state machine's check accepts it.
     pub(super) fn take_command(
         &mut self,
-        mut asked: Asked,
-        wanted: ask::Asked,
-        around: &mut Around<'_>,
+        mut asked: LeaderRequest,
+        wanted: ask::MachineRequest,
+        env: &mut ReplicaContext<'_>,
     ) {
-        // The machine looks at what is applied. A neighbour's keys may be in the log only.
+        // The check reads applied state, but an absorbed shard's keys may be only in the log.
         let is_behind = Replica::misses(&self.state.shard, asked.request.as_ref(), None).is_some();
-        let holds = |ahead: &Ahead| around.now < ahead.holds_until;
-        if is_behind || self.ahead.as_ref().is_some_and(holds) {
-            return asked.answer(GroupAnswer::Busy, Bytes::new(), around);
+        let holds = |leader_state: &LeaderState| env.now < leader_state.holds_until;
+        if is_behind || self.leader_state.as_ref().is_some_and(holds) {
+            return asked.answer(GroupAnswer::Busy, Bytes::new(), env);
         }
         let checked = self.with_state(&wanted, |state| state.check(&wanted.body));
         match checked {
             Some(Ok(())) => {}
-            Some(Err(why)) => return asked.refuse(&why, around),
-            None => return asked.ask_elsewhere(around),
+            Some(Err(why)) => return asked.refuse(&why, env),
+            None => return asked.redirect(env),
         }
         let version = match self.version_for(&wanted) {
             Ok(Some(version)) => version,
-            Ok(None) => return asked.answer(GroupAnswer::Busy, Bytes::new(), around),
-            Err(why) => return asked.refuse(&why, around),
+            Ok(None) => return asked.answer(GroupAnswer::Busy, Bytes::new(), env),
+            Err(why) => return asked.refuse(&why, env),
         };
         let command = Command {
             machine: wanted.machine,
@@ -77,16 +79,16 @@ impl Replica {
         let (id, body) = (Some(asked.id().clone()), command.encode());
         let request = self.note(asked);
         let proposal = Proposal::Command { id, body };
-        self.take(around.now, Event::Propose { request, proposal });
-        if let Some(ahead) = &mut self.ahead {
-            ahead.above.keys = ahead.above.keys.max(1);
-            ahead.has_machine = true;
+        self.take(env.now, Event::Propose { request, proposal });
+        if let Some(leader_state) = &mut self.leader_state {
+            leader_state.above.keys = leader_state.above.keys.max(1);
+            leader_state.has_machine = true;
         }
     }
 
     /// Returns the version to log a command with, or `None` while the versions of the other
     /// members are unknown. Fails if a member's program is too old to decode the command.
-    fn version_for(&self, wanted: &ask::Asked) -> Result<Option<u32>, String> {
+    fn version_for(&self, wanted: &ask::MachineRequest) -> Result<Option<u32>, String> {
         let common = self.hosting.common_version;
         let running = self.state.running.as_ref();
         let current = running.map_or(1, |it| it.version.max(common.unwrap_or(1)));
@@ -106,51 +108,67 @@ impl Replica {
         }
     }
 
-    /// What commands do to a machine's keys is known once they are carried out. So a leader that must know takes no more on until it
-    /// has carried out all, which is a matter of milliseconds. True: it has.
-    pub(super) fn has_carried_out_all(&mut self, around: &Around<'_>) -> bool {
+    /// Returns whether all state machine commands have been applied. If not, defers new ones until
+    /// they are, which takes milliseconds. A command's effect on the key count is known only after
+    /// it is applied.
+    pub(super) fn drain_machine_commands(&mut self, env: &ReplicaContext<'_>) -> bool {
         let is_done = self.group.last() == self.state.applied.index;
-        let Some(ahead) = self.ahead.as_mut().filter(|ahead| ahead.has_machine) else {
+        let Some(leader_state) = self
+            .leader_state
+            .as_mut()
+            .filter(|leader_state| leader_state.has_machine)
+        else {
             return true;
         };
-        ahead.holds_until = match is_done {
+        leader_state.holds_until = match is_done {
             true => 0,
-            false => around.now + HOLD_MS,
+            false => env.now + HOLD_MS,
         };
         is_done
     }
 
-    /// Answers what needs no entry of the log; this replica leads, and has applied all that was acknowledged before.
+    /// Serves a state machine request that needs no log entry and has passed the read barrier.
     pub(super) fn answer_about_machine(
         &mut self,
-        asked: Asked,
-        wanted: &ask::Asked,
-        around: &mut Around<'_>,
+        asked: LeaderRequest,
+        wanted: &ask::MachineRequest,
+        env: &mut ReplicaContext<'_>,
     ) {
         let name = |node: &NodeName| Bytes::copy_from_slice(node.as_str().as_bytes());
-        let answer = match wanted.deed {
-            Deed::Leader => Ok(name(&self.id.site.node)),
-            Deed::HandOver => self.hand_over_to(&wanted.body, around).map(|to| name(&to)),
-            Deed::Write | Deed::Read | Deed::Stale => return self.query(asked, wanted, around),
+        let answer = match wanted.op {
+            MachineOp::Leader => Ok(name(&self.id.site.node)),
+            MachineOp::HandOver => self.hand_over_to(&wanted.body, env).map(|to| name(&to)),
+            MachineOp::Write | MachineOp::Read | MachineOp::Stale => {
+                return self.query(asked, wanted, env);
+            }
         };
         match answer {
-            Ok(answer) => asked.answer(GroupAnswer::Done, ask::answer(Ok(answer)), around),
-            Err(why) => asked.refuse(&why, around),
+            Ok(answer) => asked.answer(GroupAnswer::Done, ask::answer(Ok(answer)), env),
+            Err(why) => asked.refuse(&why, env),
         }
     }
 
-    /// Answers from what is applied here.
-    pub(super) fn query(&mut self, asked: Asked, wanted: &ask::Asked, around: &mut Around<'_>) {
+    /// Evaluates a query against the locally applied state.
+    pub(super) fn query(
+        &mut self,
+        asked: LeaderRequest,
+        wanted: &ask::MachineRequest,
+        env: &mut ReplicaContext<'_>,
+    ) {
         let answer = self.with_state(wanted, |state| state.query(&wanted.body));
         match answer {
-            Some(answer) => asked.answer(GroupAnswer::Done, ask::answer(answer), around),
-            None => asked.ask_elsewhere(around),
+            Some(answer) => asked.answer(GroupAnswer::Done, ask::answer(answer), env),
+            None => asked.redirect(env),
         }
     }
 
-    /// Begins to hand leadership over, and says to whom. A request for the current leader pins
+    /// Starts a leadership transfer and returns its target. A request for the current leader pins
     /// leadership to it; clients send one when the transfer has completed.
-    fn hand_over_to(&mut self, to: &[u8], around: &mut Around<'_>) -> Result<NodeName, String> {
+    fn hand_over_to(
+        &mut self,
+        to: &[u8],
+        env: &mut ReplicaContext<'_>,
+    ) -> Result<NodeName, String> {
         let (me, to) = (&self.id, String::from_utf8_lossy(to));
         let members = self.group.members();
         let mut voters = members.voters.iter();
@@ -166,10 +184,10 @@ impl Replica {
         };
         let node = found.site.node.clone();
         if found == self.id {
-            self.hosting.pinned_until = around.now + PIN_MS;
+            self.hosting.pinned_until = env.now + PIN_MS;
         } else {
             self.hosting.pinned_until = 0;
-            self.take(around.now, Event::Transfer { to: found });
+            self.take(env.now, Event::Transfer { to: found });
         }
         Ok(node)
     }
@@ -179,19 +197,20 @@ impl Replica {
         now < self.hosting.pinned_until
     }
 
-    /// Hands leadership to the replica on `node` if that has all.
-    pub(crate) fn let_lead(&mut self, node: &NodeName, around: &mut Around<'_>) {
+    /// Transfers leadership to the replica on `node` if it is up to date.
+    pub(crate) fn transfer_leadership(&mut self, node: &NodeName, env: &mut ReplicaContext<'_>) {
         let mut voters = self.group.members().voters.iter();
         let found = voters.find(|id| id.site.node == *node && self.group.has_caught_up(id));
         if let Some(to) = found.cloned() {
-            self.take(around.now, Event::Transfer { to });
+            self.take(env.now, Event::Transfer { to });
         }
     }
 
-    /// Shows the state of a key, or the only one, as it is applied. None: this program does not run the machine.
+    /// Calls `see` with the applied state of a key, or the single state. `None` if this program
+    /// lacks the state machine.
     fn with_state<T>(
         &self,
-        wanted: &ask::Asked,
+        wanted: &ask::MachineRequest,
         see: impl FnOnce(&dyn State) -> Result<T, String>,
     ) -> Option<Result<T, String>> {
         let machine = self.state.machines.get(&wanted.machine)?;
@@ -213,29 +232,29 @@ impl Replica {
         Some(guarded(|| see(&*machine.state(written.as_deref())?)))
     }
 
-    /// The state of a key, as it is applied.
+    /// Returns the applied, serialized state of a key.
     fn written(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
         let layers = &[&self.state.fresh];
-        let plot = self.state.table();
-        Layered { layers, plot }.get(&Place::default().head(key))
+        let stored = self.state.table();
+        Layered { layers, stored }.get(&Place::default().head(key))
     }
 
-    // ---- every replica -----------------------------------------------------------------------------------------------
+    // ---- all replicas ---------------------------------------------------------------------------
 
-    /// Carries a command out.
-    pub(super) fn carry_out_command(
+    /// Applies a committed state machine command, unless it is a duplicate.
+    pub(super) fn apply_machine_entry(
         &mut self,
         (index, time_ms): (u64, u64),
         (id, body): (Option<CommandId>, Bytes),
         request: Option<RequestId>,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
         let bytes = body.len();
         let Some(command) = Command::decode(body) else {
-            return self.cannot_go_on(&Stop::bad_entry(index, "it is corrupt"));
+            return self.record_and_stop(&Stop::bad_entry(index, "it is corrupt"));
         };
         if let Err(why) = self.runs(&command.machine, command.version) {
-            return self.cannot_go_on(&why);
+            return self.record_and_stop(&why);
         }
         let before = self.state.applied;
         (self.state.applied.index, self.state.applied.time_ms) = (index, time_ms);
@@ -243,58 +262,65 @@ impl Replica {
         let reply = match standing {
             Some(Standing::Closed) => None,
             Some(Standing::Done(reply)) => Some(reply),
-            Some(Standing::Open) | None => {
-                match self.apply_command(&command, id.as_ref(), around) {
-                    Ok((reply, later)) => {
-                        if request.is_some() {
-                            around.out.run(later);
-                        }
-                        Some(reply)
+            Some(Standing::Open) | None => match self.apply_command(&command, id.as_ref(), env) {
+                Ok((reply, later)) => {
+                    if request.is_some() {
+                        env.out.run(later);
                     }
-                    Err(stop) => {
-                        self.state.applied = before;
-                        return self.cannot_go_on(&stop);
-                    }
+                    Some(reply)
                 }
-            }
+                Err(stop) => {
+                    self.state.applied = before;
+                    return self.record_and_stop(&stop);
+                }
+            },
         };
         let asked = request.and_then(|request| self.asked.remove(&request));
         match (asked, reply) {
-            (Some(asked), Some(reply)) => asked.done(reply, around),
-            // Its coordinator waits for nothing any more.
-            (Some(asked), None) => asked.answer(GroupAnswer::Unsure, Bytes::new(), around),
+            (Some(asked), Some(reply)) => asked.done(reply, env),
+            // The coordinator has already completed the request.
+            (Some(asked), None) => asked.answer(GroupAnswer::Unsure, Bytes::new(), env),
             (None, _) => {}
         }
-        self.has_carried_out(index);
-        self.has_logged(bytes, around);
+        self.update_machine_keys(index);
+        self.has_logged(bytes, env);
     }
 
-    /// How many keys a machine has is known up to this entry.
-    pub(super) fn has_carried_out(&mut self, index: u64) {
+    /// Updates the leader's key count after the entry at `index` was applied.
+    pub(super) fn update_machine_keys(&mut self, index: u64) {
         let (last, keys) = (self.group.last(), self.state.applied.keys);
-        if let Some(ahead) = self.ahead.as_mut().filter(|ahead| ahead.has_machine) {
-            // Others may be on their way.
-            let least = i64::from(last > index);
-            ahead.above.keys = keys.max(least);
+        if let Some(leader_state) = self
+            .leader_state
+            .as_mut()
+            .filter(|leader_state| leader_state.has_machine)
+        {
+            // Unapplied entries may add keys.
+            let min = i64::from(last > index);
+            leader_state.above.keys = keys.max(min);
         }
     }
 
-    /// Whether this program can carry out commands of this version; the first one says whose the group is.
+    /// Fails if this program cannot apply commands of this machine and version. The first command
+    /// determines the group's state machine.
     pub(super) fn runs(&mut self, machine: &str, version: u32) -> Result<(), Stop> {
         if self.state.running.is_none() {
             let running = Running::begin(machine, &self.state.machines)?;
             if running.one.is_some() {
-                // What comes before a state in memory is noted like that of any other group.
+                // Entries before the in-memory state exists are recorded as in any other group.
                 self.note_applied();
             } else {
-                let head = running.head(self.state.ground.notes, None);
-                self.journal.write([head], true);
+                let head = running.head(self.state.prefix_map.notes, None);
+                self.write_queue.write([head], true);
             }
             self.state.running = Some(running);
-            self.tell_role();
-            self.tell_members(&self.members().clone());
+            self.notify_role();
+            self.notify_members(&self.members().clone());
         }
-        let running = self.state.running.as_mut().expect("it was just begun");
+        let running = self
+            .state
+            .running
+            .as_mut()
+            .expect("the state machine was just started");
         if running.name != machine {
             return Err(Stop::new(format!(
                 "it has the machine {}, not {machine}",
@@ -305,20 +331,20 @@ impl Replica {
         if running.version < version {
             running.version = version;
             if running.one.is_none() {
-                let head = running.head(self.state.ground.notes, None);
-                self.journal.write([head], true);
+                let head = running.head(self.state.prefix_map.notes, None);
+                self.write_queue.write([head], true);
             }
         }
         Ok(())
     }
 
-    /// Changes the state, and notes the reply in the session. Fails, without having changed anything, if
-    /// the command or the state of its key cannot be read or decoded.
+    /// Applies a command and records its reply in the session. Fails without any change if the
+    /// command or the state of its key cannot be read or decoded.
     fn apply_command(
         &mut self,
         command: &Command,
         id: Option<&CommandId>,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) -> Result<(Bytes, Vec<crate::machine::Later>), Stop> {
         let index = self.state.applied.index;
         let cx = Context {
@@ -338,7 +364,11 @@ impl Replica {
             None => {
                 let written = self.written(&command.key);
                 let written = written.map_err(|error| Stop::bad_entry(index, error))?;
-                let running = self.state.running.as_ref().expect("it runs");
+                let running = self
+                    .state
+                    .running
+                    .as_ref()
+                    .expect("the state machine is running");
                 let state = guarded(|| running.machine.state(written.as_deref()));
                 let mut state = state.map_err(|error| {
                     Stop::bad_entry(index, Stop::bad_state(&running.name, &error).reason)
@@ -377,39 +407,42 @@ impl Replica {
             self.state.write_sessions(changes, &mut batch);
         }
         if !self.state.is_in_memory() {
-            if let (Some(ahead), Some((head, _))) = (&mut self.ahead, outcome.writes.first()) {
-                ahead.census.note(&[(slot_of(head).0, outcome.keys)]);
+            if let (Some(leader_state), Some((head, _))) =
+                (&mut self.leader_state, outcome.writes.first())
+            {
+                leader_state.stats.note(&[(slot_of(head).0, outcome.keys)]);
             }
-            self.make(index, outcome, &mut batch, around);
-            self.journal.write(batch.ops, true);
+            self.make(index, outcome, &mut batch, env);
+            self.write_queue.write(batch.ops, true);
         }
         Ok((reply, later))
     }
 
-    /// The log has become longer by so much.
-    pub(super) fn has_logged(&mut self, bytes: usize, around: &mut Around<'_>) {
+    /// Records log growth and starts a checkpoint if one is due.
+    pub(super) fn has_logged(&mut self, bytes: usize, env: &mut ReplicaContext<'_>) {
         let running = self.state.running.as_mut();
         if let Some(one) = running.and_then(|it| it.one.as_mut()) {
             one.logged_bytes += bytes + OTHER_BYTES;
-            self.save_if_outgrown(around);
+            self.save_if_outgrown(env);
         }
     }
 
-    /// The machine of the group, and the version of its commands that are in the log; none: no command was carried out yet.
+    /// Returns the group's state machine and its logged command version; `None` before the first
+    /// command is applied.
     pub(crate) fn machine(&self) -> Option<(&str, u32)> {
         let running = self.state.running.as_ref()?;
         Some((&running.name, running.version))
     }
 
-    /// All members understand commands up to this version.
+    /// Records the highest version that all members support.
     pub(crate) fn all_understand(&mut self, version: u32) {
         self.hosting.common_version = Some(version);
     }
 
-    // ---- hooks -------------------------------------------------------------------------------------------------------
+    // ---- hooks ----------------------------------------------------------------------------------
 
-    /// Tells the machine what this replica is.
-    pub(super) fn tell_role(&self) {
+    /// Notifies the state machine of this replica's role.
+    pub(super) fn notify_role(&self) {
         let status = self.group.status();
         let role = match self.leads() {
             true => Role::Leader,
@@ -423,8 +456,8 @@ impl Replica {
         self.tell(|state| state.on_role(&role));
     }
 
-    /// Tells it who has a replica.
-    pub(super) fn tell_members(&self, members: &Members) {
+    /// Notifies the state machine of the nodes that have a replica.
+    pub(super) fn notify_members(&self, members: &Members) {
         let nodes: std::collections::BTreeSet<&NodeName> =
             members.all().map(|id| &id.site.node).collect();
         let nodes: Vec<NodeName> = nodes.into_iter().cloned().collect();
@@ -435,7 +468,7 @@ impl Replica {
         let Some(running) = &self.state.running else {
             return;
         };
-        // It has said why, if it panicked.
+        // A panic has already been reported.
         let _ = guarded(|| {
             match &running.one {
                 Some(one) => tell(&*one.state),

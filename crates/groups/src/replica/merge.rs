@@ -1,8 +1,10 @@
-//! Merges a shard with its right neighbour by copying the neighbour's keys, so only small shards are merged.
+//! Merges a shard with its right neighbour by copying the neighbour's keys, so only small shards
+//! are merged.
 //!
-//! The right group seals itself: it serves nothing, and hands out its state. The left one's log takes that in with one entry, or
-//! declines, whichever comes first: it alone decides. The right group opens again only when shown that it was declined, and goes when
-//! shown that it was taken in.
+//! The right group seals itself: it stops serving and sends its state on request. The left group's
+//! log alone decides, with one entry that absorbs the state or one that declines, whichever comes
+//! first. The right group unseals only when it learns that the merge was declined, and is deleted
+//! when it learns that it was absorbed.
 
 use std::sync::Arc;
 
@@ -14,14 +16,14 @@ use rkv_types::place::{replot, slot_of};
 use rkv_types::{Place, Table as _};
 use serde::{Deserialize, Serialize};
 
-use super::{Around, Replica};
-use crate::layout::{self, NOTE_BYTES, NOTES_SLOT, Note};
+use super::{Replica, ReplicaContext};
+use crate::layout::{self, METADATA_KEY_BYTES, METADATA_SLOT, Note};
 use crate::outcome::Outcome;
 use crate::shard::Shard;
-use crate::step::Step;
+use crate::shard_entry::ShardEntry;
 
-/// What is taken in must fit into one entry of the log.
-const MOST_BYTES: usize = 16 << 20;
+/// Maximum size of an absorbed state, which must fit into one log entry.
+const MAX_BYTES: usize = 16 << 20;
 
 /// The state of a sealed group.
 #[derive(Debug)]
@@ -30,22 +32,22 @@ pub(crate) struct Content {
     entries: Bytes,
 }
 
-/// What is known of it beside its entries.
+/// The metadata of that state.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Head {
     pub(super) shard: Shard,
     pub(super) keys: i64,
     pub(super) last_id: u64,
-    /// The log's time there.
+    /// The log's time in the sealed group.
     #[serde(default)]
     pub(super) time_ms: u64,
-    /// Its machine, and the highest version of its commands so far.
+    /// Its state machine and the highest command version so far.
     #[serde(default)]
     pub(super) machine: Option<(String, u32)>,
 }
 
 impl Content {
-    /// As it travels.
+    /// Encodes the state for the network.
     pub(crate) fn encode(&self) -> Bytes {
         let head = rmp_serde::to_vec_named(&self.head).expect("a plain structure");
         let mut out = ItemsWriter::new();
@@ -53,7 +55,7 @@ impl Content {
         out.finish()
     }
 
-    /// Reads what [`Content::encode`] wrote.
+    /// Decodes the output of [`Content::encode`].
     pub(crate) fn decode(body: Bytes) -> Option<Content> {
         let (head, entries) = read_items(body).ok()?.pop()?;
         let head = rmp_serde::from_slice(&head).ok()?;
@@ -62,63 +64,68 @@ impl Content {
 }
 
 impl Replica {
-    /// As its log has it.
+    /// Returns the shard as of the last applied entry.
     pub(crate) fn shard(&self) -> &Shard {
         &self.state.shard
     }
 
-    /// As this leader has appended it.
-    pub(crate) fn shard_ahead(&self) -> Option<&Shard> {
-        self.ahead.as_ref().map(|ahead| &ahead.shard)
+    /// Returns the shard as of the last appended entry; `None` on a follower.
+    pub(crate) fn appended_shard(&self) -> Option<&Shard> {
+        self.leader_state
+            .as_ref()
+            .map(|leader_state| &leader_state.shard)
     }
 
-    /// How long its group has served nothing, as this replica knows.
+    /// Returns how long this replica has known its group to be sealed.
     pub(crate) fn sealed_for(&self, now: u64) -> u64 {
         now.saturating_sub(self.sealed_at)
     }
 
-    /// The group stops serving, and waits for its left neighbour.
-    pub(crate) fn seal(&mut self, left: u64, wish: u32, around: &mut Around<'_>) {
+    /// Proposes to stop serving until the left neighbour has decided.
+    pub(crate) fn seal(&mut self, left: u64, wish: u32, env: &mut ReplicaContext<'_>) {
         let is_open = |shard: &Shard| shard.sealed.is_none();
-        if !self.may_step() || !self.shard_ahead().is_some_and(is_open) {
+        if !self.may_step() || !self.appended_shard().is_some_and(is_open) {
             return;
         }
-        if self.append_step(&Step::Seal { left, wish }, &Bytes::new(), around)
-            && let Some(ahead) = &mut self.ahead
+        if self.append_step(&ShardEntry::Seal { left, wish }, &Bytes::new(), env)
+            && let Some(leader_state) = &mut self.leader_state
         {
-            ahead.shard.seal(left, wish, self.group.last());
-            self.send_away(around);
+            leader_state.shard.seal(left, wish, self.group.last());
+            self.redirect_blocked(env);
         }
     }
 
-    /// The left neighbour has declined: the group serves again.
-    pub(crate) fn unseal(&mut self, wish: u32, around: &mut Around<'_>) {
+    /// Proposes to serve again, after the left neighbour has declined.
+    pub(crate) fn unseal(&mut self, wish: u32, env: &mut ReplicaContext<'_>) {
         let is_sealed = |shard: &Shard| shard.sealed.is_some_and(|seal| seal.wish == wish);
-        if !self.may_step() || !self.shard_ahead().is_some_and(is_sealed) {
+        if !self.may_step() || !self.appended_shard().is_some_and(is_sealed) {
             return;
         }
-        if self.append_step(&Step::Unseal { wish }, &Bytes::new(), around)
-            && let Some(ahead) = &mut self.ahead
+        if self.append_step(&ShardEntry::Unseal { wish }, &Bytes::new(), env)
+            && let Some(leader_state) = &mut self.leader_state
         {
-            ahead.shard.unseal(wish, self.group.log_time_ms(around.now));
+            leader_state
+                .shard
+                .unseal(wish, self.group.log_time_ms(env.now));
         }
     }
 
-    /// Declines to take a neighbour in, once for all.
-    pub(crate) fn decline(&mut self, wish: u32, around: &mut Around<'_>) {
+    /// Proposes to decline a merge. The decision is final.
+    pub(crate) fn decline(&mut self, wish: u32, env: &mut ReplicaContext<'_>) {
         let is_open = |shard: &Shard| shard.sealed.is_none() && !shard.fates.contains_key(&wish);
-        if !self.may_step() || !self.shard_ahead().is_some_and(is_open) {
+        if !self.may_step() || !self.appended_shard().is_some_and(is_open) {
             return;
         }
-        if self.append_step(&Step::Decline { wish }, &Bytes::new(), around)
-            && let Some(ahead) = &mut self.ahead
+        if self.append_step(&ShardEntry::Decline { wish }, &Bytes::new(), env)
+            && let Some(leader_state) = &mut self.leader_state
         {
-            ahead.shard.decide(wish, false);
+            leader_state.shard.decide(wish, false);
         }
     }
 
-    /// All that this sealed group has, for the neighbour that is to take it in. None: the store does not show all of it yet.
-    pub(crate) fn hand_out(&self, left: u64, wish: u32) -> Option<Content> {
+    /// Returns this sealed group's state for its left neighbour. `None` if it is not sealed for
+    /// this merge, is too large, or is not fully stored yet.
+    pub(crate) fn sealed_state(&self, left: u64, wish: u32) -> Option<Content> {
         let shard = &self.state.shard;
         let seal = shard.sealed.filter(|it| (it.left, it.wish) == (left, wish));
         if self.has_ended || self.shown.0 < seal?.index {
@@ -127,14 +134,17 @@ impl Replica {
         let (mut entries, mut slot) = (ItemsWriter::new(), shard.first);
         let place = Place::default();
         while let Some(next) = self.state.table().next_slot(place, slot).ok()? {
-            for (from, to) in layout::stretches(next, self.state.ground.plot_at(next)?) {
-                let found = self.state.store.page(&from, &to, usize::MAX, MOST_BYTES);
+            for (from, to) in layout::slot_ranges(next, self.state.prefix_map.prefix_at(next)?) {
+                let found = self.state.store.page(&from, &to, usize::MAX, MAX_BYTES);
                 for (key, value) in found.ok()? {
                     entries.push(&replot(&key, 0), &value);
                 }
             }
-            if entries.bytes() > MOST_BYTES {
-                tracing::warn!(group = self.of.number, "a shard is too large to be merged");
+            if entries.bytes() > MAX_BYTES {
+                tracing::warn!(
+                    group = self.of.number,
+                    "cannot merge a shard: it is too large"
+                );
                 return None;
             }
             slot = next + 1;
@@ -155,30 +165,31 @@ impl Replica {
         Some(Content { head, entries })
     }
 
-    /// Takes the right neighbour in, if it is still that.
+    /// Proposes to absorb the right neighbour, if it is still adjacent.
     pub(crate) fn absorb(
         &mut self,
         wish: u32,
         right: u64,
         content: Content,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
         let Content { head, entries } = content;
-        let Some(ahead) = self.ahead.as_ref().filter(|_| self.may_step()) else {
+        let Some(leader_state) = self.leader_state.as_ref().filter(|_| self.may_step()) else {
             return;
         };
-        let is_behind = self.group.log_time_ms(around.now) < head.time_ms;
-        if ahead.shard.fates.contains_key(&wish) || is_behind {
-            // Its keys must not see time go back: that comes within moments, and so does the state once more.
+        let is_behind = self.group.log_time_ms(env.now) < head.time_ms;
+        if leader_state.shard.fates.contains_key(&wish) || is_behind {
+            // Time must not go back for its keys. The clock soon catches up, and the state is
+            // resent.
             return;
-        } else if !ahead.shard.can_absorb(wish, head.shard.first) {
-            return self.decline(wish, around);
+        } else if !leader_state.shard.can_absorb(wish, head.shard.first) {
+            return self.decline(wish, env);
         }
         let Some((mut outcome, _)) = read(&head, &entries) else {
             return;
         };
-        outcome.last_id = outcome.last_id.max(ahead.above.last_id);
-        let step = Step::Absorb {
+        outcome.last_id = outcome.last_id.max(leader_state.above.last_id);
+        let step = ShardEntry::Absorb {
             wish,
             right,
             shard: head.shard.clone(),
@@ -186,17 +197,17 @@ impl Replica {
             last_id: head.last_id,
             machine: head.machine.clone(),
         };
-        if self.append_step(&step, &entries, around)
-            && let Some(ahead) = &mut self.ahead
+        if self.append_step(&step, &entries, env)
+            && let Some(leader_state) = &mut self.leader_state
         {
-            let (index, time_ms) = (self.group.last(), self.group.log_time_ms(around.now));
-            ahead.shard.absorb(wish, time_ms, right, &head.shard);
-            ahead.has_machine |= head.machine.is_some();
-            ahead.has_taken_in(index, outcome);
+            let (index, time_ms) = (self.group.last(), self.group.log_time_ms(env.now));
+            leader_state.shard.absorb(wish, time_ms, right, &head.shard);
+            leader_state.has_machine |= head.machine.is_some();
+            leader_state.has_taken_in(index, outcome);
         }
     }
 
-    /// The same on every replica.
+    /// Applies a committed merge.
     pub(super) fn take_in(
         &mut self,
         wish: u32,
@@ -204,7 +215,7 @@ impl Replica {
         head: &Head,
         entries: Bytes,
         batch: &mut Batch,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
         let (index, shard) = (self.state.applied.index, &head.shard);
         let Some((outcome, sessions)) = read(head, &entries) else {
@@ -216,28 +227,30 @@ impl Replica {
         if let Some((machine, version)) = &head.machine
             && let Err(why) = self.runs(machine, *version)
         {
-            // A program that has the machine must apply this entry again.
+            // A program that has the state machine must apply this entry again.
             self.state.applied.index = index - 1;
-            return self.cannot_go_on(&why);
+            return self.record_and_stop(&why);
         }
         let time_ms = self.state.applied.time_ms;
         self.state.shard.absorb(wish, time_ms, right, shard);
-        let mut ground = (*self.state.ground).clone();
-        ground.extend(shard.end, around.plots.allot());
-        self.state.ground = Arc::new(ground);
+        let mut prefix_map = (*self.state.prefix_map).clone();
+        prefix_map.extend(shard.end, env.prefixes.allocate());
+        self.state.prefix_map = Arc::new(prefix_map);
         let changes = self.state.sessions.take_in(sessions);
         self.state.write_sessions(changes, batch);
-        self.make(index, outcome, batch, around);
+        self.make(index, outcome, batch, env);
     }
 }
 
-/// What is written when a group is taken in, and the sessions that it brings.
+/// Decodes an absorbed state into its writes and its sessions.
 fn read(head: &Head, entries: &Bytes) -> Option<(Outcome, Sessions)> {
     let (mut writes, mut sessions) = (Vec::new(), Sessions::default());
     for (key, value) in read_items(entries.clone()).ok()? {
         match slot_of(&key).0 {
-            NOTES_SLOT if !sessions.load(key.get(NOTE_BYTES..)?, value.clone()) => return None,
-            NOTES_SLOT => {}
+            METADATA_SLOT if !sessions.load(key.get(METADATA_KEY_BYTES..)?, value.clone()) => {
+                return None;
+            }
+            METADATA_SLOT => {}
             _ => writes.push((key, Some(value))),
         }
     }

@@ -1,8 +1,8 @@
-//! Sends the state to a member that lacks too much of the log, and takes in another's.
+//! Sends snapshots to members that are too far behind, and installs received ones.
 //!
-//! The state is read as it is at one applied index, and travels page by page, each when the one before is stored. The receiver
-//! keeps it in a plot of its own until it is whole and synced; then one batch changes over. What is left of half a state is
-//! found by its plot's note.
+//! A snapshot is the state at one applied index. It is sent page by page, each after the previous
+//! one is stored. The receiver writes it under a new prefix and switches over in one batch once it
+//! is complete and synced. After a crash, the prefix's marker record identifies a partial snapshot.
 //!
 //! An unacknowledged page is followed by loss probes on the same connection, and is retransmitted
 //! only if the receiver reports it missing. Receivers that do not reply to probes get a timeout.
@@ -17,35 +17,35 @@ use rkv_raft::{Base, Event, GroupId, ReplicaId};
 use rkv_storage::{Error, Op, Scan};
 use rkv_types::place::replot;
 
-use super::{Around, Replica};
-use crate::ground::{Ground, Piece};
-use crate::journal::After;
-use crate::plots::Plots;
+use super::{Replica, ReplicaContext};
+use crate::prefix_map::{PrefixMap, PrefixRange};
+use crate::prefixes::Prefixes;
 use crate::state::State;
+use crate::write_queue::After;
 
 const PAGE_BYTES: usize = 1 << 20;
 /// How long a page may be unacknowledged before it is probed for or retransmitted.
-const AGAIN_MS: u64 = 1_000;
+const RETRY_MS: u64 = 1_000;
 /// Maximum number of transmissions of one page.
-const MOST_TRIES: u32 = 15;
+const MAX_TRIES: u32 = 15;
 /// How long probes may go unanswered, in addition to the page's transfer allowance.
 const PROBE_TIMEOUT_MS: u64 = 60_000;
 /// Marks a page number as a loss probe. Bits 48 to 62 identify the transmission that is probed for.
 const PROBE_FLAG: u64 = 1 << 63;
 const PAGE_NUMBER_BITS: u32 = 48;
 
-/// A state on its way to a member.
+/// An outgoing snapshot.
 #[derive(Default)]
 pub(super) struct Outgoing {
-    /// None: it has not begun.
+    /// `None` until the transfer starts.
     sending: Option<Sending>,
 }
 
 struct Sending {
     base: Box<Base>,
-    /// Where the state lies that is sent. The replica may have moved on.
-    ground: Arc<Ground>,
-    /// None: it is being opened.
+    /// The location of the state being sent. The replica may have switched prefixes since.
+    prefix_map: Arc<PrefixMap>,
+    /// `None` while the scan is being opened.
     rest: Option<Scan>,
     number: u64,
     page: Bytes,
@@ -54,12 +54,12 @@ struct Sending {
     tries: u32,
 }
 
-/// A state that comes in.
+/// An incoming snapshot.
 pub(super) struct Incoming {
     from: ReplicaId,
     base: Box<Base>,
-    plot: u32,
-    /// The page that comes next.
+    prefix: u32,
+    /// The next expected page.
     next: u64,
     /// The number of pages that are written and were acknowledged.
     stored: u64,
@@ -95,7 +95,7 @@ impl Sending {
         }
     }
 
-    /// Reads the next page. False: the store cannot be read.
+    /// Reads the next page. Returns `false` if the store cannot be read.
     fn read(&mut self) -> bool {
         let Some(rest) = &mut self.rest else {
             return false;
@@ -105,7 +105,7 @@ impl Sending {
             match rest.next() {
                 None => break true,
                 Some(Err(_)) => return false,
-                Some(Ok((key, value))) if self.ground.holds(&key) => {
+                Some(Ok((key, value))) if self.prefix_map.holds(&key) => {
                     items.push(&replot(&key, 0), &value);
                 }
                 Some(Ok(_)) => {}
@@ -120,113 +120,112 @@ impl Sending {
 }
 
 impl Replica {
-    /// A member is to get the state.
-    pub(super) fn is_to_send(&mut self, to: ReplicaId) {
+    /// Queues a snapshot for a member.
+    pub(super) fn queue_snapshot(&mut self, to: ReplicaId) {
         self.outgoing.insert(to, Outgoing::default());
     }
 
-    /// Begins to send, if the store shows exactly what it was given.
-    pub(super) fn begin_sending(&mut self, around: &mut Around<'_>) {
+    /// Starts the queued snapshots if no write batch is in flight.
+    pub(super) fn begin_sending(&mut self, env: &mut ReplicaContext<'_>) {
         let waits = |outgoing: &Outgoing| outgoing.sending.is_none();
-        if !self.journal.is_still() || !self.outgoing.values().any(waits) {
+        if !self.write_queue.is_still() || !self.outgoing.values().any(waits) {
             return;
         }
         let waiting = self.outgoing.iter().filter(|(_, outgoing)| waits(outgoing));
         let waiting: Vec<ReplicaId> = waiting.map(|(to, _)| to.clone()).collect();
         for to in waiting {
-            let (index, ground) = self.shown.clone();
+            let (index, prefix_map) = self.shown.clone();
             let Some(base) = self.group.head(index) else {
-                self.has_sent(&to, around.now);
+                self.has_sent(&to, env.now);
                 continue;
             };
             let sending = Sending {
                 base: Box::new(base),
-                ground,
+                prefix_map,
                 rest: None,
                 number: 0,
                 page: Bytes::new(),
                 is_last: false,
-                sent_at: around.now,
+                sent_at: env.now,
                 tries: 0,
             };
             let sending = Some(sending);
             self.outgoing.insert(to.clone(), Outgoing { sending });
-            around.out.snapshot(self.of, self.life, to);
+            env.out.snapshot(self.of, self.life, to);
         }
     }
 
-    /// The state can be read.
+    /// Starts sending once the scan is open.
     pub(crate) fn opened(
         &mut self,
         to: &ReplicaId,
         entries: Result<Scan, Error>,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
         let sending = self.outgoing.get_mut(to);
         let sending = sending.and_then(|outgoing| outgoing.sending.as_mut());
         if let Some(sending) = sending.filter(|sending| sending.rest.is_none()) {
-            // One that failed ends the sending.
+            // A failed scan ends the transfer.
             sending.rest = entries.ok();
-            self.send_next_page(to, around);
+            self.send_next_page(to, env);
         }
     }
 
-    fn send_next_page(&mut self, to: &ReplicaId, around: &mut Around<'_>) {
+    fn send_next_page(&mut self, to: &ReplicaId, env: &mut ReplicaContext<'_>) {
         let sending = self.outgoing.get_mut(to);
         let sending = sending.and_then(|outgoing| outgoing.sending.as_mut());
         match sending.is_some_and(Sending::read) {
-            true => self.send_page(to, around),
-            false => self.has_sent(to, around.now),
+            true => self.send_page(to, env),
+            false => self.has_sent(to, env.now),
         }
     }
 
-    fn send_page(&mut self, to: &ReplicaId, around: &mut Around<'_>) {
+    fn send_page(&mut self, to: &ReplicaId, env: &mut ReplicaContext<'_>) {
         let sending = self.outgoing.get_mut(to);
         let Some(sending) = sending.and_then(|outgoing| outgoing.sending.as_mut()) else {
             return;
         };
-        if sending.tries >= MOST_TRIES {
-            return self.has_sent(to, around.now);
+        if sending.tries >= MAX_TRIES {
+            return self.has_sent(to, env.now);
         }
-        sending.sent_at = around.now;
+        sending.sent_at = env.now;
         sending.tries += 1;
         let message = sending.message(self.of, &self.id, to, sending.number);
         let page = sending.page.clone();
-        around.out.send(to.site.node.clone(), message, page);
+        env.out.send(to.site.node.clone(), message, page);
     }
 
-    /// The sending is over, however it went.
+    /// Ends a transfer, whether or not it succeeded.
     fn has_sent(&mut self, to: &ReplicaId, now: u64) {
         self.outgoing.remove(to);
         self.take(now, Event::SnapshotEnded { to: to.clone() });
     }
 
     /// Probes for overdue pages, and retransmits those whose timeout has passed.
-    pub(super) fn send_again(&mut self, around: &mut Around<'_>) {
+    pub(super) fn send_again(&mut self, env: &mut ReplicaContext<'_>) {
         let mut timed_out = Vec::new();
         for (to, outgoing) in &self.outgoing {
-            let is_overdue =
-                |it: &&Sending| it.rest.is_some() && around.now >= it.sent_at + AGAIN_MS;
+            let is_overdue = |it: &&Sending| it.rest.is_some() && env.now >= it.sent_at + RETRY_MS;
             let Some(sending) = outgoing.sending.as_ref().filter(is_overdue) else {
                 continue;
             };
-            let can_probe = self.group.answers_loss_probes(to, around.now);
+            let can_probe = self.group.answers_loss_probes(to, env.now);
             let allowance = transfer_allowance_ms(sending.page.len());
             let timeout = match can_probe {
                 true => PROBE_TIMEOUT_MS + allowance,
-                false if sending.tries == 1 => AGAIN_MS + allowance,
+                false if sending.tries == 1 => RETRY_MS + allowance,
                 // The receiver is probably gone, and the log is retained until the sender gives up.
-                false => AGAIN_MS,
+                false => RETRY_MS,
             };
-            if around.now >= sending.sent_at + timeout {
+            if env.now >= sending.sent_at + timeout {
                 timed_out.push(to.clone());
             } else if can_probe {
                 let probe = sending.message(self.of, &self.id, to, sending.probe_number());
-                around.out.send(to.site.node.clone(), probe, Bytes::new());
+                env.out.send(to.site.node.clone(), probe, Bytes::new());
             }
         }
         for to in timed_out {
-            self.send_page(&to, around);
+            self.send_page(&to, env);
         }
     }
 
@@ -236,68 +235,68 @@ impl Replica {
         from: &ReplicaId,
         index: u64,
         number: u64,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
         let sending = self.outgoing.get_mut(from);
         let Some(sending) = sending.and_then(|outgoing| outgoing.sending.as_mut()) else {
             return;
         };
         if (sending.base.at.index, sending.probe_number()) == (index, number) {
-            return self.send_page(from, around);
+            return self.send_page(from, env);
         }
         if (sending.base.at.index, sending.number) != (index, number) {
             return;
         }
         if sending.is_last {
-            return self.has_sent(from, around.now);
+            return self.has_sent(from, env.now);
         }
         sending.number += 1;
         sending.tries = 0;
-        self.send_next_page(from, around);
+        self.send_next_page(from, env);
     }
 
-    /// A page of a state came.
+    /// Handles a snapshot page or a loss probe.
     pub(crate) fn page(
         &mut self,
         from: ReplicaId,
         base: Box<Base>,
         (number, is_last): (u64, bool),
         body: Bytes,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
         if self.has_ended {
             return;
         }
         let is_probe = number & PROBE_FLAG != 0;
         let page = number & ((1 << PAGE_NUMBER_BITS) - 1);
-        let goes_on = |it: &Incoming| it.from == from && it.base.at == base.at;
-        let incoming = self.incoming.as_ref().filter(|it| goes_on(it));
+        let continues = |it: &Incoming| it.from == from && it.base.at == base.at;
+        let incoming = self.incoming.as_ref().filter(|it| continues(it));
         let (stored, received) = incoming.map_or((0, 0), |it| (it.stored, it.next));
         if base.at.index <= self.state.applied.index || page < stored {
-            // It has that, and its answer was lost.
-            return self.has_page(&from, base.at.index, page, around);
+            // The page is not needed or its acknowledgement was lost.
+            return self.has_page(&from, base.at.index, page, env);
         }
         if is_probe {
             if page >= received {
-                self.has_page(&from, base.at.index, number, around);
+                self.has_page(&from, base.at.index, number, env);
             }
             return;
         }
-        if number == 0 && !self.incoming.as_ref().is_some_and(goes_on) {
+        if number == 0 && !self.incoming.as_ref().is_some_and(continues) {
             self.discard_incoming();
-            let plot = around.plots.allot();
-            self.journal
-                .write([Plots::unused(Piece::whole(plot))], false);
+            let prefix = env.prefixes.allocate();
+            self.write_queue
+                .write([Prefixes::unused(PrefixRange::whole(prefix))], false);
             self.incoming = Some(Incoming {
                 from: from.clone(),
                 base: base.clone(),
-                plot,
+                prefix,
                 next: 0,
                 stored: 0,
                 is_whole: false,
             });
         }
-        let incoming = self.incoming.as_mut().filter(|it| goes_on(it));
+        let incoming = self.incoming.as_mut().filter(|it| continues(it));
         let Some(incoming) = incoming.filter(|it| it.next == number) else {
             return;
         };
@@ -306,30 +305,30 @@ impl Replica {
         };
         incoming.next += 1;
         incoming.is_whole = is_last;
-        let plot = incoming.plot;
-        let put = |(key, value): (Bytes, Bytes)| Op::Put(replot(&key, plot), value);
-        self.journal.write(items.into_iter().map(put), true);
-        self.journal.then(After::Page { plot, number });
+        let prefix = incoming.prefix;
+        let put = |(key, value): (Bytes, Bytes)| Op::Put(replot(&key, prefix), value);
+        self.write_queue.write(items.into_iter().map(put), true);
+        self.write_queue.then(After::Page { prefix, number });
         if is_last {
-            self.journal.sync();
+            self.write_queue.sync();
         }
     }
 
-    pub(super) fn page_landed(&mut self, plot: u32, number: u64, around: &mut Around<'_>) {
-        let incoming = self.incoming.as_mut().filter(|it| it.plot == plot);
+    pub(super) fn page_written(&mut self, prefix: u32, number: u64, env: &mut ReplicaContext<'_>) {
+        let incoming = self.incoming.as_mut().filter(|it| it.prefix == prefix);
         let Some(incoming) = incoming else {
             return;
         };
         incoming.stored = number + 1;
         let (from, base) = (incoming.from.clone(), incoming.base.clone());
         let is_whole = incoming.is_whole && incoming.next == number + 1;
-        self.has_page(&from, base.at.index, number, around);
+        self.has_page(&from, base.at.index, number, env);
         if is_whole {
-            self.take(around.now, Event::Received(*base));
+            self.take(env.now, Event::Received(*base));
         }
     }
 
-    fn has_page(&self, to: &ReplicaId, index: u64, number: u64, around: &mut Around<'_>) {
+    fn has_page(&self, to: &ReplicaId, index: u64, number: u64, env: &mut ReplicaContext<'_>) {
         let message = GroupMessage::Paged {
             group: self.of,
             from: self.id.clone(),
@@ -337,40 +336,41 @@ impl Replica {
             index,
             number,
         };
-        around.out.send(to.site.node.clone(), message, Bytes::new());
+        env.out.send(to.site.node.clone(), message, Bytes::new());
     }
 
-    /// The state that came takes the place of this replica's.
-    pub(super) fn install(&mut self, index: u64, _around: &mut Around<'_>) {
+    /// Replaces this replica's state with the received snapshot.
+    pub(super) fn install(&mut self, index: u64, _around: &mut ReplicaContext<'_>) {
         let incoming = self.incoming.take();
         let Some(incoming) = incoming.filter(|it| it.base.at.index == index) else {
-            // The group's first entry: an empty state is as far.
+            // This is the group's first entry, for which the empty state is correct.
             return;
         };
-        self.journal.write([self.record(incoming.plot)], false);
-        let used = Plots::used(Piece::whole(incoming.plot));
-        self.journal.write([used], false);
-        self.discard_saving();
-        self.abandon(self.state.ground.all());
+        self.write_queue
+            .write([self.record(incoming.prefix)], false);
+        let used = Prefixes::used(PrefixRange::whole(incoming.prefix));
+        self.write_queue.write([used], false);
+        self.discard_checkpoint();
+        self.abandon(self.state.prefix_map.all());
         let (store, machines) = (self.state.store.clone(), self.state.machines.clone());
-        match State::open(store, incoming.plot, machines) {
+        match State::open(store, incoming.prefix, machines) {
             Ok(state) => self.state = state,
             Err(error) => {
                 let reason = format!("failed to read a received snapshot: {error}");
                 self.stop(super::Stop::new(reason));
             }
         }
-        // What the state notes of itself may be below the index, if the last entries changed nothing.
+        // The recorded index may be lower if the last entries changed nothing.
         self.state.applied.index = index;
         self.noted = 0;
         if let Some(why) = self.state.lacks.take() {
-            self.cannot_go_on(&why);
+            self.record_and_stop(&why);
         }
         if self.state.is_in_memory() {
-            let ground = self.state.ground.clone();
-            self.journal.then(After::Applied { index, ground });
+            let prefix_map = self.state.prefix_map.clone();
+            self.write_queue.then(After::Applied { index, prefix_map });
         }
-        self.tell_role();
+        self.notify_role();
     }
 
     pub(super) fn discard(&mut self, index: u64) {
@@ -385,7 +385,7 @@ impl Replica {
 
     pub(super) fn discard_incoming(&mut self) {
         if let Some(incoming) = self.incoming.take() {
-            self.abandon([Piece::whole(incoming.plot)]);
+            self.abandon([PrefixRange::whole(incoming.prefix)]);
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Splits a shard: its upper slots become a new group without copying, since the keys stay where they are in each store.
+//! Splits a shard: its upper slots become a new group. No keys are copied, since they stay in place
+//! in each store.
 //!
-//! The leader writes where, and who founds the new group. A replica that applies that narrows its slots, and founds its part of the
-//! new group in the same batch. Whoever has more than an empty replica of that, or a stone, only lets the slots go.
+//! The leader logs the split point and the new group's initial members. A replica that applies the
+//! entry narrows its slots and creates its replica of the new group in the same batch. A store that
+//! already has a non-empty replica of that group, or a tombstone, only releases the slots.
 
 use std::sync::Arc;
 
@@ -14,154 +16,163 @@ use rkv_ring::NodeName;
 use rkv_storage::{Batch, Op};
 
 use super::merge::Head;
-use super::{Around, Replica, Which};
-use crate::journal::After;
-use crate::layers::Layer;
+use super::{Replica, ReplicaContext, ReplicaRecord};
 use crate::layout::{self, Row};
 use crate::machine::running::Running;
-use crate::reach::Reach;
+use crate::overlay::Layer;
 use crate::request::Request;
+use crate::request_slots::SlotSpan;
 use crate::shard::Shard;
-use crate::state::{Applied, State, packed};
-use crate::step::Step;
+use crate::shard_entry::ShardEntry;
+use crate::state::{Applied, State, to_msgpack};
+use crate::write_queue::After;
 
-/// This store's part of a new group.
-pub(crate) struct Birth {
-    /// Which.
+/// This store's part of a group created by a split.
+pub(crate) struct SplitChild {
+    /// The new group.
     pub(crate) group: GroupId,
-    /// This store's replica of it; none: it founds nothing here.
+    /// This store's replica of it; `None` if none is created here.
     pub(crate) founder: Option<ReplicaId>,
     members: Members,
     state: State,
 }
 
 impl Replica {
-    // ---- the leader --------------------------------------------------------------------------------------------------
+    // ---- leader ---------------------------------------------------------------------------------
 
-    /// Whether this leader may change its shard now.
+    /// Returns whether this leader may change its shard now.
     pub(super) fn may_step(&self) -> bool {
-        let ahead = self.ahead.as_ref();
-        !self.has_ended && ahead.is_some_and(|ahead| !ahead.apart.is_busy())
+        let leader_state = self.leader_state.as_ref();
+        !self.has_ended
+            && leader_state.is_some_and(|leader_state| !leader_state.background.is_busy())
     }
 
-    /// Gives the slots from `at` on to a group, once it is known how many keys go. What cannot be now is tried again. `is_new`: the
-    /// group begins with them; else it has others' in their place, and these are dropped.
-    pub(crate) fn split(&mut self, at: u16, group: GroupId, is_new: bool, around: &mut Around<'_>) {
-        // A single state has no parts.
+    /// Proposes to move the slots from `at` onwards to `group`, once their key count is known. The
+    /// caller retries until this succeeds. With `is_new`, the group starts with these keys.
+    /// Otherwise it already has its own, and these are dropped.
+    pub(crate) fn split(
+        &mut self,
+        at: u16,
+        group: GroupId,
+        is_new: bool,
+        env: &mut ReplicaContext<'_>,
+    ) {
+        // A single-state machine cannot be split.
         let is_settled = self.group.is_settled() && !self.state.is_in_memory();
-        let Some(ahead) = self.ahead.as_ref().filter(|_| self.may_step()) else {
+        let Some(leader_state) = self.leader_state.as_ref().filter(|_| self.may_step()) else {
             return;
         };
-        if !is_settled || !ahead.shard.can_split(at) || ahead.shard.has_founded(group) {
+        if !is_settled || !leader_state.shard.can_split(at) || leader_state.shard.has_founded(group)
+        {
             return;
         }
-        let Some(keys) = ahead.census.keys_from(at) else {
+        let Some(keys) = leader_state.stats.keys_from(at) else {
             return self.count();
         };
-        if !self.has_carried_out_all(around) {
+        if !self.drain_machine_commands(env) {
             return;
         }
         let voters = self.members().voters.clone();
-        let founders = match around.fault {
+        let founders = match env.fault {
             Fault::FoundersAtApply => Vec::new(),
             _ if !is_new => Vec::new(),
             _ => voters
                 .into_iter()
                 .map(|id| ReplicaId {
-                    number: self.draw(),
+                    number: self.random_id(),
                     ..id
                 })
                 .collect(),
         };
         let nodes = founders.iter().map(|id| id.site.node.clone()).collect();
-        let step = Step::Split {
+        let step = ShardEntry::Split {
             at,
             group,
             founders,
             keys,
         };
-        if self.append_step(&step, &Bytes::new(), around)
-            && let Some(ahead) = &mut self.ahead
+        if self.append_step(&step, &Bytes::new(), env)
+            && let Some(leader_state) = &mut self.leader_state
         {
-            let time_ms = self.group.log_time_ms(around.now);
-            ahead.shard.split_off(at, time_ms, group, nodes);
-            ahead.above.layer.cut(at);
-            ahead.above.keys -= keys;
-            ahead.census.cut(at);
-            ahead.sweep.cut(at);
-            self.send_away(around);
+            let time_ms = self.group.log_time_ms(env.now);
+            leader_state.shard.split_off(at, time_ms, group, nodes);
+            leader_state.above.layer.cut(at);
+            leader_state.above.keys -= keys;
+            leader_state.stats.cut(at);
+            leader_state.sweep.cut(at);
+            self.redirect_blocked(env);
         }
     }
 
-    fn draw(&mut self) -> u64 {
+    fn random_id(&mut self) -> u64 {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005) + 1;
         let mixed = (self.seed ^ (self.seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         (mixed ^ (mixed >> 31)).max(1)
     }
 
-    /// False: it cannot be appended now.
+    /// Proposes a shard entry. Returns `false` if it cannot be appended now.
     pub(super) fn append_step(
         &mut self,
-        step: &Step,
+        step: &ShardEntry,
         entries: &Bytes,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) -> bool {
         let (id, body) = (None, step.encode(entries));
         let before = self.group.last();
-        // Nobody waits for it.
+        // No client waits for this proposal.
         let request = RequestId(0);
         let proposal = Proposal::Command { id, body };
-        self.take(around.now, Event::Propose { request, proposal });
+        self.take(env.now, Event::Propose { request, proposal });
         self.group.last() > before
     }
 
-    /// Those who wait for keys that this group serves no more ask elsewhere.
-    pub(super) fn send_away(&mut self, around: &mut Around<'_>) {
-        let Some(ahead) = &mut self.ahead else {
+    /// Redirects blocked requests whose keys this group no longer serves.
+    pub(super) fn redirect_blocked(&mut self, env: &mut ReplicaContext<'_>) {
+        let Some(leader_state) = &mut self.leader_state else {
             return;
         };
-        let slots = match ahead.shard.sealed {
+        let slots = match leader_state.shard.sealed {
             Some(_) => 0..0,
-            None => ahead.shard.slots(),
+            None => leader_state.shard.slots(),
         };
-        for request in ahead.waiting.outside(&slots) {
+        for request in leader_state.waiting.outside(&slots) {
             if let Some(asked) = self.asked.remove(&request) {
-                asked.ask_elsewhere(around);
+                asked.redirect(env);
             }
         }
     }
 
-    // ---- all replicas ------------------------------------------------------------------------------------------------
+    // ---- all replicas ---------------------------------------------------------------------------
 
-    /// A committed entry changes the shard.
+    /// Applies a committed shard entry.
     pub(super) fn take_step(
         &mut self,
-        step: Step,
+        step: ShardEntry,
         entries: Bytes,
         batch: &mut Batch,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
         tracing::info!(
             group = self.of.number,
             ?step,
-            "the shard of a strong keyspace changes"
+            "applying a shard change of a strong keyspace"
         );
         let applied = &self.state.applied;
         match step {
-            Step::Split {
+            ShardEntry::Split {
                 at,
                 group,
                 founders,
                 keys,
-            } => self.split_off((at, group), founders, keys, around),
-            Step::Seal { left, wish } => {
+            } => self.split_off((at, group), founders, keys, env),
+            ShardEntry::Seal { left, wish } => {
                 self.state.shard.seal(left, wish, applied.index);
-                self.sealed_at = around.now;
+                self.sealed_at = env.now;
             }
-            Step::Unseal { wish } => self.state.shard.unseal(wish, applied.time_ms),
-            Step::Decline { wish } => self.state.shard.decide(wish, false),
-            Step::Absorb {
+            ShardEntry::Unseal { wish } => self.state.shard.unseal(wish, applied.time_ms),
+            ShardEntry::Decline { wish } => self.state.shard.decide(wish, false),
+            ShardEntry::Absorb {
                 wish,
                 right,
                 shard,
@@ -176,14 +187,14 @@ impl Replica {
                     time_ms: 0,
                     machine,
                 };
-                self.take_in(wish, right, &head, entries, batch, around);
+                self.take_in(wish, right, &head, entries, batch, env);
             }
         }
         self.state.note_places(batch);
         if self.leads() {
-            // Its followers hear at once that this is committed, and not with the next sign of life.
+            // Let the followers learn of the commit now, and not with the next heartbeat.
             let request = RequestId(0);
-            self.take(around.now, Event::Read { request });
+            self.take(env.now, Event::Read { request });
         }
     }
 
@@ -192,9 +203,9 @@ impl Replica {
         (at, group): (u16, GroupId),
         mut founders: Vec<ReplicaId>,
         keys: i64,
-        around: &mut Around<'_>,
+        env: &mut ReplicaContext<'_>,
     ) {
-        if around.fault == Fault::FoundersAtApply {
+        if env.fault == Fault::FoundersAtApply {
             let voters = self.group.members().voters.iter();
             founders = voters
                 .map(|id| ReplicaId {
@@ -212,21 +223,21 @@ impl Replica {
         let upper = state.shard.split_off(at, time_ms, group, nodes);
         state.applied.keys -= keys;
         state.fresh.cut(at);
-        let mut ground = (*state.ground).clone();
-        let theirs = ground.split_off(at, around.plots.allot());
-        state.ground = Arc::new(ground);
-        let sessions = match around.fault {
+        let mut prefix_map = (*state.prefix_map).clone();
+        let theirs = prefix_map.split_off(at, env.prefixes.allocate());
+        state.prefix_map = Arc::new(prefix_map);
+        let sessions = match env.fault {
             Fault::SessionNotSplit => Sessions::default(),
             _ => state.sessions.clone(),
         };
         let founder = founders.iter().find(|id| id.site == self.id.site);
-        self.births.push(Birth {
+        self.split_children.push(SplitChild {
             group,
             founder: founder.cloned(),
             members: Members::of(founders),
             state: State {
                 store: state.store.clone(),
-                ground: Arc::new(theirs),
+                prefix_map: Arc::new(theirs),
                 applied: Applied {
                     index: 1,
                     keys,
@@ -242,54 +253,58 @@ impl Replica {
         });
     }
 
-    /// What splits have founded since the last time.
-    pub(crate) fn births(&mut self) -> Vec<Birth> {
-        std::mem::take(&mut self.births)
+    /// Returns the groups that splits have created since the last call.
+    pub(crate) fn split_children(&mut self) -> Vec<SplitChild> {
+        std::mem::take(&mut self.split_children)
     }
 
-    /// Writes this store's part of a new group, or lets its keys go.
-    pub(crate) fn bear(&mut self, birth: Birth, around: &Around<'_>) {
-        let Birth {
+    /// Writes this store's replica of a new group, or releases its keys.
+    pub(crate) fn write_child(&mut self, child: SplitChild, env: &ReplicaContext<'_>) {
+        let SplitChild {
             group,
             founder,
             members,
             state,
-        } = birth;
+        } = child;
         let Some(id) = founder else {
-            return self.abandon(state.ground.keys());
+            return self.abandon(state.prefix_map.keys());
         };
         let base = Base {
             at: Position { term: 1, index: 1 },
             time_ms: state.applied.time_ms,
             members,
         };
-        let plot = state.ground.notes;
+        let prefix = state.prefix_map.notes;
         let mut batch = Batch::default();
-        // Its vote stays: it may have been asked for one before it was founded.
+        // Keep the vote: the replica may have voted before the split was applied here.
         batch.put(
             layout::row(group, Row::Replica),
-            packed(&Which { id, plot }),
+            to_msgpack(&ReplicaRecord { id, prefix }),
         );
-        batch.put(layout::row(group, Row::Base), packed(&base));
-        if around.fault == Fault::VoteOverwritten {
+        batch.put(layout::row(group, Row::Base), to_msgpack(&base));
+        if env.fault == Fault::VoteOverwritten {
             batch.ops.push(Op::Delete(layout::row(group, Row::Vote)));
         }
         state.write_all_notes(&mut batch);
-        self.journal.write(batch.ops, true);
-        self.journal.then(After::Born(group));
-        self.journal.sync();
+        self.write_queue.write(batch.ops, true);
+        self.write_queue.then(After::ChildWritten(group));
+        self.write_queue.sync();
     }
 
-    /// The slots that its commands may touch.
-    pub(super) fn slots_ahead(&self) -> (u16, u16) {
-        let ahead = self.ahead.as_ref().map(|ahead| &ahead.shard);
-        let shard = ahead.unwrap_or(&self.state.shard);
+    /// Returns the slots that commands may touch.
+    pub(super) fn appended_slots(&self) -> (u16, u16) {
+        let leader_state = self
+            .leader_state
+            .as_ref()
+            .map(|leader_state| &leader_state.shard);
+        let shard = leader_state.unwrap_or(&self.state.shard);
         (shard.first, shard.end)
     }
 
-    // ---- who asks the wrong group ------------------------------------------------------------------------------------
+    // ---- misrouted requests ---------------------------------------------------------------------
 
-    /// What a client's coordinator is told whose keys this group does not serve, by a shard as it is for that request.
+    /// Returns the reply to a request that `shard` cannot serve, because it is sealed or lacks the
+    /// keys; `None` if it can.
     pub(super) fn misses(
         shard: &Shard,
         request: Option<&Request>,
@@ -301,7 +316,7 @@ impl Replica {
         }
     }
 
-    /// The same, whether or not the group serves.
+    /// Returns a redirect if `shard` lacks the request's keys, whether or not it is sealed.
     pub(super) fn lacks(
         shard: &Shard,
         request: Option<&Request>,
@@ -312,10 +327,10 @@ impl Replica {
         }
         let has = |slot: &u16| shard.slots().contains(slot);
         let is_here = match request.map(Request::reach) {
-            None | Some(Reach::Anywhere) => true,
-            Some(Reach::Slots(first, last)) => has(&first) && has(&last),
-            // All keys of a part, as its coordinator knows it.
-            Some(Reach::All) => part == Some((shard.first, shard.end)),
+            None | Some(SlotSpan::Anywhere) => true,
+            Some(SlotSpan::Slots(first, last)) => has(&first) && has(&last),
+            // The shard must match the slots that the coordinator expects.
+            Some(SlotSpan::All) => part == Some((shard.first, shard.end)),
         };
         (!is_here).then(|| GroupAnswer::WrongShard {
             slots: (shard.first, shard.end),

@@ -6,7 +6,7 @@
 
 use rkv_raft::{Content, Entry, Proposal, Saved};
 
-use super::{Around, Replica};
+use super::{Replica, ReplicaContext};
 use crate::machine::command::Command;
 use crate::machine::running::check_version;
 use crate::machine::{Machine, guarded};
@@ -104,7 +104,7 @@ impl Replica {
     }
 
     /// Stops the replica after recording how far its state has been applied.
-    pub(super) fn cannot_go_on(&mut self, stop: &Stop) {
+    pub(super) fn record_and_stop(&mut self, stop: &Stop) {
         self.note_applied();
         self.stop(stop.clone());
     }
@@ -114,14 +114,14 @@ impl Replica {
     }
 
     /// Makes a stopped replica give up leadership and release its pending requests.
-    pub(super) fn step_down_if_stopped(&mut self, around: &mut Around<'_>) {
+    pub(super) fn step_down_if_stopped(&mut self, env: &mut ReplicaContext<'_>) {
         if !self.has_stopped() {
             return;
         }
-        self.refuse_all(around);
+        self.refuse_all(env);
         self.outgoing.clear();
-        if self.ahead.take().is_some() {
-            self.tell_role();
+        if self.leader_state.take().is_some() {
+            self.notify_role();
         }
     }
 

@@ -1,4 +1,4 @@
-//! Deletes the parts of large collections that were dropped, a page at a time through the log.
+//! Purges the elements of large deleted collections, one page per log entry.
 
 use std::collections::VecDeque;
 
@@ -7,106 +7,111 @@ use rkv_raft::{Event, Proposal, RequestId};
 use rkv_types::place::slot_of;
 use rkv_types::{Place, Table, Unreadable};
 
-use super::{Around, Replica};
-use crate::layers::Layered;
+use super::{Replica, ReplicaContext};
 use crate::outcome::Outcome;
+use crate::overlay::Layered;
 use crate::shard::Shard;
 
-/// So many entries are deleted at once.
+/// Maximum number of elements deleted by one log entry.
 const PAGE: usize = 256;
-/// In so many slots a new leader looks at once for what the one before it left.
-const SLOTS_AT_ONCE: u16 = 1_024;
+/// Number of slots per step in which a new leader looks for unfinished purges.
+const MAX_SLOTS_PER_STEP: u16 = 1_024;
 
-/// What is to be deleted.
+/// The pending purges.
 #[derive(Default)]
 pub(super) struct Sweep {
-    /// Notes of dropped collections.
+    /// The marker keys of deleted collections.
     pub(super) notes: VecDeque<Bytes>,
-    /// The slot that is looked at next.
+    /// The next slot to scan.
     slot: u16,
-    /// The last page stands at this index, and is not applied.
-    under_way: Option<u64>,
+    /// The log index of the last page, until it is applied.
+    in_flight: Option<u64>,
 }
 
 impl Sweep {
-    /// Whether all slots were looked at, and nothing was found that is still there.
+    /// Returns whether all slots have been scanned and nothing is left to purge.
     pub(super) fn rests(&self, shard: &Shard) -> bool {
         self.notes.is_empty() && self.slot >= shard.slots().end
     }
 
-    /// The slots from `at` on are another group's, which finds what is there itself.
+    /// Drops the slots from `at` onwards after a split. The new group scans them itself.
     pub(super) fn cut(&mut self, at: u16) {
         self.notes.retain(|note| slot_of(note).0 < at);
     }
 }
 
 impl Replica {
-    /// Logs the next page, if the one before it is applied.
-    pub(super) fn sweep(&mut self, around: &mut Around<'_>) {
+    /// Logs the next page once the previous one has been applied.
+    pub(super) fn sweep(&mut self, env: &mut ReplicaContext<'_>) {
         let applied = self.state.applied.index;
-        let Some(ahead) = self.ahead.as_mut().filter(|it| it.may_write()) else {
+        let Some(leader_state) = self.leader_state.as_mut().filter(|it| it.may_write()) else {
             return;
         };
-        ahead.sweep.under_way.take_if(|index| *index <= applied);
-        if ahead.sweep.under_way.is_some() {
+        leader_state
+            .sweep
+            .in_flight
+            .take_if(|index| *index <= applied);
+        if leader_state.sweep.in_flight.is_some() {
             return;
         }
-        let Some(note) = ahead.sweep.notes.front().cloned() else {
+        let Some(note) = leader_state.sweep.notes.front().cloned() else {
             return;
         };
-        let layers = &[&ahead.above.layer, &self.state.fresh];
-        let plot = self.state.table();
-        let writes = match rkv_types::sweep(&Layered { layers, plot }, &note, PAGE) {
+        let layers = &[&leader_state.above.layer, &self.state.fresh];
+        let stored = self.state.table();
+        let writes = match rkv_types::sweep(&Layered { layers, stored }, &note, PAGE) {
             Ok(writes) => writes,
-            Err(error) => return tracing::warn!(%error, "a dropped collection is not deleted yet"),
+            Err(error) => {
+                return tracing::warn!(%error, "failed to purge a deleted collection; will retry");
+            }
         };
         if writes.is_empty() {
-            ahead.sweep.notes.pop_front();
+            leader_state.sweep.notes.pop_front();
             return;
         }
         let outcome = Outcome {
-            last_id: ahead.above.last_id,
+            last_id: leader_state.above.last_id,
             writes,
             ..Outcome::default()
         };
         let (id, body) = (None, outcome.encode());
         let before = self.group.last();
         let proposal = Proposal::Command { id, body };
-        // Nobody waits for it.
+        // No client waits for this proposal.
         let request = RequestId(0);
-        self.take(around.now, Event::Propose { request, proposal });
+        self.take(env.now, Event::Propose { request, proposal });
         let index = self.group.last();
-        if let Some(ahead) = self.ahead.as_mut().filter(|_| index > before) {
-            ahead.has_swept(index, outcome);
-            ahead.sweep.under_way = Some(index);
+        if let Some(leader_state) = self.leader_state.as_mut().filter(|_| index > before) {
+            leader_state.has_swept(index, outcome);
+            leader_state.sweep.in_flight = Some(index);
         }
     }
 
-    /// Looks for what an earlier leader has not deleted.
+    /// Scans for purges that an earlier leader did not finish.
     pub(super) fn look_for_dropped(&mut self) {
         if let Err(error) = self.find_dropped() {
-            tracing::warn!(%error, "dropped collections are looked for later");
+            tracing::warn!(%error, "failed to scan for deleted collections; will retry");
         }
     }
 
     fn find_dropped(&mut self) -> Result<(), Unreadable> {
-        let Some(ahead) = &mut self.ahead else {
+        let Some(leader_state) = &mut self.leader_state else {
             return Ok(());
         };
-        let slots = ahead.shard.slots();
-        let first = ahead.sweep.slot.max(slots.start);
-        let end = first.saturating_add(SLOTS_AT_ONCE).min(slots.end);
+        let slots = leader_state.shard.slots();
+        let first = leader_state.sweep.slot.max(slots.start);
+        let end = first.saturating_add(MAX_SLOTS_PER_STEP).min(slots.end);
         for slot in first..end {
             let (from, to) = rkv_types::notes(Place::default(), slot);
             let found = self.state.table().range(&from, &to, PAGE)?;
-            let known = &mut ahead.sweep.notes;
+            let known = &mut leader_state.sweep.notes;
             for (note, _) in found {
                 if !known.contains(&note) {
                     known.push_back(note);
                 }
             }
         }
-        ahead.sweep.slot = end;
+        leader_state.sweep.slot = end;
         Ok(())
     }
 }

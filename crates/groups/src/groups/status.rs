@@ -6,27 +6,28 @@ use rkv_messages::groups::{GroupReport, Led};
 use rkv_ring::NodeName;
 
 use super::Groups;
-use super::anew::Majority;
+use super::force_recovery::Majority;
 use crate::event::{Listed, View};
 use crate::replica::{Replica, Stop};
 
-/// An election takes less.
+/// Longer than an election takes.
 const LEADERLESS_MS: u64 = 3_000;
 
 /// A shard that this node cannot serve, because it reaches no leader of its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leaderless {
-    /// Which.
+    /// The keyspace's name.
     pub keyspace: String,
-    /// How many replicas decide.
+    /// The number of voters.
     pub replicas: usize,
-    /// The nodes of those that are missing.
+    /// The nodes of the missing voters.
     pub missing: BTreeSet<NodeName>,
-    /// Whether these are lost for good, and with them perhaps what was acknowledged last.
+    /// Whether they are permanently lost, possibly with the latest acknowledged writes.
     pub is_lost: bool,
 }
 
-/// Whom this node asks for the shards of each keyspace, by their first slots. It may have asked nobody yet, or be mistaken.
+/// The presumed leader of each shard, by keyspace and first slot. An entry may be stale, or missing
+/// if this node has sent no request yet.
 pub type Leaders = BTreeMap<String, BTreeMap<u16, NodeName>>;
 
 impl Groups {
@@ -42,7 +43,7 @@ impl Groups {
         leaders
     }
 
-    /// The replicas here, of groups that the ring lists.
+    /// Returns reports on the local replicas of listed groups.
     pub fn reports(&self) -> Vec<GroupReport> {
         let view = self.view.iter();
         let listed = view.flat_map(|view| view.groups.iter().map(move |listed| (view, listed)));
@@ -80,8 +81,8 @@ impl Groups {
         stopped.collect()
     }
 
-    /// Whether nothing is lost with this store that anybody could take over: its groups have let it go, nobody stays behind, or
-    /// they decide nothing anyway.
+    /// Returns whether this store can be discarded without losing data that could be handed off:
+    /// its groups have removed it, no other node remains, or the groups have no leader anyway.
     pub fn may_stop(&self, now: u64) -> bool {
         let others = self.view.iter().flat_map(|view| &view.others);
         let leaves = |node: &NodeName| self.hellos.get(node).is_some_and(|hello| hello.leaves);
@@ -97,7 +98,7 @@ impl Groups {
     /// Returns the keyspaces with a shard whose leader this node cannot reach, directly or through
     /// a relay. The node is ready for strong requests if there is none.
     pub fn unserved(&self) -> Vec<String> {
-        let all = self.leaderless(self.looked_at).into_iter();
+        let all = self.leaderless(self.maintained_at).into_iter();
         Vec::from_iter(BTreeSet::from_iter(all.map(|it| it.keyspace)))
     }
 
@@ -155,7 +156,7 @@ impl Groups {
 }
 
 impl Replica {
-    /// What this leader knows of its group.
+    /// Returns the leader's report on its group.
     fn led(&self) -> Led {
         let members = self.members();
         let nodes = |ids: &mut dyn Iterator<Item = &rkv_raft::ReplicaId>| -> BTreeSet<NodeName> {

@@ -1,4 +1,4 @@
-//! Shows a replica's state and contents to reports and checks.
+//! Exposes a replica's status and contents to reports and checks.
 
 use bytes::Bytes;
 use rkv_raft::{GroupId, ReplicaId, Status};
@@ -7,27 +7,27 @@ use rkv_types::Limits;
 use rkv_types::place::replot;
 
 use super::Replica;
-use crate::aside::Held;
-use crate::evaluate::Setting;
+use crate::diverged_export::ReplicaData;
+use crate::evaluate::EvalContext;
 use crate::layout;
 use crate::machine::guarded;
 use crate::state::{Applied, State};
 
-/// One replica, seen from outside.
+/// The status of one replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Glance {
     /// Its group.
     pub group: GroupId,
-    /// Which replica.
+    /// Its ID.
     pub id: ReplicaId,
-    /// What it is in its group.
+    /// Its Raft status.
     pub status: Status,
-    /// The store shows its state up to this entry.
+    /// The applied index that the store reflects.
     pub shown: u64,
 }
 
 impl Replica {
-    /// None: it takes no more events.
+    /// Returns the status; `None` if the replica has stopped.
     pub(crate) fn glance(&self) -> Option<Glance> {
         (!self.has_ended).then(|| Glance {
             group: self.of,
@@ -37,13 +37,13 @@ impl Replica {
         })
     }
 
-    /// The time that its log would have now.
+    /// Returns the log's current time.
     pub(crate) fn log_time_ms(&self, now: u64) -> u64 {
         self.group.log_time_ms(now)
     }
 
-    /// What it holds, for people. It takes no more events.
-    pub(crate) fn held(&self, limits: Limits) -> Held {
+    /// Returns the replica's data for export. The replica must have stopped.
+    pub(crate) fn held(&self, limits: Limits) -> ReplicaData {
         let running = self.state.running.as_ref();
         let one = running.and_then(|it| {
             let one = it.one.as_ref()?;
@@ -56,10 +56,10 @@ impl Replica {
             keys,
             last_id,
         } = self.state.applied;
-        Held {
+        ReplicaData {
             store: self.state.store.clone(),
-            ground: self.state.ground.clone(),
-            setting: Setting {
+            prefix_map: self.state.prefix_map.clone(),
+            setting: EvalContext {
                 now_ms: time_ms,
                 seed: self.seed,
                 last_id,
@@ -76,7 +76,7 @@ impl Replica {
         }
     }
 
-    /// An applied entry, as the store has it; none: it has left the log.
+    /// Returns an applied entry as stored; `None` if it has been compacted away.
     pub(crate) fn entry(&self, index: u64) -> Result<Option<Bytes>, Error> {
         match self.group.head(index - 1) {
             Some(_) => self.state.store.get(&layout::entry(self.of, index)),
@@ -84,17 +84,19 @@ impl Replica {
         }
     }
 
-    /// Its state as the store shows it, under keys that are the same on every replica, and up to which entry that is.
+    /// Returns the applied index and the stored state, with keys normalized to prefix 0.
     pub(crate) fn content(&self) -> Result<(u64, Vec<(Bytes, Bytes)>), Error> {
-        let (ground, store) = (&self.shown.1, self.state.store.clone());
+        let (prefix_map, store) = (&self.shown.1, self.state.store.clone());
         let (from, to) = layout::states();
         let all = store.page(&from, &to, usize::MAX, usize::MAX)?;
         let mine = all.into_iter();
-        let mine = mine.filter(|(key, _)| ground.holds(key));
+        let mine = mine.filter(|(key, _)| prefix_map.holds(key));
         let rows = mine.map(|(key, value)| (replot(&key, 0), value)).collect();
         let machines = self.state.machines.clone();
         Ok((
-            State::open(store, ground.notes, machines)?.applied.index,
+            State::open(store, prefix_map.notes, machines)?
+                .applied
+                .index,
             rows,
         ))
     }

@@ -1,8 +1,9 @@
-//! Writes the keys of an outdated generation to a file, as Redis commands that restore them.
+//! Exports the keys of a stale generation to a file, as Redis commands that restore them.
 //!
-//! A group that lost its majority goes on as its next generation. On the other side of a cut network the old one may have gone on too, and
-//! acknowledged what the next one will never have. When that side hears of it, its replicas are over; what they hold is written down before it
-//! is deleted.
+//! A group that has lost its majority continues as a new generation. On the other side of a network
+//! partition, the old generation may have kept running and acknowledged writes that the new one
+//! will never have. When that side learns of the new generation, its replicas are exported and then
+//! deleted.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -15,9 +16,9 @@ use rkv_storage::Store;
 use rkv_types::place::key_of;
 use rkv_types::{Place, Table as _};
 
-use crate::evaluate::{Setting, evaluate};
-use crate::ground::Ground;
-use crate::layers::Plot;
+use crate::evaluate::{EvalContext, evaluate};
+use crate::overlay::StoredTable;
+use crate::prefix_map::PrefixMap;
 use crate::request::{Replies, Request};
 
 /// Target size of a page that is read from a collection, and of a command that is written.
@@ -25,27 +26,27 @@ const PAGE_BYTES: usize = 1 << 20;
 /// Maximum number of elements in such a page.
 const MAX_PAGE_ELEMENTS: usize = 256;
 
-/// Stores an [`Aside`] where people find it.
+/// A callback that stores an [`Aside`] where operators can find it.
 pub type Keep = Arc<dyn Fn(Aside) + Send + Sync>;
 
-/// What is to be kept. Its replica stays until it is.
+/// The data of a stale replica, ready for export. The replica is kept until the export completes.
 pub struct Aside {
     /// The keyspace.
     pub keyspace: String,
-    /// The group that it was in.
+    /// The group of the stale replica.
     pub group: GroupId,
-    pub(crate) held: Held,
+    pub(crate) held: ReplicaData,
     pub(crate) is_done: Arc<AtomicBool>,
 }
 
-/// What a replica holds.
-pub(crate) struct Held {
+/// The data of a replica.
+pub(crate) struct ReplicaData {
     pub(crate) store: Arc<dyn Store>,
-    pub(crate) ground: Arc<Ground>,
-    pub(crate) setting: Setting,
-    /// Its keys hold states of a machine, each as that has written it.
+    pub(crate) prefix_map: Arc<PrefixMap>,
+    pub(crate) setting: EvalContext,
+    /// Whether the keys hold serialized states of a custom state machine.
     pub(crate) is_machine: bool,
-    /// The only state of one, with its name.
+    /// The name and serialized state of a single-state machine.
     pub(crate) one: Option<(Bytes, Bytes)>,
 }
 
@@ -53,7 +54,7 @@ fn unreadable(error: impl std::fmt::Display) -> io::Error {
     io::Error::other(error.to_string())
 }
 
-/// As Redis clients send it.
+/// Writes a command in RESP.
 fn put(out: &mut dyn Write, args: &[Bytes]) -> io::Result<()> {
     write!(out, "*{}\r\n", args.len())?;
     for arg in args {
@@ -73,34 +74,35 @@ fn texts(reply: Reply) -> Vec<Bytes> {
 }
 
 impl Aside {
-    /// Whether it has states of a machine, which no Redis client can write.
+    /// Returns whether the data is state machine state, which Redis clients cannot write.
     pub fn is_machine(&self) -> bool {
         self.held.is_machine || self.held.one.is_some()
     }
 
-    /// It is where people find it: its replica may go.
+    /// Marks the export as stored, which allows the replica to be deleted.
     pub fn is_kept(self) {
         self.is_done.store(true, Ordering::Release);
     }
 
-    /// Writes commands that make the same keys: `redis-cli --pipe` reads them. Returns how many keys there are. Groups of a stream's consumers are
-    /// left out; states of a machine are values, as it has written them.
+    /// Writes commands that recreate the keys, in the format of `redis-cli --pipe`, and returns the
+    /// number of keys. Stream consumer groups are omitted. State machine states are exported in
+    /// serialized form, as string values.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<u64> {
         self.held.write(out)
     }
 }
 
-impl Held {
+impl ReplicaData {
     fn write(&self, out: &mut dyn Write) -> io::Result<u64> {
         if let Some((name, state)) = &self.one {
             put(out, &["SET".into(), name.clone(), state.clone()])?;
             return Ok(1);
         }
         let (place, mut slot, mut keys) = (Place::default(), 0, 0);
-        let plot = self.plot();
-        while let Some(next) = plot.next_slot(place, slot).map_err(unreadable)? {
+        let stored = self.stored();
+        while let Some(next) = stored.next_slot(place, slot).map_err(unreadable)? {
             let (from, to) = place.heads(next, 0);
-            for (head, value) in plot.range(&from, &to, usize::MAX).map_err(unreadable)? {
+            for (head, value) in stored.range(&from, &to, usize::MAX).map_err(unreadable)? {
                 let (key, _) = key_of(&head);
                 match self.is_machine {
                     true => put(out, &["SET".into(), key, value])?,
@@ -113,10 +115,10 @@ impl Held {
         Ok(keys)
     }
 
-    fn plot(&self) -> Plot<'_> {
-        Plot {
+    fn stored(&self) -> StoredTable<'_> {
+        StoredTable {
             store: &*self.store,
-            ground: &self.ground,
+            prefix_map: &self.prefix_map,
         }
     }
 
@@ -131,7 +133,7 @@ impl Held {
         // Paging bounds the replies. The limit for clients would make a large page fail for ever.
         let mut setting = self.setting;
         setting.limits.value_bytes = usize::MAX;
-        let read = evaluate(&request, &[], &self.plot(), setting, None);
+        let read = evaluate(&request, &[], &self.stored(), setting, None);
         let replies = Replies::decode(read.map_err(unreadable)?.outcome.replies);
         let reply = replies.and_then(|it| it.0.into_iter().next());
         let mut parser = ReplyParser::new(ReplyLimits::default());
@@ -139,7 +141,7 @@ impl Held {
         match read.map_err(unreadable)? {
             Some(Reply::Error(text)) => Err(unreadable(text)),
             Some(reply) => Ok(reply),
-            None => Err(unreadable("half a reply")),
+            None => Err(unreadable("truncated reply")),
         }
     }
 
@@ -155,7 +157,7 @@ impl Held {
             "zset" => self.write_scanned(out, &key, ("zscan", "ZADD"), 2)?,
             "list" => self.write_list(out, &key)?,
             "stream" => self.write_stream(out, &key)?,
-            // Its time has come.
+            // The key has expired.
             _ => return Ok(()),
         }
         match self.ask(&[b"pexpiretime", &key])? {

@@ -1,4 +1,4 @@
-//! Removes replicas of an outdated generation, after saving to a file what they may have acknowledged.
+//! Removes replicas of a stale generation after exporting the writes they may have acknowledged.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,25 +6,25 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rkv_raft::GroupId;
 
 use super::Groups;
-use crate::aside::{Aside, Keep};
+use crate::diverged_export::{Aside, Keep};
 use crate::event::View;
 use crate::replica::Replica;
 
-/// How far that is.
-pub(super) enum Keeping {
-    /// What was begun is to land first.
-    Stops,
-    /// It is being written down.
-    IsWritten(Arc<AtomicBool>),
+/// The progress of an export.
+pub(super) enum ExportState {
+    /// Waiting for the replica's pending writes.
+    Draining,
+    /// The export is being written. The flag is set when it is complete.
+    Writing(Arc<AtomicBool>),
 }
 
 impl Groups {
-    /// What an outdated generation has acknowledged by itself is handed to `keep` before it is deleted.
+    /// Sets the callback that receives a stale generation's diverged data before it is deleted.
     pub fn keeps_asides(&mut self, keep: Keep) {
         self.keep = Some(keep);
     }
 
-    /// Whether a replica may go whose group is over.
+    /// Advances the export of an obsolete replica. Returns whether the replica may be deleted.
     pub(super) fn is_kept(&mut self, now: u64, of: GroupId, view: &View) -> bool {
         let later = view.groups.iter().find(|listed| {
             let group = listed.group;
@@ -37,21 +37,21 @@ impl Groups {
             return true;
         };
         match self.asides.get(&of) {
-            // Without a leader nobody has acknowledged anything since.
+            // Without a leader, the stale generation has acknowledged no further writes.
             None if replica.is_leaderless() || replica.keys() == 0 => return true,
             None => {
-                self.asides.insert(of, Keeping::Stops);
+                self.asides.insert(of, ExportState::Draining);
                 self.with(now, of, Replica::end_for_successor);
             }
-            Some(Keeping::IsWritten(is_done)) if is_done.load(Ordering::Acquire) => {
+            Some(ExportState::Writing(is_done)) if is_done.load(Ordering::Acquire) => {
                 self.asides.remove(&of);
                 return true;
             }
-            Some(Keeping::IsWritten(is_done)) if Arc::strong_count(is_done) == 1 => {
-                // It could not be written, and is tried again.
-                self.asides.insert(of, Keeping::Stops);
+            Some(ExportState::Writing(is_done)) if Arc::strong_count(is_done) == 1 => {
+                // The export failed; retry it.
+                self.asides.insert(of, ExportState::Draining);
             }
-            Some(Keeping::Stops) if replica.has_landed() => {
+            Some(ExportState::Draining) if replica.is_written() => {
                 let is_done = Arc::new(AtomicBool::new(false));
                 let aside = Aside {
                     keyspace: later.keyspace.clone(),
@@ -60,7 +60,7 @@ impl Groups {
                     is_done: is_done.clone(),
                 };
                 self.out.run(vec![Box::pin(async move { keep(aside) })]);
-                self.asides.insert(of, Keeping::IsWritten(is_done));
+                self.asides.insert(of, ExportState::Writing(is_done));
             }
             Some(_) => {}
         }

@@ -1,4 +1,4 @@
-//! Clients that put jobs into a list, and others that wait for them.
+//! Clients that push jobs to a list, and clients that block to pop them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,7 @@ use rkv_groups::{AskId, Failure, Replies, Request};
 
 use crate::clients::request;
 
-/// Where the numbers of their requests begin.
+/// The first request ID of these clients.
 pub(crate) const FIRST: u64 = 1 << 40;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,28 +16,28 @@ enum Open {
     Pop,
 }
 
-/// All of them.
+/// The state of all job clients.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
     last: u64,
     open: BTreeMap<AskId, Open>,
     pushed: BTreeSet<u64>,
     pub(crate) popped: BTreeSet<u64>,
-    /// Requests that took nobody knows what.
+    /// The number of pops with an unknown outcome.
     unknown: usize,
 }
 
 impl Jobs {
-    /// The next request.
-    pub(crate) fn ask(&mut self, drawn: u64) -> (AskId, Request) {
+    /// Generates the next request.
+    pub(crate) fn ask(&mut self, random: u64) -> (AskId, Request) {
         self.last += 1;
         let ask = AskId(FIRST + self.last);
-        if drawn.is_multiple_of(2) {
+        if random.is_multiple_of(2) {
             self.open.insert(ask, Open::Push(self.last));
             return (ask, request(&["rpush", "jobs", &self.last.to_string()]));
         }
         self.open.insert(ask, Open::Pop);
-        let waits_ms = [100, 5_000][drawn as usize / 2 % 2];
+        let waits_ms = [100, 5_000][random as usize / 2 % 2];
         let seconds = (waits_ms as f64 / 1_000.0).to_string();
         let waits = request(&["blpop", "none", "jobs", &seconds]);
         let waits_ms = Some(waits_ms);
@@ -45,7 +45,7 @@ impl Jobs {
     }
 
     pub(crate) fn answered(&mut self, ask: AskId, result: &Result<Bytes, Failure>) {
-        let open = self.open.remove(&ask).expect("answered once");
+        let open = self.open.remove(&ask).expect("each request completes once");
         match (open, result) {
             (Open::Push(job), Ok(_)) => {
                 self.pushed.insert(job);
@@ -67,7 +67,7 @@ impl Jobs {
         assert!(self.popped.insert(job), "job {job} was taken twice");
     }
 
-    /// Nothing is left in the list. Only a request whose client heard nothing may have lost a job.
+    /// Checks, once the list is drained, that only pops without a reply have lost jobs.
     pub(crate) fn finish(&self) {
         let lost: Vec<&u64> = self.pushed.difference(&self.popped).collect();
         let unheard = self
@@ -75,7 +75,10 @@ impl Jobs {
             .values()
             .filter(|open| **open == Open::Pop)
             .count();
-        let most = self.unknown + unheard;
-        assert!(lost.len() <= most, "lost {lost:?}, {most} may be: {self:?}");
+        let max = self.unknown + unheard;
+        assert!(
+            lost.len() <= max,
+            "lost {lost:?}, at most {max} allowed: {self:?}"
+        );
     }
 }

@@ -1,6 +1,5 @@
-//! Nodes with disks and a network between them, and somebody who plays the ring.
+//! The simulated cluster: nodes with disks, a network, and a stand-in for the ring.
 
-#[path = "world/probe.rs"]
 mod probe;
 
 use std::cmp::Reverse;
@@ -36,14 +35,14 @@ const CLUSTER: ClusterId = ClusterId(7);
 struct Node {
     store: Arc<dyn Store>,
     groups: Option<Groups>,
-    /// Rises with each start: what belongs to an earlier one is void.
+    /// The boot ID. Events from an earlier boot are discarded.
     boot: u64,
-    /// When the last write that was submitted lands.
+    /// When the last submitted write completes.
     lands_at: u64,
     ticks_at: u64,
 }
 
-enum What {
+enum SimEvent {
     Tick(String, u64),
     Hear(String, String, GroupMessage, Bytes),
     Land(String, u64, Writer, Arc<Batch>),
@@ -57,47 +56,48 @@ pub(crate) struct World {
     rng: ChaCha8Rng,
     nodes: BTreeMap<String, Node>,
     queue: BinaryHeap<Reverse<(u64, u64)>>,
-    events: BTreeMap<u64, What>,
+    events: BTreeMap<u64, SimEvent>,
     keyspaces: Keyspaces,
     epoch: u64,
     row: Vec<String>,
-    /// Where shards are to be whose homes lie in each quarter of the slots, if not on `row`.
+    /// Overrides `row` for the shards whose home is in each quarter of the slots.
     rows: [Option<Vec<String>>; 4],
     fault: Fault,
-    /// Nodes that were removed by force and run on.
+    /// Force-removed nodes that are still running.
     removed: BTreeSet<String>,
     cut: BTreeSet<String>,
     probe: probe::Probe,
-    /// They do not hear of another ring.
+    /// Nodes that receive no ring updates.
     pub(crate) blind: BTreeSet<String>,
-    /// What outdated generations had, as the commands that make it.
+    /// The exports of stale generations.
     pub(crate) asides: Arc<Mutex<Vec<u8>>>,
     loss_percent: u32,
     asks: bool,
     pub(crate) clients: Clients,
-    /// Clients rest so many times longer.
+    /// Multiplier for the clients' pause between requests.
     pub(crate) pace: u64,
-    /// The last thing that the test itself asked.
+    /// The test's own latest request, and its result.
     asked: Option<(AskId, Option<Result<Bytes, Failure>>)>,
     scripts: Scripts,
     /// Whether there are clients with jobs.
     pub(crate) has_jobs: bool,
     pub(crate) jobs: Jobs,
-    /// What the programs of the nodes bring.
+    /// The state machines that the nodes run.
     machines: Machines,
-    /// What a machine's commands had done outside.
+    /// The side effects of state machine commands.
     pub(crate) effects: Effects,
-    /// A node dies with the so-manieth batch that allots a plot or gives one up: before it has landed, or just afterwards.
+    /// Crashes a node at the nth batch that allocates or releases a prefix: just after the batch is
+    /// written if the flag is set, otherwise just before.
     pub(crate) dies_with: Option<(u32, bool)>,
 }
 
 impl World {
-    /// So many nodes, and a row of some of them.
+    /// Creates a cluster of `nodes` nodes, with the group placed on `row`.
     pub(crate) fn new(seed: u64, row: &[&str], nodes: usize) -> World {
         World::begin(seed, row, nodes, None)
     }
 
-    /// The same with the counters in a machine: in one state, or in one for each.
+    /// Like [`World::new`], with the counters in a state machine.
     pub(crate) fn with_machine(seed: u64, row: &[&str], nodes: usize, is_one: bool) -> World {
         World::begin(seed, row, nodes, Some(is_one))
     }
@@ -146,11 +146,11 @@ impl World {
         }
         let names: Vec<String> = world.nodes.keys().cloned().collect();
         names.iter().for_each(|name| world.start(name));
-        (0..8).for_each(|client| world.at(MS, What::Ask(client)));
+        (0..8).for_each(|client| world.at(MS, SimEvent::Ask(client)));
         world
     }
 
-    fn at(&mut self, after: u64, what: What) {
+    fn at(&mut self, after: u64, what: SimEvent) {
         self.number += 1;
         self.queue.push(Reverse((self.now + after, self.number)));
         self.events.insert(self.number, what);
@@ -196,20 +196,21 @@ impl World {
         self.tell_all();
     }
 
-    /// Writes that have not landed are lost.
+    /// Crashes a node, which loses its in-flight writes.
     pub(crate) fn crash(&mut self, name: &str) {
         self.nodes.get_mut(name).unwrap().groups = None;
         self.tell_all();
     }
 
-    /// It comes back with an empty store, as one in memory does.
+    /// Restarts a node with an empty store, like an in-memory node.
     pub(crate) fn empty(&mut self, name: &str) {
         self.crash(name);
         self.nodes.get_mut(name).unwrap().store = empty();
         self.start(name);
     }
 
-    /// It is stopped on purpose, and its store goes with it. False: its groups did not let it go in time, so it was only restarted.
+    /// Stops a node gracefully and restarts it with an empty store. Returns `false`, and keeps the
+    /// store, if its groups did not remove it in time.
     pub(crate) fn restart_in_memory(&mut self, name: &str) -> bool {
         self.step(name, Event::Leave);
         let has_left = (0..500).any(|_| {
@@ -227,38 +228,38 @@ impl World {
         has_left
     }
 
-    /// These nodes are gone for good, and the ring goes on without them.
+    /// Destroys nodes permanently and removes them from the ring.
     pub(crate) fn remove(&mut self, names: &[&str]) {
         self.nodes.retain(|name, _| !names.contains(&name.as_str()));
         self.row.retain(|name| !names.contains(&name.as_str()));
         self.list();
     }
 
-    /// These nodes are members no more, and do not know yet.
-    pub(crate) fn cast_out(&mut self, names: &[&str]) {
+    /// Force-removes nodes from the ring while they keep running.
+    pub(crate) fn force_remove(&mut self, names: &[&str]) {
         self.removed
             .extend(names.iter().map(|&name| name.to_owned()));
         self.row.retain(|name| !names.contains(&name.as_str()));
         self.list();
     }
 
-    /// The ring wants the group there too.
+    /// Adds a node to the group's preference list.
     pub(crate) fn takes_over(&mut self, name: &str) {
         self.row.push(name.to_owned());
         self.list();
     }
 
-    /// A node neither hears nor is heard.
+    /// Partitions a node from all others.
     pub(crate) fn cut_off(&mut self, name: &str) {
         self.cut.insert(name.to_owned());
     }
 
-    /// All hear each other again.
-    pub(crate) fn mend(&mut self) {
+    /// Heals all partitions.
+    pub(crate) fn heal(&mut self) {
         self.cut.clear();
     }
 
-    /// An operator accepts that what a group acknowledged last may be lost.
+    /// Accepts, as an operator, that the latest acknowledged writes may be lost.
     pub(crate) fn accept_loss(&mut self, at: &str) {
         let groups = self.nodes[at].groups.as_ref().unwrap();
         let lost = groups.reports().into_iter().filter(|it| it.is_lost);
@@ -266,22 +267,22 @@ impl World {
         self.step(at, Event::AcceptLoss(lost));
     }
 
-    /// Clients ask nothing until everything has come to rest.
+    /// Pauses the clients and lets the cluster settle.
     pub(crate) fn pause(&mut self) {
         self.asks = false;
         self.run(8_000 * MS);
     }
 
-    pub(crate) fn go_on(&mut self) {
+    pub(crate) fn resume(&mut self) {
         self.asks = true;
-        (0..8).for_each(|client| self.at(MS, What::Ask(client)));
+        (0..8).for_each(|client| self.at(MS, SimEvent::Ask(client)));
     }
 
     fn tell_all(&mut self) {
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         for name in names {
             let after = self.rng.random_range(1..300) * MS;
-            self.at(after, What::View(name));
+            self.at(after, SimEvent::View(name));
         }
     }
 
@@ -307,8 +308,8 @@ impl World {
         }
     }
 
-    /// Something goes wrong, or the ring moves the group. A majority of those that have it stays whole.
-    pub(crate) fn trouble(&mut self) {
+    /// Injects a random fault or moves the group. A majority of its replicas keeps its data.
+    pub(crate) fn inject_fault(&mut self) {
         let names: Vec<String> = self.nodes.keys().cloned().collect();
         let name = names[self.rng.random_range(0..names.len())].clone();
         let all_up = self.nodes.values().all(|node| node.groups.is_some());
@@ -365,7 +366,7 @@ impl World {
         rkv_groups::listed(&self.keyspaces, CLUSTER, row)
     }
 
-    /// What the ring makes of a change: it may be refused.
+    /// Applies a change to the ring, unless the ring rejects it.
     fn change(&mut self, change: &KeyspaceChange) {
         if let Ok(changed) = self.keyspaces.after(change, 3) {
             self.keyspaces = changed;
@@ -373,19 +374,19 @@ impl World {
         }
     }
 
-    /// An operator sets properties of the keyspace.
+    /// Sets properties of the keyspace.
     pub(crate) fn set(&mut self, settings: &[(&str, &str)]) {
         let (name, settings) = ("strong".to_owned(), Settings::of(settings));
         self.change(&KeyspaceChange::Set { name, settings });
     }
 
-    /// How many shards the ring lists, and how many there will be.
+    /// Returns the number of shards, now and after pending changes.
     pub(crate) fn shards(&self) -> (usize, usize) {
-        let (_, listed) = self.keyspaces.named("strong").expect("it was asked");
+        let (_, listed) = self.keyspaces.named("strong").expect("the keyspace exists");
         listed.shard_count()
     }
 
-    /// The ring wishes for a split or a merge somewhere.
+    /// Requests a random split or merge.
     pub(crate) fn reshard(&mut self) {
         let listed = self.listed();
         let one = &listed[self.rng.random_range(0..listed.len())];
@@ -401,7 +402,7 @@ impl World {
         self.change(&KeyspaceChange::Shards { name, change });
     }
 
-    /// Builds a mistake into all that starts from now on.
+    /// Creates a cluster whose nodes run with an injected bug.
     pub(crate) fn with_fault(seed: u64, row: &[&str], nodes: usize, fault: Fault) -> World {
         let mut world = World::new(seed, row, nodes);
         world.fault = fault;
@@ -411,7 +412,7 @@ impl World {
         world
     }
 
-    // ---- time passes -------------------------------------------------------------------------------------------------
+    // ---- event loop -----------------------------------------------------------------------------
 
     pub(crate) fn run(&mut self, time: u64) {
         let until = self.now + time;
@@ -427,17 +428,19 @@ impl World {
         self.now = until;
     }
 
-    fn happens(&mut self, what: What) {
+    fn happens(&mut self, what: SimEvent) {
         let whose = match &what {
-            What::Tick(name, _) | What::Hear(_, name, ..) | What::Land(name, ..) => Some(name),
-            What::View(name) => Some(name),
-            What::Ask(_) => None,
+            SimEvent::Tick(name, _) | SimEvent::Hear(_, name, ..) | SimEvent::Land(name, ..) => {
+                Some(name)
+            }
+            SimEvent::View(name) => Some(name),
+            SimEvent::Ask(_) => None,
         };
         if whose.is_some_and(|name| !self.nodes.contains_key(name)) {
             return;
         }
         match what {
-            What::Tick(name, boot) => {
+            SimEvent::Tick(name, boot) => {
                 let now = self.now / MS;
                 let node = self.nodes.get_mut(&name).unwrap();
                 let is_due = |groups: &mut Groups| groups.due() <= now;
@@ -449,7 +452,7 @@ impl World {
                     self.plan(&name);
                 }
             }
-            What::Hear(from, to, message, body) => {
+            SimEvent::Hear(from, to, message, body) => {
                 let from = NodeName::from(from.as_str());
                 self.step(
                     &to,
@@ -460,11 +463,11 @@ impl World {
                     },
                 );
             }
-            What::Land(name, boot, by, batch) => {
+            SimEvent::Land(name, boot, by, batch) => {
                 let node = &self.nodes[&name];
                 if node.boot == boot && node.groups.is_some() {
-                    if let Some(has_landed) = self.dies_now(&batch) {
-                        if has_landed {
+                    if let Some(is_written) = self.dies_now(&batch) {
+                        if is_written {
                             self.nodes[&name].store.apply(&batch).unwrap();
                         }
                         return self.crash(&name);
@@ -473,16 +476,16 @@ impl World {
                     self.step(&name, Event::Written { by, result });
                 }
             }
-            What::View(name) if self.blind.contains(&name) => {}
-            What::View(name) => {
+            SimEvent::View(name) if self.blind.contains(&name) => {}
+            SimEvent::View(name) => {
                 let view = self.view_of(&name);
                 self.step(&name, Event::View(view));
             }
-            What::Ask(client) => self.client(client),
+            SimEvent::Ask(client) => self.client(client),
         }
     }
 
-    /// Whether a node dies with this batch, and whether that has landed.
+    /// Returns `Some` if the node crashes at this batch, with whether the batch is written first.
     fn dies_now(&mut self, batch: &Batch) -> Option<bool> {
         let name = b"groups/plot/";
         let is_of_plot = |key: &Bytes| key.windows(name.len()).any(|part| part == name);
@@ -493,7 +496,7 @@ impl World {
         *left -= 1;
         self.dies_with
             .take_if(|(left, _)| *left == 0)
-            .map(|(_, has_landed)| has_landed)
+            .map(|(_, is_written)| is_written)
     }
 
     fn client(&mut self, client: usize) {
@@ -505,7 +508,7 @@ impl World {
         let up: Vec<String> = up.map(|(name, _)| name.clone()).collect();
         if !up.is_empty() {
             let name = up[client % up.len()].clone();
-            // Sometimes several at one moment.
+            // Sometimes submit several requests concurrently.
             let count = if self.rng.random_ratio(1, 5) { 3 } else { 1 };
             for left in (0..count).rev() {
                 let (ask, request) = match self.has_jobs {
@@ -520,7 +523,7 @@ impl World {
             }
         }
         let after = self.rng.random_range(5..40) * MS * self.pace;
-        self.at(after, What::Ask(client));
+        self.at(after, SimEvent::Ask(client));
     }
 
     fn ask(&mut self, name: &str, ask: AskId, request: rkv_groups::Request) {
@@ -539,7 +542,7 @@ impl World {
         }
     }
 
-    /// What follows is said with the next event.
+    /// Delivers an event without settling, so its effects follow with the next one.
     fn take(&mut self, name: &str, event: Event) {
         let now = self.now / MS;
         if let Some(groups) = &mut self.nodes.get_mut(name).unwrap().groups {
@@ -563,7 +566,7 @@ impl World {
             groups.settle(now, &mut effects);
         }
         for effect in effects {
-            self.carry_out(name, effect);
+            self.execute(name, effect);
         }
     }
 
@@ -577,18 +580,18 @@ impl World {
             node.ticks_at = due;
             let boot = node.boot;
             let after = (due * MS).saturating_sub(self.now).max(1);
-            self.at(after, What::Tick(name.to_owned(), boot));
+            self.at(after, SimEvent::Tick(name.to_owned(), boot));
         }
     }
 
-    fn carry_out(&mut self, name: &str, effect: Effect) {
+    fn execute(&mut self, name: &str, effect: Effect) {
         match effect {
             Effect::Write { by, batch, .. } => {
                 let took = self.rng.random_range(100..4_000);
                 let node = self.nodes.get_mut(name).unwrap();
                 node.lands_at = node.lands_at.max(self.now + took) + 1;
                 let (after, boot) = (node.lands_at - self.now, node.boot);
-                self.at(after, What::Land(name.to_owned(), boot, by, batch));
+                self.at(after, SimEvent::Land(name.to_owned(), boot, by, batch));
             }
             Effect::Evaluate { by, job } => {
                 let worked = Box::new(job.run(&mut self.scripts));
@@ -604,7 +607,7 @@ impl World {
             Effect::DropRange(from, to) => {
                 self.nodes[name].store.drop_now(&from, &to).unwrap();
             }
-            Effect::Notify { .. } => unreachable!("no events are asked for"),
+            Effect::Notify { .. } => unreachable!("keyspace events are disabled"),
             Effect::Run(later) => counters::run(later),
             Effect::Send { to, message, body } => self.send(name, to.as_str(), message, body),
             Effect::Answer { ask, result } if self.probe.replies.contains_key(&ask) => {
@@ -645,14 +648,14 @@ impl World {
             return;
         };
         let after = self.rng.random_range(100..3_000);
-        // As over the wire.
+        // Round-trip the message through its wire encoding.
         let message = rmp_serde::to_vec_named(&message).unwrap();
         let message = rmp_serde::from_slice(&message).unwrap();
-        let hear = What::Hear(from.to_owned(), to.to_owned(), message, body);
+        let hear = SimEvent::Hear(from.to_owned(), to.to_owned(), message, body);
         self.at(after, hear);
     }
 
-    /// What is left in the list of jobs.
+    /// Heals all faults, reads the remaining jobs, and checks that none was lost.
     pub(crate) fn take_the_rest(&mut self) {
         (self.asks, self.loss_percent) = (false, 0);
         self.cut.clear();
@@ -672,9 +675,10 @@ impl World {
         self.jobs.finish();
     }
 
-    // ---- the end -----------------------------------------------------------------------------------------------------
+    // ---- final checks ---------------------------------------------------------------------------
 
-    /// All is well again: the counters hold what was acknowledged, and all replicas the same.
+    /// Heals all faults, then checks that the counters match the acknowledged writes and that all
+    /// replicas agree.
     pub(crate) fn finish(&mut self) {
         (self.asks, self.loss_percent) = (false, 0);
         self.cut.clear();
@@ -709,7 +713,7 @@ impl World {
         names.iter().for_each(|name| self.holds_nothing_else(name));
     }
 
-    /// How many keys the leaders of all shards have.
+    /// Returns the total number of keys that the leaders report.
     fn keys(&self) -> i64 {
         let there = self.nodes.values().filter_map(|node| node.groups.as_ref());
         let reports = there.flat_map(|groups| groups.reports());
@@ -717,7 +721,7 @@ impl World {
         led.map(|report| report.keys as i64).sum()
     }
 
-    /// A node is asked for something whose answer is not looked at.
+    /// Submits a request whose reply is ignored, provided that it succeeds.
     pub(crate) fn tell(&mut self, request: rkv_groups::Request) {
         let name = self.nodes.keys().next().unwrap().clone();
         self.tell_at(&name, request);
@@ -729,7 +733,7 @@ impl World {
         self.run(2 * MS);
     }
 
-    /// What a node answers.
+    /// Submits a request and returns its reply.
     fn answer(&mut self, request: rkv_groups::Request) -> Bytes {
         let ask = AskId(u64::MAX - self.number);
         self.asked = Some((ask, None));
@@ -740,7 +744,7 @@ impl World {
         answer.expect("answered").expect("served")
     }
 
-    /// All replicas of a group are where the ring wants them, with equal states, and nowhere else.
+    /// Checks that a group's replicas are exactly where the ring wants them and have equal states.
     fn is_at_rest(&self, listed: &Listed) {
         let mut states = Vec::new();
         for (name, node) in &self.nodes {
@@ -762,14 +766,14 @@ impl World {
         }
     }
 
-    /// A node is restarted with a program whose machine is of another version.
+    /// Restarts a node with another version of the state machine.
     pub(crate) fn upgrade(&mut self, name: &str, version: u32) {
         self.machines = counters::machines(true, version, &self.effects);
         self.crash(name);
         self.start(name);
     }
 
-    /// What the replica on a node says of its machine.
+    /// Queries the state machine replica on a node.
     pub(crate) fn ask_machine(
         &mut self,
         name: &str,
@@ -783,11 +787,16 @@ impl World {
             Ask::Stale(what.into()).of(MACHINE, key.into()),
         );
         self.run(10 * MS);
-        let answer = self.asked.take().unwrap().1.expect("answered at once");
+        let answer = self
+            .asked
+            .take()
+            .unwrap()
+            .1
+            .expect("a stale read completes immediately");
         answered(&answer.expect("served")).unwrap()
     }
 
-    /// All replicas of a machine have the same state, though they have saved it at other moments.
+    /// Checks that all state machine replicas agree, although they checkpoint at different times.
     fn finish_machine(&mut self, names: &[String]) {
         let mut expected = None;
         let row = self.listed().remove(0).row;
@@ -809,7 +818,7 @@ impl World {
         entries.unwrap()
     }
 
-    /// Nothing is left of groups that are gone, or that have given slots away.
+    /// Checks that no data is left of deleted groups or of slots that have moved.
     fn holds_nothing_else(&self, name: &str) {
         let node = &self.nodes[name];
         let groups = node.groups.as_ref().unwrap();
@@ -819,7 +828,7 @@ impl World {
         });
         let entries = node.store.page(&[1, 2], &[1, 3], usize::MAX, usize::MAX);
         let entries = entries.unwrap();
-        // Each replica notes for itself where its state lies.
+        // The prefix map is local to each replica.
         let is_own = |key: &Bytes| key[2..4] == [0xff, 0xff] && key[8] == 4;
         let entries: Vec<&Bytes> = entries.iter().map(|(key, _)| key).collect();
         let count = entries.iter().filter(|key| !is_own(key)).count();

@@ -1,4 +1,5 @@
-//! The log entries of splits and merges. The leader checks that the step is possible and proposes it; then all replicas carry it out.
+//! The log entries of splits and merges. The leader validates and proposes an entry, and all
+//! replicas apply it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_raft::{GroupId, ReplicaId};
@@ -6,43 +7,43 @@ use serde::{Deserialize, Serialize};
 
 use crate::shard::Shard;
 
-/// Stands where what commands have written begins with less.
+/// The first byte of the entry. Command entries start with a smaller value.
 const MARK: u8 = 16;
 
-/// What happens to a shard.
+/// A change to a shard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Step {
-    /// The slots from `at` on belong to a new group.
+pub(crate) enum ShardEntry {
+    /// Moves the slots from `at` onwards to a new group.
     Split {
         at: u16,
         group: GroupId,
-        /// Its first members, on the stores of those that vote here. They stand in the entry, since the members may be others by the
-        /// time when a replica applies it.
+        /// Its initial members, on the stores of this group's voters. They are logged because the
+        /// membership may have changed by the time a replica applies the entry.
         founders: Vec<ReplicaId>,
-        /// So many keys go with it.
+        /// The number of keys that move.
         keys: i64,
     },
-    /// This group serves nothing until its left neighbour has decided.
+    /// Stops serving until the left neighbour has decided.
     Seal { left: u64, wish: u32 },
-    /// The left neighbour has declined.
+    /// Resumes serving, because the left neighbour has declined.
     Unseal { wish: u32 },
-    /// The right neighbour is taken in. Its entries stand behind this.
+    /// Absorbs the right neighbour, whose data follows this header.
     Absorb {
         wish: u32,
         right: u64,
         shard: Shard,
         keys: i64,
         last_id: u64,
-        /// Its machine, and the highest version of its commands so far.
+        /// Its state machine and the highest command version so far.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         machine: Option<(String, u32)>,
     },
-    /// The right neighbour is not taken in.
+    /// Declines to absorb the right neighbour.
     Decline { wish: u32 },
 }
 
-impl Step {
-    /// As the log carries it, with the entries that are taken in.
+impl ShardEntry {
+    /// Encodes the entry for the log, followed by any absorbed data.
     pub(crate) fn encode(&self, entries: &Bytes) -> Bytes {
         let head = rmp_serde::to_vec_named(self).expect("a plain structure");
         let mut out = BytesMut::with_capacity(5 + head.len() + entries.len());
@@ -53,13 +54,14 @@ impl Step {
         out.freeze()
     }
 
-    /// Whether an entry of the log is one of these.
+    /// Returns whether a log entry's body is a shard entry.
     pub(crate) fn is_one(body: &[u8]) -> bool {
         body.first() == Some(&MARK)
     }
 
-    /// Reads what [`Step::encode`] wrote; none: it is damaged, or a later program wrote it.
-    pub(crate) fn decode(mut body: Bytes) -> Option<(Step, Bytes)> {
+    /// Decodes the output of [`ShardEntry::encode`]; `None` if it is corrupt or from a newer
+    /// version.
+    pub(crate) fn decode(mut body: Bytes) -> Option<(ShardEntry, Bytes)> {
         if body.len() < 5 || body.get_u8() != MARK {
             return None;
         }
@@ -74,10 +76,9 @@ mod tests {
     use super::*;
     use crate::outcome::Outcome;
 
-    /// Lost without it: a replica takes a split for what a command has written, or the reverse.
     #[test]
-    fn steps_are_read_as_they_were_written() {
-        let step = Step::Absorb {
+    fn shard_entries_round_trip_and_differ_from_outcomes() {
+        let step = ShardEntry::Absorb {
             wish: 3,
             right: 1 << 40,
             shard: Shard::default(),
@@ -87,10 +88,10 @@ mod tests {
         };
         let entries = Bytes::from_static(b"entries");
         let body = step.encode(&entries);
-        assert!(Step::is_one(&body) && Outcome::decode(body.clone(), None).is_none());
-        assert_eq!(Step::decode(body.clone()), Some((step, entries)));
-        assert_eq!(Step::decode(body.slice(..9)), None);
+        assert!(ShardEntry::is_one(&body) && Outcome::decode(body.clone(), None).is_none());
+        assert_eq!(ShardEntry::decode(body.clone()), Some((step, entries)));
+        assert_eq!(ShardEntry::decode(body.slice(..9)), None);
         let outcome = Outcome::default().encode();
-        assert!(!Step::is_one(&outcome) && Step::decode(outcome).is_none());
+        assert!(!ShardEntry::is_one(&outcome) && ShardEntry::decode(outcome).is_none());
     }
 }

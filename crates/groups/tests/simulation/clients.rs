@@ -1,4 +1,4 @@
-//! Clients that increment and read counters, and what their replies must show.
+//! Clients that increment and read counters, and the invariants on their replies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,19 +9,19 @@ use rkv_resp::Protocol;
 
 use crate::counters::MACHINE;
 
-/// What was asked and is not answered.
+/// A pending request.
 #[derive(Debug, Clone)]
 struct Open {
     counter: u64,
     is_read: bool,
-    /// The highest value that somebody had been shown when it began.
+    /// The highest value that any client had seen when the request started.
     floor: i64,
 }
 
-/// All clients together.
+/// The state of all clients.
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
-    /// How many counters there are; never less than three.
+    /// The number of counters; at least three are used.
     pub(crate) counters: u64,
     last: u64,
     open: BTreeMap<AskId, Open>,
@@ -30,7 +30,7 @@ pub(crate) struct Clients {
     acknowledged: BTreeMap<u64, i64>,
     unknown: BTreeMap<u64, i64>,
     pub(crate) done: usize,
-    /// The counters are in a machine, and not in Redis strings: in one state, or in one for each.
+    /// Set if the counters are in a state machine: `true` for a single state, `false` for one each.
     pub(crate) machine: Option<bool>,
 }
 
@@ -43,11 +43,11 @@ impl Clients {
         }
     }
 
-    /// The next request.
-    pub(crate) fn ask(&mut self, drawn: u64) -> (AskId, Request) {
+    /// Generates the next request.
+    pub(crate) fn ask(&mut self, random: u64) -> (AskId, Request) {
         self.last += 1;
-        let counter = (drawn >> 8) % self.counters.max(3);
-        let (ask, is_read) = (AskId(self.last), drawn.is_multiple_of(4));
+        let counter = (random >> 8) % self.counters.max(3);
+        let (ask, is_read) = (AskId(self.last), random.is_multiple_of(4));
         let floor = self.shown.get(&counter).copied().unwrap_or(0);
         let open = Open {
             counter,
@@ -58,7 +58,7 @@ impl Clients {
         (ask, self.request(is_read, counter))
     }
 
-    /// What reads a counter, or adds one.
+    /// Returns a request that reads or increments a counter.
     pub(crate) fn request(&self, is_read: bool, counter: u64) -> Request {
         let name = format!("counter{counter}");
         match self.machine {
@@ -76,7 +76,7 @@ impl Clients {
         }
     }
 
-    /// The number in a reply.
+    /// Parses the number in a reply.
     pub(crate) fn value(&self, replies: &Bytes) -> i64 {
         match self.machine.is_some() {
             true => {
@@ -88,7 +88,7 @@ impl Clients {
     }
 
     pub(crate) fn answered(&mut self, ask: AskId, result: &Result<Bytes, Failure>) {
-        let open = self.open.remove(&ask).expect("answered once");
+        let open = self.open.remove(&ask).expect("each request completes once");
         let counter = open.counter;
         let Ok(replies) = result else {
             if !open.is_read && *result == Err(Failure::Unknown) {
@@ -99,7 +99,7 @@ impl Clients {
         };
         let value = self.value(replies);
         let is_fresh = open.is_read || self.values.insert((counter, value));
-        assert!(is_fresh, "{value} was given twice for counter {counter}");
+        assert!(is_fresh, "{value} was returned twice for counter {counter}");
         let is_seen = value > open.floor || (open.is_read && value == open.floor);
         assert!(is_seen, "counter {counter} went back to {value}: {open:?}");
         let shown = self.shown.entry(counter).or_default();
@@ -110,10 +110,10 @@ impl Clients {
         self.done += 1;
     }
 
-    /// What a counter holds in the end.
+    /// Checks the final value of a counter.
     pub(crate) fn ends(&self, counter: u64, value: i64) {
         let acknowledged = self.acknowledged.get(&counter).copied().unwrap_or(0);
-        // Those that were asked of a node that died are never answered.
+        // Requests submitted to a node that crashed never complete.
         let is_lost = |open: &&Open| open.counter == counter && !open.is_read;
         let lost = self.open.values().filter(is_lost).count() as i64;
         let unknown = self.unknown.get(&counter).copied().unwrap_or(0) + lost;
@@ -136,7 +136,7 @@ pub(crate) fn request(words: &[&str]) -> Request {
     }
 }
 
-/// The number in the only reply, be it an integer or a text; nothing is 0.
+/// Parses the only reply as an integer or a string. Nil counts as 0.
 fn value(replies: &Bytes) -> i64 {
     let replies = Replies::decode(replies.clone()).unwrap();
     let text = String::from_utf8(replies.0[0].to_vec()).unwrap();

@@ -1,6 +1,8 @@
-//! Runs scripts that end soon where other commands are carried out: to hand one to another thread takes longer than it does itself.
+//! Runs short scripts inline, because a handover to the script thread would take longer than they
+//! do.
 //!
-//! A script that does not end soon has changed nothing. It begins anew apart, and the next time there at once.
+//! A script that exceeds the inline limits has changed nothing. It is restarted on the script
+//! thread, and goes there directly the next time.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -10,19 +12,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use rkv_scripts::{Kill, Limits, Scripts};
 
-use super::leader::Asked;
-use super::{Around, Replica};
+use super::leader::LeaderRequest;
+use super::{Replica, ReplicaContext};
 use crate::evaluate::Evaluated;
 use crate::request::{Request, is_about_each_key};
 
-/// A step takes some ten nanoseconds, or a command. It is also as many calls within each other, for which each thread has the room.
+/// A step is about 10 ns of computation, or one command. The limit also bounds the call depth to
+/// what any thread's stack can hold.
 const STEPS: u64 = 2_000;
-/// Some commands take long by themselves. A leader that is silent for a second is one no more.
+/// Single commands can be slow, and a leader that stalls for a second loses its leadership.
 const TIME: Duration = Duration::from_millis(100);
-/// Many commands together are worth another thread, which goes on while this one takes in the next.
-const MOST_COMMANDS: usize = 64;
-/// So many scripts are known to be long.
-const MOST_KNOWN: usize = 1_000;
+/// Larger requests go to the script thread, which works while this thread accepts more.
+const MAX_COMMANDS: usize = 64;
+/// Maximum number of scripts remembered as long.
+const MAX_LONG_SCRIPTS: usize = 1_000;
 
 thread_local! {
     static SCRIPTS: RefCell<Scripts> = RefCell::new(begin());
@@ -37,16 +40,16 @@ fn begin() -> Scripts {
     Scripts::brief(limits, Kill::default())
 }
 
-/// The texts of scripts that did not end soon.
+/// The sources of scripts that exceeded the inline limits.
 #[derive(Default)]
 pub(super) struct LongScripts(BTreeSet<Bytes>);
 
 impl LongScripts {
     fn note(&mut self, text: &Bytes) {
-        if self.0.len() >= MOST_KNOWN {
+        if self.0.len() >= MAX_LONG_SCRIPTS {
             self.0.clear();
         }
-        // Without what came with it.
+        // Copy it, so that the request's buffer can be freed.
         self.0.insert(Bytes::copy_from_slice(text));
     }
 
@@ -56,26 +59,26 @@ impl LongScripts {
 }
 
 impl Replica {
-    /// Evaluates a request with scripts, if that takes no longer than other commands do.
+    /// Evaluates a request with scripts inline. `None` if it must run on the script thread.
     pub(super) fn evaluate_here(
         &mut self,
-        asked: &mut Asked,
-        around: &Around<'_>,
+        asked: &mut LeaderRequest,
+        env: &ReplicaContext<'_>,
     ) -> Option<Result<Evaluated, String>> {
         let request = asked.request.as_mut()?;
         let mut commands = request.commands.iter();
-        if commands.len() > MOST_COMMANDS
+        if commands.len() > MAX_COMMANDS
             || commands.any(|args| is_about_each_key(args))
             || self.long_scripts.knows_one_of(request)
         {
             return None;
         }
         let (evaluated, long) = SCRIPTS.with_borrow_mut(|scripts| {
-            let run = AssertUnwindSafe(|| self.evaluate(request, Some(scripts), around));
+            let run = AssertUnwindSafe(|| self.evaluate(request, Some(scripts), env));
             if let Ok(evaluated) = catch_unwind(run) {
                 return (evaluated, scripts.take_ended());
             }
-            // It has said why. What it left is thrown away.
+            // The panic has been reported. Discard the interpreter's state.
             *scripts = begin();
             (None, request.scripts().next().cloned())
         });

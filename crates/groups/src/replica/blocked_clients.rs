@@ -13,22 +13,22 @@ use rkv_raft::{CommandId, Fault, RequestId};
 use rkv_resp::Reply;
 use rkv_ring::{NodeName, Slot};
 
-use super::leader::Asked;
-use super::{Around, Replica};
+use super::leader::LeaderRequest;
+use super::{Replica, ReplicaContext};
 use crate::outcome::Outcome;
-use crate::request::Answers;
+use crate::request::ReplyBuffer;
 
-/// Whose coordinator has not asked again for so long has died, with its client.
-const HEARD_MS: u64 = 8_000;
+/// A request that has not been polled for this long has lost its coordinator and its client.
+const POLL_TIMEOUT_MS: u64 = 8_000;
 
-/// Those who wait.
+/// The blocked requests.
 #[derive(Default)]
-pub(super) struct Waiting {
+pub(super) struct BlockedClients {
     all: BTreeMap<RequestId, Waits>,
     by_key: BTreeMap<Bytes, BTreeSet<RequestId>>,
-    /// When each is looked at.
+    /// The next wake-up time of each request.
     dues: BTreeSet<(u64, RequestId)>,
-    /// Keys that were changed while somebody waited for them.
+    /// Changed keys on which a request is blocked.
     changed: BTreeSet<Bytes>,
 }
 
@@ -39,7 +39,7 @@ struct Waits {
     due: u64,
 }
 
-impl Waiting {
+impl BlockedClients {
     pub(super) fn due(&self) -> Option<u64> {
         self.dues.first().map(|(due, _)| *due)
     }
@@ -57,7 +57,7 @@ impl Waiting {
             keys,
             until_ms,
             heard_ms: now,
-            due: until_ms.min(now + HEARD_MS),
+            due: until_ms.min(now + POLL_TIMEOUT_MS),
         };
         self.dues.insert((waits.due, request));
         self.all.insert(request, waits);
@@ -83,7 +83,7 @@ impl Waiting {
         Some(waits)
     }
 
-    /// A key was changed.
+    /// Records that a key has changed.
     pub(super) fn note(&mut self, key: &Bytes) {
         if self.by_key.contains_key(key) {
             self.changed.insert(key.clone());
@@ -97,17 +97,17 @@ impl Waiting {
             let waits = self.all.get_mut(&request)?;
             if now >= waits.until_ms {
                 return self.remove(request).map(|_| (request, true));
-            } else if now >= waits.heard_ms + HEARD_MS {
+            } else if now >= waits.heard_ms + POLL_TIMEOUT_MS {
                 return self.remove(request).map(|_| (request, false));
             }
-            waits.due = waits.until_ms.min(waits.heard_ms + HEARD_MS);
+            waits.due = waits.until_ms.min(waits.heard_ms + POLL_TIMEOUT_MS);
             let next = (waits.due, request);
             self.dues.remove(&(due, request));
             self.dues.insert(next);
         }
     }
 
-    /// Those who wait for a key in other slots: they wait here no more.
+    /// Removes and returns the requests that are blocked on a key outside `slots`.
     pub(super) fn outside(&mut self, slots: &Range<u16>) -> Vec<RequestId> {
         let is_here = |key: &Bytes| slots.contains(&Slot::of(key).0);
         let waiting = self.all.iter();
@@ -123,15 +123,19 @@ impl Waiting {
 }
 
 impl Replica {
-    /// Gives those who wait what has come, and ends those whose time is up.
-    pub(super) fn serve_waiting(&mut self, around: &mut Around<'_>) {
-        while let Some(ahead) = self.ahead.as_mut().filter(|it| !it.apart.is_busy()) {
+    /// Serves the requests blocked on changed keys, and completes those that have timed out.
+    pub(super) fn serve_waiting(&mut self, env: &mut ReplicaContext<'_>) {
+        while let Some(leader_state) = self
+            .leader_state
+            .as_mut()
+            .filter(|it| !it.background.is_busy())
+        {
             // Changed keys come first: a timeout asserts that the keys are empty.
-            if let Some(key) = ahead.waiting.changed.pop_first() {
-                self.serve_from(&key, around);
-            } else if let Some((request, has_timed_out)) = ahead.waiting.next_over(around.now) {
+            if let Some(key) = leader_state.waiting.changed.pop_first() {
+                self.serve_from(&key, env);
+            } else if let Some((request, has_timed_out)) = leader_state.waiting.next_over(env.now) {
                 match self.asked.remove(&request).filter(|_| has_timed_out) {
-                    Some(asked) => self.time_out(asked, around),
+                    Some(asked) => self.time_out(asked, env),
                     None => tracing::debug!("dropped a blocked request that is no longer polled"),
                 }
             } else {
@@ -140,25 +144,25 @@ impl Replica {
         }
     }
 
-    fn time_out(&mut self, asked: Asked, around: &mut Around<'_>) {
-        let mut replies = Answers::default();
+    fn time_out(&mut self, asked: LeaderRequest, env: &mut ReplicaContext<'_>) {
+        let mut replies = ReplyBuffer::default();
         if let Some(request) = &asked.request {
             replies.push(&Reply::NullArray, request.protocol);
         }
         let replies = replies.encode();
-        if around.fault == Fault::EmptyWaitWithoutBarrier {
-            return asked.answer(GroupAnswer::Done, replies, around);
+        if env.fault == Fault::EmptyWaitWithoutBarrier {
+            return asked.answer(GroupAnswer::Done, replies, env);
         }
         let mut outcome = Outcome {
             replies,
             ..Outcome::default()
         };
-        self.propose(asked, &mut outcome, around);
+        self.propose(asked, &mut outcome, env);
     }
 
-    fn serve_from(&mut self, key: &Bytes, around: &mut Around<'_>) {
+    fn serve_from(&mut self, key: &Bytes, env: &mut ReplicaContext<'_>) {
         let waiting = self
-            .ahead
+            .leader_state
             .as_ref()
             .and_then(|it| it.waiting.by_key.get(key));
         let waiting: Vec<RequestId> = waiting.into_iter().flatten().copied().collect();
@@ -167,35 +171,39 @@ impl Replica {
             let Some(mut request) = request else {
                 continue;
             };
-            // Who only reads takes nothing away, and each group of a stream's consumers has entries of its own.
+            // Reads consume nothing, and each stream consumer group has its own position.
             let is_group = request.is_of_stream_group();
             let is_for_first = !is_group && !request.only_reads();
-            let evaluated = match self.evaluate(&mut request, None, around) {
+            let evaluated = match self.evaluate(&mut request, None, env) {
                 Some(Ok(evaluated)) => evaluated,
                 Some(Err(_)) | None => return,
             };
             if evaluated.is_nothing && is_for_first {
-                // So it is for those behind it.
+                // Later requests would find nothing either.
                 return;
             } else if evaluated.is_nothing || evaluated.is_error && !is_group {
-                // The key has become something else than it waits for. Who waits for a group is told that it is over.
+                // Stay blocked if the key has changed type. Only a consumer group's reader gets the
+                // error.
                 continue;
             }
-            let served = self.ahead.as_mut().and_then(|it| it.waiting.remove(id));
+            let served = self
+                .leader_state
+                .as_mut()
+                .and_then(|it| it.waiting.remove(id));
             if let (Some(_), Some(asked)) = (served, self.asked.remove(&id)) {
-                self.append(asked, evaluated, around);
+                self.append(asked, evaluated, env);
             }
         }
     }
 
-    /// A client that waits is gone.
+    /// Cancels a blocked request whose client has disconnected.
     pub(crate) fn forget(&mut self, id: &CommandId) {
         let asked = self.asked.iter().find(|(_, asked)| asked.is(id));
         let Some(request) = asked.map(|(request, _)| *request) else {
             return;
         };
         let waited = self
-            .ahead
+            .leader_state
             .as_mut()
             .and_then(|it| it.waiting.remove(request));
         if waited.is_some() {
@@ -203,17 +211,17 @@ impl Replica {
         }
     }
 
-    /// A node is down, and so are its clients.
+    /// Cancels the blocked requests of a failed node.
     pub(crate) fn forget_all_of(&mut self, node: &NodeName) {
-        let Some(ahead) = &mut self.ahead else {
+        let Some(leader_state) = &mut self.leader_state else {
             return;
         };
-        let of_it = |(request, asked): (&RequestId, &Asked)| {
-            (asked.from == *node && ahead.waiting.holds(*request)).then_some(*request)
+        let of_it = |(request, asked): (&RequestId, &LeaderRequest)| {
+            (asked.from == *node && leader_state.waiting.holds(*request)).then_some(*request)
         };
         let gone: Vec<RequestId> = self.asked.iter().filter_map(of_it).collect();
         for request in gone {
-            ahead.waiting.remove(request);
+            leader_state.waiting.remove(request);
             self.asked.remove(&request);
         }
     }

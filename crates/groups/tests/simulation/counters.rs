@@ -1,4 +1,4 @@
-//! The clients' counters as a machine: in one state, or in one for each.
+//! The clients' counters as a state machine, with a single state or one per counter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -9,13 +9,13 @@ use rkv_groups::machine::{Applied, Context, Later, Role, State};
 use rkv_groups::{Machine, Machines};
 use rkv_ring::NodeName;
 
-/// It is called as its keyspace.
+/// The state machine has the name of its keyspace.
 pub(crate) const MACHINE: &str = "strong";
 
-/// The command that leaves nothing of a key.
+/// The command that deletes a key's state.
 pub(crate) const DROP: &str = "drop";
 
-/// What commands had done outside: a counter and its value each.
+/// The side effects of commands, each a counter and its value.
 pub(crate) type Effects = Arc<Mutex<Vec<(String, i64)>>>;
 
 struct Counters {
@@ -25,18 +25,18 @@ struct Counters {
 }
 
 #[derive(Default)]
-struct Held {
+struct CounterState {
     values: BTreeMap<String, i64>,
     /// The time of the last command.
     unix_ms: u64,
-    /// Its version.
+    /// The version of the last command.
     version: u32,
-    /// So much more is written: the only state takes several batches.
+    /// Padding in bytes, so that a checkpoint of the single state takes several batches.
     filler: usize,
     effects: Effects,
 }
 
-/// The machines of a program that has this one.
+/// Returns a registry with this state machine.
 pub(crate) fn machines(is_one: bool, version: u32, effects: &Effects) -> Machines {
     let effects = effects.clone();
     let machine: Arc<dyn Machine> = Arc::new(Counters {
@@ -49,13 +49,13 @@ pub(crate) fn machines(is_one: bool, version: u32, effects: &Effects) -> Machine
     machines
 }
 
-/// Does what a command wants done.
+/// Runs a command's side effect.
 pub(crate) fn run(mut later: Later) {
     let done = later.as_mut().poll(&mut Waiting::from_waker(Waker::noop()));
     assert_eq!(done, Poll::Ready(()));
 }
 
-/// Nothing was done twice, though commands were sent and applied again and again.
+/// Checks that no side effect ran twice, despite retries and log replays.
 pub(crate) fn happened_once(effects: &Effects) {
     let effects = effects.lock().unwrap();
     let different: BTreeSet<&(String, i64)> = effects.iter().collect();
@@ -73,10 +73,10 @@ impl Machine for Counters {
     }
 
     fn state(&self, written: Option<&[u8]>) -> Result<Box<dyn State>, String> {
-        let mut held = Held {
+        let mut held = CounterState {
             effects: self.effects.clone(),
             filler: if self.is_one { 6_000 } else { 0 },
-            ..Held::default()
+            ..CounterState::default()
         };
         if let Some(written) = written {
             let mut lines = str::from_utf8(written).unwrap().lines();
@@ -90,13 +90,13 @@ impl Machine for Counters {
     }
 }
 
-impl State for Held {
+impl State for CounterState {
     fn check(&self, _: &[u8]) -> Result<(), String> {
         Ok(())
     }
 
     fn apply(&mut self, cx: Context<'_>, command: &[u8]) -> Result<Applied, String> {
-        assert!(cx.unix_ms >= self.unix_ms, "the log's time goes back");
+        assert!(cx.unix_ms >= self.unix_ms, "the log's time went back");
         self.unix_ms = cx.unix_ms;
         self.version = cx.version;
         let name = String::from_utf8(command.to_vec()).unwrap();

@@ -1,14 +1,15 @@
-//! Runs commands about all keys of a keyspace with several shards, and combines the shards' replies.
+//! Combines the shards' replies to a command on all keys of a sharded keyspace.
 //!
-//! So they are not one atomic command. Each part names the slots that it is for; where a shard has others by now all begins anew.
+//! Such a command is not atomic. Each part names the slots that it expects. If a shard's slots have
+//! changed, the whole command restarts.
 
 use bytes::{Bytes, BytesMut};
 use rkv_resp::{Protocol, Reply, integer};
 
 use crate::request::{Replies, Request};
 
-/// The replies of all shards as one. `drawn` is for RANDOMKEY.
-pub(crate) fn together(request: &Request, parts: &[Bytes], drawn: u64) -> Bytes {
+/// Combines the replies of all shards. `drawn` selects the result of RANDOMKEY.
+pub(crate) fn together(request: &Request, parts: &[Bytes], random: u64) -> Bytes {
     let replies = parts.iter().filter_map(|body| {
         let replies = Replies::decode(body.clone())?;
         replies.0.into_iter().next()
@@ -31,10 +32,10 @@ pub(crate) fn together(request: &Request, parts: &[Bytes], drawn: u64) -> Bytes 
             let keys: Vec<&Bytes> = replies.iter().filter(is_key).collect();
             match keys.is_empty() {
                 true => written(&Reply::Null, request.protocol),
-                false => keys[drawn as usize % keys.len()].clone(),
+                false => keys[random as usize % keys.len()].clone(),
             }
         }
-        // FLUSHDB: all say the same.
+        // FLUSHDB: all replies are equal.
         _ => replies.first().cloned().unwrap_or_default(),
     };
     Replies(vec![reply]).encode()
@@ -46,13 +47,13 @@ fn written(reply: &Reply, protocol: Protocol) -> Bytes {
     out.freeze()
 }
 
-/// The number in a reply's first line, and where that ends.
+/// Returns the number in a reply's first line, and the offset after that line.
 fn number(reply: &Bytes) -> Option<(i64, usize)> {
     let end = reply.iter().position(|byte| *byte == b'\r')?;
     Some((integer::parse(reply.get(1..end)?)?, end + 2))
 }
 
-/// Arrays, one behind the other.
+/// Concatenates RESP arrays.
 fn joined(arrays: &[Bytes]) -> Bytes {
     let parts = arrays.iter().filter_map(|reply| {
         let (count, begin) = number(reply)?;
@@ -71,9 +72,8 @@ fn joined(arrays: &[Bytes]) -> Bytes {
 mod tests {
     use super::*;
 
-    /// Lost without it: DBSIZE counts one shard, or KEYS answers with what no client can read.
     #[test]
-    fn replies_of_shards_become_one() {
+    fn shard_replies_are_combined() {
         let together = |name: &'static str, parts: &[&str]| {
             let request = Request {
                 protocol: Protocol::Resp2,

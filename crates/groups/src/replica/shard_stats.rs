@@ -1,7 +1,7 @@
-//! Counts the keys and bytes in each slot of a leader's shard, to choose where to split it.
+//! Counts the keys and bytes in each slot of a leader's shard, to choose a split point.
 //!
-//! The leader walks its slots, some each second, and again when there were writes since. What is written meanwhile is counted as it is
-//! appended, so the keys are exact; bytes are as of the last walk.
+//! The leader scans some slots each second, and starts over if there have been writes. Key counts
+//! are updated on append and are therefore exact. Byte counts are as of the last scan.
 
 use std::collections::BTreeMap;
 
@@ -12,31 +12,31 @@ use rkv_storage::backend::covered;
 use rkv_types::{Place, Table as _};
 
 use super::Replica;
-use crate::layers::Layered;
 use crate::layout;
+use crate::overlay::Layered;
 
-/// So many entries are looked at at once.
+/// Maximum number of entries scanned in one step.
 const PAGE: usize = 20_000;
-/// And so many bytes of one slot's parts.
+/// Maximum bytes of one slot's elements read in one step.
 const PAGE_BYTES: usize = 16 << 20;
 
-/// What is counted.
+/// Per-slot statistics and the progress of the scan.
 #[derive(Debug, Default)]
-pub(super) struct Census {
+pub(super) struct ShardStats {
     /// Keys and bytes, by slot.
     slots: BTreeMap<u16, (i64, u64)>,
-    /// The slot that is looked at next; none: nothing is walked.
+    /// The next slot to scan; `None` between scans.
     next: Option<u16>,
-    /// Its parts before this store key are counted already, with so many bytes.
+    /// The store key at which to resume within that slot's elements, and the bytes counted so far.
     begun: Option<(Bytes, u64)>,
-    /// Whether all slots were walked once.
+    /// Whether a full scan has completed.
     is_whole: bool,
-    /// The last entry when the walk began.
+    /// The last log index when the scan started.
     index: u64,
 }
 
-impl Census {
-    /// An entry brings or takes so many keys.
+impl ShardStats {
+    /// Records an entry's changes to the key counts.
     pub(super) fn note(&mut self, moved: &[(u16, i64)]) {
         for (slot, keys) in moved {
             let is_counted = self.is_whole || self.next.is_some_and(|next| *slot < next);
@@ -46,28 +46,29 @@ impl Census {
         }
     }
 
-    /// All keys are deleted.
+    /// Records a flush.
     pub(super) fn empty(&mut self) {
         self.slots.clear();
     }
 
-    /// The slots from `at` on are another group's.
+    /// Drops the slots from `at` onwards after a split.
     pub(super) fn cut(&mut self, at: u16) {
         self.slots.split_off(&at);
     }
 
-    /// Other slots came.
-    pub(super) fn begin_anew(&mut self) {
-        *self = Census::default();
+    /// Discards the statistics after a merge.
+    pub(super) fn reset(&mut self) {
+        *self = ShardStats::default();
     }
 
-    /// How many keys there are from this slot on; none: not all are counted.
+    /// Returns the number of keys from this slot onwards; `None` before the first full scan.
     pub(super) fn keys_from(&self, at: u16) -> Option<i64> {
         let keys = self.slots.range(at..).map(|(_, (keys, _))| keys);
         self.is_whole.then(|| keys.sum())
     }
 
-    /// Reads the next page of a slot's parts. With the last it returns how many entries that page had, and the bytes of all.
+    /// Reads the next page of a slot's elements. After the last page, returns that page's entry
+    /// count and the total bytes.
     fn count_parts(&mut self, store: &dyn Store, from: &[u8], to: &[u8]) -> Option<(usize, u64)> {
         let begun = self.begun.take();
         let begun = begun.filter(|(next, _)| (from..to).contains(&&next[..]));
@@ -87,7 +88,8 @@ impl Census {
         self.is_whole.then(|| bytes.sum())
     }
 
-    /// The slot that parts the keys best; none: they share one, or not all are counted.
+    /// Returns the slot that divides the keys most evenly; `None` if they share one slot or the
+    /// first scan is incomplete.
     fn middle(&self) -> Option<u16> {
         let used = self.slots.iter().filter(|(_, (keys, _))| *keys > 0);
         let all: i64 = used.clone().map(|(_, (keys, _))| keys).sum();
@@ -104,49 +106,48 @@ impl Census {
 }
 
 impl Replica {
-    /// Walks the next slots.
+    /// Scans the next slots.
     pub(crate) fn count(&mut self) {
         let last = self.group.last();
-        let Some(ahead) = &mut self.ahead else {
+        let Some(leader_state) = &mut self.leader_state else {
             return;
         };
-        let census = &mut ahead.census;
-        if census.next.is_none() && census.is_whole && census.index == last {
+        let stats = &mut leader_state.stats;
+        if stats.next.is_none() && stats.is_whole && stats.index == last {
             return;
         }
-        let slots = ahead.shard.slots();
-        let mut next = census.next.unwrap_or_else(|| {
-            census.index = last;
+        let slots = leader_state.shard.slots();
+        let mut next = stats.next.unwrap_or_else(|| {
+            stats.index = last;
             slots.start
         });
-        let layers = &[&ahead.above.layer, &self.state.fresh];
-        let plot = self.state.table();
-        let table = Layered { layers, plot };
+        let layers = &[&leader_state.above.layer, &self.state.fresh];
+        let stored = self.state.table();
+        let table = Layered { layers, stored };
         let (place, mut looked) = (Place::default(), 0);
         while looked < PAGE {
             let found = match table.next_slot(place, next) {
                 Ok(found) => found.filter(|slot| slots.contains(slot)),
-                Err(error) => return tracing::warn!(%error, "keys are counted later"),
+                Err(error) => return tracing::warn!(%error, "failed to count keys; will retry"),
             };
-            // What was counted there before is gone.
+            // The skipped slots are now empty.
             let behind = found.unwrap_or(slots.end);
-            let gone: Vec<u16> = census
-                .slots
-                .range(next..behind)
-                .map(|(it, _)| *it)
-                .collect();
+            let gone: Vec<u16> = stats.slots.range(next..behind).map(|(it, _)| *it).collect();
             for slot in gone {
-                census.slots.remove(&slot);
+                stats.slots.remove(&slot);
             }
             let Some(slot) = found else {
-                (census.next, census.is_whole) = (None, true);
+                (stats.next, stats.is_whole) = (None, true);
                 return;
             };
-            // Parts are only counted as the store shows them.
-            let parts = plot.ground.plot_at(slot).map_or(Some((0, 0)), |plot| {
-                let [_, (from, to)] = layout::stretches(slot, plot);
-                census.count_parts(&*self.state.store, &from, &to)
-            });
+            // Elements are counted from the store only, without pending writes.
+            let parts = stored
+                .prefix_map
+                .prefix_at(slot)
+                .map_or(Some((0, 0)), |prefix| {
+                    let [_, (from, to)] = layout::slot_ranges(slot, prefix);
+                    stats.count_parts(&*self.state.store, &from, &to)
+                });
             let Some(parts) = parts else {
                 next = slot;
                 break;
@@ -158,45 +159,48 @@ impl Replica {
             looked += 1 + heads.len() + parts.0;
             let bytes = heads.iter().map(|(key, value)| key.len() + value.len());
             let bytes = bytes.sum::<usize>() as u64 + parts.1;
-            census.slots.insert(slot, (heads.len() as i64, bytes));
+            stats.slots.insert(slot, (heads.len() as i64, bytes));
             next = slot + 1;
         }
-        census.next = Some(next);
+        stats.next = Some(next);
     }
 
-    /// Whether all slots are counted as they are.
+    /// Returns whether the statistics are complete and current.
     pub(crate) fn is_counted(&self) -> bool {
-        let census = self.ahead.as_ref().map(|ahead| &ahead.census);
-        census.is_some_and(|it| it.is_whole && it.next.is_none() && it.index == self.group.last())
+        let stats = self
+            .leader_state
+            .as_ref()
+            .map(|leader_state| &leader_state.stats);
+        stats.is_some_and(|it| it.is_whole && it.next.is_none() && it.index == self.group.last())
     }
 
-    /// What its shard is used for; none: not all is counted yet.
+    /// Returns the shard's usage; `None` on a follower or before the first full scan.
     pub(crate) fn usage(&self) -> Option<Usage> {
-        let ahead = self.ahead.as_ref()?;
+        let leader_state = self.leader_state.as_ref()?;
         Some(Usage {
-            keys: u64::try_from(ahead.keys()).unwrap_or(0),
-            bytes: ahead.census.bytes()?,
-            load: ahead.load,
+            keys: u64::try_from(leader_state.keys()).unwrap_or(0),
+            bytes: leader_state.stats.bytes()?,
+            load: leader_state.load,
         })
     }
 
-    /// Where to split it. Without keys that is in the middle of its slots.
+    /// Returns the split point. For an empty shard, that is the middle of its slot range.
     pub(crate) fn middle(&self) -> Option<u16> {
-        let ahead = self.ahead.as_ref()?;
-        let slots = ahead.shard.slots();
+        let leader_state = self.leader_state.as_ref()?;
+        let slots = leader_state.shard.slots();
         let between = slots.start + (slots.end - slots.start) / 2;
-        match ahead.keys() {
+        match leader_state.keys() {
             0 => Some(between).filter(|at| *at > slots.start),
-            _ => ahead.census.middle(),
+            _ => leader_state.stats.middle(),
         }
     }
 
-    /// A second has passed: how many commands came in it?
+    /// Updates the load average. Called once a second.
     pub(crate) fn measure_load(&mut self) {
         let commands = std::mem::take(&mut self.commands);
-        if let Some(ahead) = &mut self.ahead {
-            // One busy second is no reason to split.
-            ahead.load = (3 * ahead.load + commands) / 4;
+        if let Some(leader_state) = &mut self.leader_state {
+            // Smooth it, so that one busy second does not cause a split.
+            leader_state.load = (3 * leader_state.load + commands) / 4;
         }
     }
 }
@@ -205,51 +209,46 @@ impl Replica {
 mod tests {
     use super::*;
 
-    /// Lost without it: a leader reads a hash of a million fields at once, and serves nobody meanwhile.
     #[test]
-    fn the_parts_of_a_slot_are_counted_a_page_at_a_time() {
+    fn elements_of_a_slot_are_counted_in_pages() {
         let memory = std::sync::Arc::new(rkv_storage::memory::Memory::new());
         let store = rkv_storage::direct::Direct::new(memory, Default::default());
-        let [_, (from, to)] = layout::stretches(7, 1);
+        let [_, (from, to)] = layout::slot_ranges(7, 1);
         let mut batch = rkv_storage::Batch::default();
         for part in 0..2 * PAGE as u64 + 5 {
             let key = [&from[..], &[0; 9], &part.to_be_bytes()].concat();
             batch.put(key.into(), "value".into());
         }
         store.apply(&batch).unwrap();
-        let mut census = Census::default();
-        let counted = [(); 3].map(|()| census.count_parts(&store, &from, &to));
+        let mut stats = ShardStats::default();
+        let counted = [(); 3].map(|()| stats.count_parts(&store, &from, &to));
         assert_eq!(counted, [None, None, Some((5, batch.bytes() as u64))]);
         assert_eq!(
-            census.count_parts(&store, &from, &to),
+            stats.count_parts(&store, &from, &to),
             None,
-            "it begins anew"
+            "the scan restarts"
         );
-        let [_, (from, to)] = layout::stretches(7, 2);
+        let [_, (from, to)] = layout::slot_ranges(7, 2);
         assert_eq!(
-            census.count_parts(&store, &from, &to),
+            stats.count_parts(&store, &from, &to),
             Some((0, 0)),
             "flushed"
         );
     }
 
-    /// Lost without it: a split gives all keys to one side, or counts keys that it does not have.
     #[test]
-    fn keys_are_parted_in_the_middle() {
-        let mut census = Census {
+    fn split_point_divides_keys_evenly() {
+        let mut stats = ShardStats {
             slots: BTreeMap::from([(3, (10, 0)), (5, (10, 0)), (9, (1, 7)), (12, (9, 0))]),
             is_whole: true,
-            ..Census::default()
+            ..ShardStats::default()
         };
-        assert_eq!((census.middle(), census.keys_from(5)), (Some(5), Some(20)));
-        census.note(&[(12, 11), (5, -10)]);
-        assert_eq!(
-            (census.middle(), census.keys_from(12)),
-            (Some(12), Some(20))
-        );
-        census.cut(4);
-        assert_eq!((census.middle(), census.keys_from(4)), (None, Some(0)));
-        census.begin_anew();
-        assert_eq!(census.keys_from(0), None);
+        assert_eq!((stats.middle(), stats.keys_from(5)), (Some(5), Some(20)));
+        stats.note(&[(12, 11), (5, -10)]);
+        assert_eq!((stats.middle(), stats.keys_from(12)), (Some(12), Some(20)));
+        stats.cut(4);
+        assert_eq!((stats.middle(), stats.keys_from(4)), (None, Some(0)));
+        stats.reset();
+        assert_eq!(stats.keys_from(0), None);
     }
 }

@@ -1,6 +1,6 @@
-//! Overlays writes that are not in the store yet on the table that is.
+//! Overlays pending writes on the stored table.
 //!
-//! Keys stand here and in the log as if all states lay in plot 0; each replica has its own.
+//! Keys here and in the log always use prefix 0. Each replica maps them to its own prefixes.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -13,34 +13,34 @@ use rkv_types::{
     Entry, Nothing, Place, Table, Unreadable, Write, WriteIndex, range_back_over, range_over,
 };
 
-use crate::ground::Ground;
+use crate::prefix_map::PrefixMap;
 
-/// From so many runs on those of one length are put together.
-const MANY_RUNS: usize = 8;
-/// So many writes are searched one by one.
-const FEW_WRITES: usize = 8;
+/// Number of runs from which runs of similar length are merged.
+const MIN_RUNS_TO_MERGE: usize = 8;
+/// Maximum number of writes that are searched linearly.
+const MAX_LINEAR_WRITES: usize = 8;
 
-/// Writes of entries of the log.
+/// The writes of a sequence of log entries.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Layer {
-    /// The latest last. So an entry comes and goes at once, however much it writes.
+    /// Oldest first. An entry is added and removed as a whole, however many writes it has.
     runs: VecDeque<Arc<Run>>,
-    /// This entry emptied the table: nothing below is seen.
+    /// The index of an entry that flushed the table, which hides everything below this layer.
     hides: Option<u64>,
 }
 
-/// The writes of one entry, or of some neighbouring ones.
+/// The writes of one entry or of consecutive entries.
 #[derive(Debug, Clone)]
 struct Run {
-    /// The last of them.
+    /// The index of the last entry.
     index: u64,
-    /// Whether these are all that one entry makes.
+    /// Whether the run holds exactly the writes of one entry.
     is_of_one: bool,
-    /// Of several for one key the last counts.
+    /// The last write to a key wins.
     writes: Vec<Write>,
-    /// Most runs go before anybody reads them, so the first reader makes these.
+    /// Built on first read, since most runs are dropped unread.
     by_key: OnceLock<WriteIndex>,
-    /// The positions of the writes that count, in the order of their keys.
+    /// The positions of the effective writes, in key order.
     sorted: OnceLock<Vec<usize>>,
 }
 
@@ -58,13 +58,13 @@ impl Run {
     fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         let writes = &self.writes;
         let at = match writes.len() {
-            ..=FEW_WRITES => writes.iter().rposition(|(other, _)| other == key),
+            ..=MAX_LINEAR_WRITES => writes.iter().rposition(|(other, _)| other == key),
             _ => (self.by_key.get_or_init(|| WriteIndex::of(writes))).find(writes, key),
         };
         Some(&writes[at?].1)
     }
 
-    /// The writes that count from this key on, in order.
+    /// Returns the effective writes from this key onwards, in key order.
     fn from<'a>(&'a self, from: &[u8]) -> impl Iterator<Item = &'a Write> + use<'a> {
         let key = |at: &usize| &self.writes[*at].0;
         let sorted = self.sorted.get_or_init(|| {
@@ -79,13 +79,13 @@ impl Run {
 }
 
 impl Layer {
-    /// This entry, behind all others here, makes these writes.
+    /// Adds the writes of an entry that follows all others in the layer.
     pub(crate) fn write(&mut self, index: u64, writes: Vec<Write>) {
         if writes.is_empty() {
             return;
         }
         let mut run = Run::of(index, true, writes);
-        while self.runs.len() >= MANY_RUNS
+        while self.runs.len() >= MIN_RUNS_TO_MERGE
             && let Some(before) = self.runs.back()
             && before.writes.len() <= 2 * run.writes.len()
             && let Some(before) = self.runs.pop_back()
@@ -97,22 +97,22 @@ impl Layer {
         self.runs.push_back(Arc::new(run));
     }
 
-    /// Everything is deleted by this entry.
+    /// Records that the entry at `index` deletes all keys.
     pub(crate) fn empty(&mut self, index: u64) {
         self.runs.clear();
         self.hides = Some(index);
     }
 
-    /// What is below shows all entries up to this one. Those that stand in one run with later ones stay until these go: nothing that is below
-    /// is newer.
-    pub(crate) fn shown_upto(&mut self, index: u64) {
+    /// Drops the entries up to `index`, which the layer below now reflects. Those that share a run
+    /// with later entries stay, which is safe because nothing below is newer.
+    pub(crate) fn drop_through(&mut self, index: u64) {
         while self.runs.front().is_some_and(|run| run.index <= index) {
             self.runs.pop_front();
         }
         self.hides.take_if(|at| *at <= index);
     }
 
-    /// Takes the writes of this entry out, if it is the first here and no other stands with it.
+    /// Removes and returns the writes of an entry if it is the oldest and has its own run.
     pub(crate) fn take(&mut self, index: u64) -> Option<Vec<Write>> {
         let first = self.runs.front()?;
         if first.index != index || !first.is_of_one {
@@ -122,7 +122,7 @@ impl Layer {
         Some(Arc::unwrap_or_clone(run).writes)
     }
 
-    /// The slots from `at` on belong to another state now.
+    /// Drops the writes to slots from `at` onwards, which now belong to another group.
     pub(crate) fn cut(&mut self, at: u16) {
         for run in &mut self.runs {
             let kept = run.writes.iter().filter(|(key, _)| slot_of(key).0 < at);
@@ -148,20 +148,20 @@ impl Layer {
             runs += usize::from(found.len() > before);
         }
         if runs > 1 {
-            // It keeps the order of equal ones: the latest is first.
+            // The sort is stable, so the latest write to a key comes first.
             found.sort_by_key(|(key, _)| *key);
             found.dedup_by_key(|(key, _)| *key);
         }
         found.into_iter()
     }
 
-    /// What it makes of a key; none: nothing.
+    /// Returns this layer's value for a key; `None` if the layer does not affect the key.
     fn get(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         let written = self.runs.iter().rev().find_map(|run| run.get(key));
         written.or(self.hides.map(|_| &None))
     }
 
-    /// The first slot from this store key on that may have keys.
+    /// Returns the first slot from this store key onwards that may have keys.
     fn first_slot(&self, from: &[u8]) -> Option<u16> {
         let first = |run: &Arc<Run>| {
             let written = run.from(from).filter(|(_, value)| value.is_some());
@@ -172,11 +172,11 @@ impl Layer {
     }
 }
 
-/// What the store holds of one state.
+/// The stored part of one replica's state.
 #[derive(Clone, Copy)]
-pub(crate) struct Plot<'a> {
+pub(crate) struct StoredTable<'a> {
     pub(crate) store: &'a dyn Store,
-    pub(crate) ground: &'a Ground,
+    pub(crate) prefix_map: &'a PrefixMap,
 }
 
 fn unreadable(error: impl std::fmt::Display) -> Unreadable {
@@ -187,49 +187,49 @@ fn plain((key, value): Entry) -> Entry {
     (replot(&key, 0), value)
 }
 
-impl Plot<'_> {
-    /// Has the engine bring near what it holds of these keys in memory: that of one while that of another is on its way.
+impl StoredTable<'_> {
+    /// Asks the storage engine to prefetch these keys, so that their memory accesses overlap.
     pub(crate) fn expect<'k>(&self, keys: impl Iterator<Item = &'k Bytes> + Clone) {
-        let plot_of = |key: &Bytes| self.ground.plot_at(slot_of(key).0);
+        let prefix_of = |key: &Bytes| self.prefix_map.prefix_at(slot_of(key).0);
         let mut buffer = Vec::with_capacity(keys.clone().map(Bytes::len).sum());
         for key in keys.clone() {
-            // What is of another shard is looked for in vain.
-            put_replotted(&mut buffer, key, plot_of(key).unwrap_or(0));
+            // Prefetching another shard's key is a harmless miss.
+            put_replotted(&mut buffer, key, prefix_of(key).unwrap_or(0));
         }
         let mut rest = &buffer[..];
         let replotted = keys.filter_map(|key| rest.split_off(..key.len()));
         self.store.expect(&Vec::from_iter(replotted));
     }
 
-    /// Where the store has what lies between these keys of one slot; none: nothing there is part of the state.
+    /// Maps a key range within one slot to store keys; `None` if it is outside this state.
     fn between(&self, from: &[u8], to: &[u8]) -> Option<(Bytes, Bytes)> {
-        let plot = self.ground.plot_at(slot_of(from).0)?;
-        let (from, to) = (replot(from, plot), replot(to, plot));
+        let prefix = self.prefix_map.prefix_at(slot_of(from).0)?;
+        let (from, to) = (replot(from, prefix), replot(to, prefix));
         (from < to).then_some((from, to))
     }
 
-    /// The first of some slots that has keys in a plot. Other plots lie between them.
+    /// Returns the first of `slots` that has keys under a prefix. Other prefixes are interleaved.
     fn first_used(
         &self,
         place: Place,
         slots: Range<u16>,
-        plot: u32,
+        prefix: u32,
     ) -> Result<Option<u16>, Unreadable> {
         let (_, end) = place.heads(slots.end - 1, 0);
-        let end = replot(&end, plot);
+        let end = replot(&end, prefix);
         let mut slot = slots.start;
         while slot < slots.end {
             let (from, _) = place.heads(slot, 0);
-            let from = replot(&from, plot);
+            let from = replot(&from, prefix);
             let first = self.store.page(&from, &end, 1, usize::MAX);
             let Some((first, _)) = first.map_err(unreadable)?.pop() else {
                 return Ok(None);
             };
             let (found, _) = slot_of(&first);
-            match replot(&first, plot) == first && slot_of(&first).1 {
+            match replot(&first, prefix) == first && slot_of(&first).1 {
                 true => return Ok(Some(found)),
-                // Of this slot all is behind the heads that are looked for, or before them.
-                false if first[..] > *replot(&place.heads(found, 0).0, plot) => slot = found + 1,
+                // The entry found sorts after or before this slot's metadata records.
+                false if first[..] > *replot(&place.heads(found, 0).0, prefix) => slot = found + 1,
                 false => slot = found,
             }
         }
@@ -237,18 +237,18 @@ impl Plot<'_> {
     }
 }
 
-impl Table for Plot<'_> {
+impl Table for StoredTable<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
-        match self.ground.plot_at(slot_of(key).0) {
-            Some(plot) => replotted(key, plot, |key| self.store.get(key)).map_err(unreadable),
+        match self.prefix_map.prefix_at(slot_of(key).0) {
+            Some(prefix) => replotted(key, prefix, |key| self.store.get(key)).map_err(unreadable),
             None => Ok(None),
         }
     }
 
     fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Unreadable> {
-        match self.ground.plot_at(slot_of(key).0) {
-            Some(plot) => {
-                let seen = replotted(key, plot, |key| self.store.look(key, see));
+        match self.prefix_map.prefix_at(slot_of(key).0) {
+            Some(prefix) => {
+                let seen = replotted(key, prefix, |key| self.store.look(key, see));
                 return seen.map_err(unreadable);
             }
             None => see(None),
@@ -256,29 +256,29 @@ impl Table for Plot<'_> {
         Ok(())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, Unreadable> {
         let Some((from, to)) = self.between(from, to) else {
             return Ok(Vec::new());
         };
-        let page = self.store.page(&from, &to, most, usize::MAX);
+        let page = self.store.page(&from, &to, max, usize::MAX);
         Ok(page.map_err(unreadable)?.into_iter().map(plain).collect())
     }
 
-    /// The engines only read forwards: the whole range is read, which is short.
-    fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    /// Storage engines only scan forwards, so this reads the whole range, which is short.
+    fn range_back(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, Unreadable> {
         let Some((from, to)) = self.between(from, to) else {
             return Ok(Vec::new());
         };
         let all = self.store.page(&from, &to, usize::MAX, usize::MAX);
-        let last = all.map_err(unreadable)?.into_iter().rev().take(most);
+        let last = all.map_err(unreadable)?.into_iter().rev().take(max);
         Ok(last.map(plain).collect())
     }
 
     fn next_slot(&self, place: Place, slot: u16) -> Result<Option<u16>, Unreadable> {
-        for (slots, plot) in self.ground.parts() {
+        for (slots, prefix) in self.prefix_map.parts() {
             let slots = slot.max(slots.start)..slots.end;
             if !slots.is_empty()
-                && let Some(found) = self.first_used(place, slots, plot)?
+                && let Some(found) = self.first_used(place, slots, prefix)?
             {
                 return Ok(Some(found));
             }
@@ -287,20 +287,20 @@ impl Table for Plot<'_> {
     }
 }
 
-/// Layers over a plot, the uppermost first.
+/// Layers over the stored state, topmost first.
 #[derive(Clone, Copy)]
 pub(crate) struct Layered<'a> {
     pub(crate) layers: &'a [&'a Layer],
-    pub(crate) plot: Plot<'a>,
+    pub(crate) stored: StoredTable<'a>,
 }
 
 impl Layered<'_> {
-    /// Reads the uppermost layer, and what is seen below it; none: there is no layer.
+    /// Calls `read` with the top layer and the table visible below it; `None` without layers.
     fn over_others<T>(&self, read: impl FnOnce(&Layer, &dyn Table) -> T) -> Option<T> {
         let (layer, layers) = self.layers.split_first()?;
         let below = Layered {
             layers,
-            plot: self.plot,
+            stored: self.stored,
         };
         Some(match layer.empties() {
             true => read(layer, &Nothing),
@@ -313,43 +313,43 @@ impl Table for Layered<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
         match self.layers.iter().find_map(|layer| layer.get(key)) {
             Some(written) => Ok(written.clone()),
-            None => self.plot.get(key),
+            None => self.stored.get(key),
         }
     }
 
     fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Unreadable> {
         match self.layers.iter().find_map(|layer| layer.get(key)) {
             Some(written) => see(written.as_deref()),
-            None => return self.plot.see(key, see),
+            None => return self.stored.see(key, see),
         }
         Ok(())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, Unreadable> {
         let found = self.over_others(|layer, below| {
-            range_over(below, |from, to| layer.range(from, to), (from, to), most)
+            range_over(below, |from, to| layer.range(from, to), (from, to), max)
         });
-        found.unwrap_or_else(|| self.plot.range(from, to, most))
+        found.unwrap_or_else(|| self.stored.range(from, to, max))
     }
 
-    fn range_back(&self, from: &[u8], to: &[u8], most: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range_back(&self, from: &[u8], to: &[u8], max: usize) -> Result<Vec<Entry>, Unreadable> {
         let found = self.over_others(|layer, below| {
-            range_back_over(below, |from, to| layer.range(from, to), (from, to), most)
+            range_back_over(below, |from, to| layer.range(from, to), (from, to), max)
         });
-        found.unwrap_or_else(|| self.plot.range_back(from, to, most))
+        found.unwrap_or_else(|| self.stored.range_back(from, to, max))
     }
 
     fn next_slot(&self, place: Place, slot: u16) -> Result<Option<u16>, Unreadable> {
         let (from, _) = place.heads(slot, 0);
-        let mut least = None;
+        let mut min = None;
         for layer in self.layers {
-            least = least.into_iter().chain(layer.first_slot(&from)).min();
+            min = min.into_iter().chain(layer.first_slot(&from)).min();
             if layer.empties() {
-                return Ok(least);
+                return Ok(min);
             }
         }
-        let below = self.plot.next_slot(place, slot)?;
-        Ok(least.into_iter().chain(below).min())
+        let below = self.stored.next_slot(place, slot)?;
+        Ok(min.into_iter().chain(below).min())
     }
 }
 
@@ -364,7 +364,6 @@ mod tests {
 
     use super::*;
 
-    /// Lost without it: a command does not see what the one before it wrote, or sees what FLUSHDB has deleted.
     #[test]
     fn upper_layers_hide_lower_ones() {
         let store = Direct::new(std::sync::Arc::new(Memory::new()), Faults::default());
@@ -374,14 +373,14 @@ mod tests {
         batch.put(replot(&key("a"), 4), Bytes::from_static(b"store"));
         store.apply(&batch).unwrap();
         let (mut lower, mut upper) = (Layer::default(), Layer::default());
-        let ground = Ground::new(0..rkv_ring::slot::SLOTS, 4);
+        let prefix_map = PrefixMap::new(0..rkv_ring::slot::SLOTS, 4);
         let get = |layers: Vec<&Layer>, name| {
-            let plot = Plot {
+            let stored = StoredTable {
                 store: &store,
-                ground: &ground,
+                prefix_map: &prefix_map,
             };
             let layers = &layers[..];
-            Layered { layers, plot }.get(&key(name)).unwrap()
+            Layered { layers, stored }.get(&key(name)).unwrap()
         };
         assert_eq!(get(vec![&upper, &lower], "a"), value("store"));
         lower.write(1, vec![(key("a"), value("lower"))]);
@@ -390,16 +389,15 @@ mod tests {
         upper.write(3, vec![(key("b"), value("upper"))]);
         assert_eq!(get(vec![&upper, &lower], "a"), None);
         assert_eq!(get(vec![&upper, &lower], "b"), value("upper"));
-        upper.shown_upto(2);
-        lower.shown_upto(1);
+        upper.drop_through(2);
+        lower.drop_through(1);
         assert_eq!(get(vec![&upper, &lower], "a"), value("store"));
         assert_eq!(get(vec![&upper, &lower], "b"), value("upper"));
     }
 
     proptest! {
-        /// Lost without it: a command reads what was overwritten meanwhile, or misses what was written last.
         #[test]
-        fn the_latest_write_of_each_key_is_seen(
+        fn latest_write_of_each_key_is_visible(
             entries in prop::collection::vec((prop::collection::vec((0u8..40, any::<Option<u8>>()), 1..12), any::<bool>()), 0..60),
             from in 0u8..40, to in 0u8..40,
         ) {
@@ -412,12 +410,12 @@ mod tests {
                 written.extend(writes.map(|(key, value)| (key, (index, value))));
                 if *shows {
                     shown = (shown + 3).min(index);
-                    layer.shown_upto(shown);
+                    layer.drop_through(shown);
                     below = written.clone();
                     below.retain(|_, (at, _)| *at <= shown);
                 }
             }
-            // What is below counts where the layer has nothing.
+            // Keys that the layer lacks are read from below.
             let seen = |key: &Bytes| {
                 let below = below.get(key).and_then(|(_, value)| value.clone());
                 layer.get(key).cloned().unwrap_or(below)

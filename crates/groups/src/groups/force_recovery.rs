@@ -1,11 +1,12 @@
-//! Restarts groups that have lost their majority for good, as a new generation: from the replica with the longest log, or empty if none is
-//! left.
+//! Recovers a group that has permanently lost its majority as a new generation: from the replica
+//! with the most up-to-date log, or empty if none is left.
 //!
-//! **Nothing acknowledged is lost unless an operator has accepted it**, or there is no copy of it. What a group acknowledged is
-//! on a majority of its voters. While fewer than that are lost, one of the others has it, and of these the one with the highest
-//! last entry has everything. So all members of the ring must have said what they hold, each after the loss was suspected
-//! here and by the same ring. Where more voters are lost, an operator has removed their nodes, which do not answer, or has accepted
-//! the loss.
+//! **No acknowledged write is lost unless an operator has accepted the loss** or no replica has the
+//! write. An acknowledged write is on a majority of the voters. If fewer than a majority are lost,
+//! a survivor has it, and the survivor with the highest last entry has all such writes. Recovery
+//! therefore waits until every ring member has reported its replicas, after the loss was suspected
+//! here and under the same ring. If more voters are lost, an operator must have removed their
+//! unresponsive nodes or accepted the loss.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -19,27 +20,27 @@ use super::Groups;
 use super::shards::number_of;
 use crate::event::{Effect, View};
 use crate::opening;
-use crate::replica::{Replica, Which};
-use crate::state::damaged;
+use crate::replica::{Replica, ReplicaRecord};
+use crate::state::corrupt;
 
-/// What has become of a group's majority.
+/// The condition of a group's majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Majority {
-    /// It is there, or may come back.
+    /// It is available or may return.
     Possible,
-    /// It is lost for good, and what was acknowledged last may be lost with it.
+    /// It is permanently lost, possibly with the latest acknowledged writes.
     Lost,
-    /// It is lost for good, and the group may go on from what is left.
-    GivenUp,
+    /// It is permanently lost, and the group may recover from the survivors.
+    Recoverable,
 }
 
 impl Groups {
-    /// Whether this replica's group can have a majority again, by what its log says of its members.
+    /// Returns whether the group can regain a majority, according to this replica's membership.
     pub(super) fn majority_of(&self, of: GroupId, replica: &Replica, view: &View) -> Majority {
         let is_removed = |id: &&ReplicaId| {
             let node = &id.site.node;
             let is_member = *node == self.me.node || view.others.contains_key(node);
-            !is_member && !self.outcasts.still_runs(node)
+            !is_member && !self.removed_nodes.still_runs(node)
         };
         let is_gone = |id: &&ReplicaId| {
             let node = &id.site.node;
@@ -54,24 +55,25 @@ impl Groups {
         let halves = [&members.voters, &members.incoming];
         let mut result = Majority::Possible;
         for voters in halves.into_iter().filter(|half| !half.is_empty()) {
-            let most = voters.len() / 2;
+            let max = voters.len() / 2;
             let gone = voters.iter().filter(is_gone).count();
-            if voters.len() - gone > most {
+            if voters.len() - gone > max {
                 continue;
             }
             let removed = voters.iter().filter(is_removed).count();
-            let is_safe = gone <= most;
-            let is_accepted = voters.len() - removed <= most || self.accepted.contains(&of);
+            let is_safe = gone <= max;
+            let is_accepted = voters.len() - removed <= max || self.accepted.contains(&of);
             if !is_safe && !is_accepted {
                 return Majority::Lost;
             }
-            result = Majority::GivenUp;
+            result = Majority::Recoverable;
         }
         result
     }
 
-    /// The replica from which a group would go on, and its node: that of the latest generation whose log is the furthest.
-    fn heir(&self, now: u64, of: GroupId) -> Option<(Held, NodeName)> {
+    /// Returns the replica to recover from, and its node: the most up-to-date one of the latest
+    /// generation.
+    fn recovery_source(&self, now: u64, of: GroupId) -> Option<(Held, NodeName)> {
         let mine = self.held().map(|held| (held, self.me.node.clone()));
         let theirs = self.hellos.iter().flat_map(|(node, hello)| {
             let holds = hello.holds.iter();
@@ -81,14 +83,14 @@ impl Groups {
             (held.group.cluster, held.group.number) == (of.cluster, of.number)
                 && held.group.generation <= of.generation
         };
-        let all = mine.chain(theirs).chain(self.outcasts.held(now));
+        let all = mine.chain(theirs).chain(self.removed_nodes.held(now));
         let all = all.filter(|(held, _)| is_of(held));
         all.max_by_key(|(held, node)| (held.group.generation, held.last, Reverse(node.clone())))
     }
 
-    /// Has the ring list the next generation of groups that are lost, where this node is to begin it.
-    pub(super) fn begin_anew(&mut self, now: u64, view: &View) -> Vec<Effect> {
-        if view.removed.contains(&self.me.node) || !self.outcasts.are_known() {
+    /// Asks the ring to list the next generation of each lost group that this node should recover.
+    pub(super) fn recover_lost_groups(&mut self, now: u64, view: &View) -> Vec<Effect> {
+        if view.removed.contains(&self.me.node) || !self.removed_nodes.are_known() {
             return Vec::new();
         }
         let mut effects = Vec::new();
@@ -97,12 +99,12 @@ impl Groups {
         let there: BTreeSet<GroupId> = theirs.map(|held| held.group).collect();
         for listed in &view.groups {
             let of = listed.group;
-            // What is to come from a split, or is being taken in, is its neighbour's business.
+            // A group that is being split off or merged is handled by its neighbour.
             let is_busy = listed.is_expected || listed.wish.is_some();
             if is_busy || self.successions.values().any(|next| *next == of) {
                 continue;
             }
-            // So it is with nearly all of many groups.
+            // Fast path: nearly all groups are healthy.
             let is_well = match self.replicas.get(&of) {
                 Some(replica) => !replica.is_leaderless(),
                 None => there.contains(&of),
@@ -111,11 +113,11 @@ impl Groups {
                 self.suspected.remove(&of);
                 continue;
             }
-            let (founder, is_lost) = match self.heir(now, of) {
+            let (founder, is_lost) = match self.recovery_source(now, of) {
                 Some((held, node)) if held.group == of => {
                     let replica = self.replicas.get(&of).filter(|it| it.is_leaderless());
                     let majority = replica.map(|it| self.majority_of(of, it, view));
-                    (Some(node), majority == Some(Majority::GivenUp))
+                    (Some(node), majority == Some(Majority::Recoverable))
                 }
                 // Nothing is left of this generation.
                 Some((_, node)) => (Some(node), true),
@@ -141,12 +143,12 @@ impl Groups {
             }
         }
         if is_news {
-            self.greet(true);
+            self.send_hellos(true);
         }
         effects
     }
 
-    /// The latest earlier generation of a group that has something here.
+    /// Returns the latest earlier generation of a group that has data on this node.
     pub(super) fn predecessor(&self, of: GroupId) -> Option<GroupId> {
         let earlier = self.held().map(|held| held.group).filter(|it| {
             (it.cluster, it.number) == (of.cluster, of.number) && it.generation < of.generation
@@ -154,31 +156,32 @@ impl Groups {
         earlier.max()
     }
 
-    /// The next generation takes over all that the replica of the last one had on disk.
+    /// Starts the next generation from everything that the previous one's replica had on disk.
     pub(super) fn succeed(&mut self, old: GroupId, next: GroupId, now: u64) -> Result<(), Error> {
         let found = opening::group(&self.store, old)?;
         let which = found
             .which
-            .ok_or_else(|| damaged("a replica without a name"))?;
+            .ok_or_else(|| corrupt("missing replica record"))?;
         let (site, number) = (self.me.clone(), self.me.store.0);
         let id = ReplicaId { site, number };
         let entries = found.saved.entries.len();
         let first = found.saved.base.at.index + 1;
-        let saved = found.saved.succeeded_by(id.clone()).map_err(damaged)?;
-        let plot = which.plot;
-        let opening = self.opening(next, Which { id, plot }, saved.clone());
+        let saved = found.saved.succeeded_by(id.clone()).map_err(corrupt)?;
+        let prefix = which.prefix;
+        let opening = self.opening(next, ReplicaRecord { id, prefix }, saved.clone());
         let mut replica = Replica::open(self.store.clone(), opening, now)?;
-        let stone = self.stones.entry(old).or_default();
-        stone.is_over = true;
-        replica.takes_over(&saved, old, stone, first..first + entries as u64);
+        let tombstone = self.tombstones.entry(old).or_default();
+        tombstone.is_over = true;
+        replica.takes_over(&saved, old, tombstone, first..first + entries as u64);
         self.replicas.remove(&old);
         self.is_due(old, None);
         self.add(replica, now);
-        self.aim(now);
+        self.update_targets(now);
         tracing::warn!(
             group = next.number,
             generation = next.generation,
-            "a strong keyspace has lost most of its replicas for good, and goes on from the one on this node"
+            "a strong keyspace has permanently lost its majority; recovering from the replica \
+             on this node"
         );
         Ok(())
     }

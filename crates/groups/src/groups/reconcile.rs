@@ -11,39 +11,40 @@ use crate::event::View;
 use crate::replica::Replica;
 
 impl Groups {
-    pub(super) fn sees(&mut self, now: u64, view: View) {
+    pub(super) fn set_view(&mut self, now: u64, view: View) {
         let view = Arc::new(view);
         let before = self.view.replace(view.clone());
-        self.outcasts.are(now, &view, &self.me.node);
-        // Who is no member any more is as good as down: nobody tells of it. Only who was removed is asked itself.
+        self.removed_nodes.are(now, &view, &self.me.node);
+        // A former member counts as down, since its liveness is no longer reported. Only
+        // force-removed nodes are polled directly.
         let gone = before.iter().flat_map(|before| before.others.keys());
         let gone = gone.filter(|node| !view.others.contains_key(*node));
         let gone = gone.filter(|node| !view.removed.contains(*node));
         for (node, is_up) in view.others.iter().chain(gone.map(|node| (node, &false))) {
             let was_up = before.as_ref().and_then(|view| view.others.get(node));
             if was_up != Some(is_up) {
-                self.is_known_to_be(now, node, *is_up);
+                self.set_liveness(now, node, *is_up);
             }
         }
-        self.found_those_of_mine(now, &view);
-        self.end_those_that_are_over(now, &view);
-        self.end_empty_ones(now);
+        self.bootstrap_assigned_groups(now, &view);
+        self.remove_obsolete_replicas(now, &view);
+        self.remove_empty_replicas(now);
         let is_other_ring = before.is_none_or(|before| before.ring != view.ring);
         if is_other_ring {
-            self.coordinator.sees_another_ring();
+            self.coordinator.ring_changed();
             self.shards.step_at = Some(now);
             self.suspected.clear();
             self.hellos.retain(|node, _| view.others.contains_key(node));
             let is_listed = |of: &GroupId| view.groups.iter().any(|listed| listed.group == *of);
             self.accepted.retain(is_listed);
-            self.looks_at = now;
+            self.maintenance_at = now;
         }
-        self.greet(is_other_ring);
-        self.aim(now);
+        self.send_hellos(is_other_ring);
+        self.update_targets(now);
     }
 
-    /// A node went down or came up.
-    pub(super) fn is_known_to_be(&mut self, now: u64, node: &NodeName, is_up: bool) {
+    /// Handles a node going down or coming up.
+    pub(super) fn set_liveness(&mut self, now: u64, node: &NodeName, is_up: bool) {
         if !is_up {
             self.hellos.remove(node);
             self.relays.forget(node);
@@ -62,9 +63,10 @@ impl Groups {
         self.review_space(now);
     }
 
-    /// The keyspace was dropped, this node is in another cluster, or a later generation began. What this one has is kept until
-    /// somebody has something of the later one: who was to take the rest over may have been lost as well.
-    pub(super) fn end_those_that_are_over(&mut self, now: u64, view: &View) {
+    /// Removes obsolete replicas: their keyspace was dropped, this node changed clusters, or a
+    /// later generation exists. An old generation is kept until some node holds data of the new
+    /// one, because the node chosen for recovery may have been lost too.
+    pub(super) fn remove_obsolete_replicas(&mut self, now: u64, view: &View) {
         let is_held = |of: GroupId| {
             let theirs = self.hellos.values().flat_map(|hello| &hello.holds);
             let mut all = theirs.copied().chain(self.held());
@@ -90,18 +92,18 @@ impl Groups {
             if !self.is_kept(now, of, view) {
                 continue;
             }
-            self.stones.entry(of).or_default().is_over = true;
+            self.tombstones.entry(of).or_default().is_over = true;
             self.successions.remove(&of);
-            self.with(now, of, |replica, around| {
+            self.with(now, of, |replica, env| {
                 if !replica.has_left() {
-                    replica.leave(around);
+                    replica.leave(env);
                 }
             });
         }
     }
 
-    /// A node that is about to go must not become a voter: its replicas that are still empty go at once.
-    pub(super) fn end_empty_ones(&mut self, now: u64) {
+    /// Removes the empty replicas of a departing node, which must not become a voter.
+    pub(super) fn remove_empty_replicas(&mut self, now: u64) {
         if !self.leaves && !self.view.as_ref().is_some_and(|view| view.lets_go) {
             return;
         }
@@ -109,12 +111,12 @@ impl Groups {
         let empty = self.replicas.iter().filter(|(_, it)| is_empty(it));
         let empty = empty.filter(|(of, _)| !self.shards.is_founded(**of));
         for of in empty.map(|(of, _)| *of).collect::<Vec<GroupId>>() {
-            self.with(now, of, |replica, around| replica.leave(around));
+            self.with(now, of, |replica, env| replica.leave(env));
         }
     }
 
-    /// Begins groups that the ring gives to this store to begin.
-    pub(super) fn found_those_of_mine(&mut self, now: u64, view: &View) {
+    /// Bootstraps the groups that the ring assigns to this store.
+    pub(super) fn bootstrap_assigned_groups(&mut self, now: u64, view: &View) {
         let me = (self.me.node.clone(), self.me.store);
         let is_up = |node: &NodeName| view.others.get(node) == Some(&true);
         for listed in view
@@ -124,7 +126,7 @@ impl Groups {
         {
             let of = listed.group;
             let is_known = self.replicas.contains_key(&of)
-                || self.stones.contains_key(&of)
+                || self.tombstones.contains_key(&of)
                 || self.successions.values().any(|next| *next == of);
             if is_known {
                 continue;
@@ -134,21 +136,22 @@ impl Groups {
                 self.with(now, old, Replica::end_for_successor);
                 continue;
             }
-            // A store is in a group's beginning once: its own number names that replica.
+            // A store bootstraps a group only once, so its ID can serve as the replica number.
             if self.create(of, self.me.store.0, now) {
-                // The group's time begins here: a late correction would end every key that has a deadline.
+                // The group's clock starts here. A late correction would expire every key with a
+                // TTL.
                 let unix_ms = self.wall_ms(now);
-                self.with(now, of, |replica, around| {
-                    replica.take(around.now, Happens::Clock { unix_ms });
+                self.with(now, of, |replica, env| {
+                    replica.take(env.now, Happens::Clock { unix_ms });
                     let (first, end) = listed.slots;
-                    replica.found(around.now, first..end, listed.row.iter().any(is_up));
+                    replica.found(env.now, first..end, listed.row.iter().any(is_up));
                 });
             }
         }
     }
 
-    /// Tells each replica where the ring wants its group, as soon as the stores there are known.
-    pub(super) fn aim(&mut self, now: u64) {
+    /// Gives each replica its group's target placement, once the target stores are known.
+    pub(super) fn update_targets(&mut self, now: u64) {
         let Some(view) = &self.view else {
             return;
         };
@@ -177,7 +180,7 @@ impl Groups {
             let stay = stay.filter(|node| !self.is_too_old(replica, node));
             let mut sites = stay.map(site).collect::<Option<Vec<Site>>>();
             if sites.is_none() && listed.row.iter().any(leaves) {
-                // Somebody is missing whom nobody knows yet. Who leaves cannot wait for that.
+                // A target store is still unknown, and the departing node cannot wait for it.
                 let voters = replica.members().voters.iter().map(|id| &id.site);
                 let voters = voters.filter(|site| !leaves(&site.node));
                 sites = Some(voters.cloned().collect());
@@ -187,8 +190,8 @@ impl Groups {
             }
         }
         for (of, sites) in targets {
-            self.with(now, of, |replica, around| {
-                replica.take(around.now, Happens::Target(sites));
+            self.with(now, of, |replica, env| {
+                replica.take(env.now, Happens::Target(sites));
             });
         }
     }

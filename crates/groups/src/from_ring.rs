@@ -6,7 +6,7 @@ use rkv_ring::{ClusterId, Keyspaces, NodeName, Slot};
 
 use crate::event::{Listed, Wished};
 
-/// All groups of a table; `row` says who is to have a slot, the most preferred first.
+/// Returns all groups of the keyspace table. `row` returns the preference list for a slot.
 pub fn listed(
     keyspaces: &Keyspaces,
     cluster: ClusterId,

@@ -1,0 +1,124 @@
+//! Tracks force-removed nodes that still run. Their replicas count as long as they respond.
+//!
+//! A forced removal does not wait for the node. If it is still running, though, it may hold the
+//! latest acknowledged writes of its groups. The groups therefore keep using it and remove it like
+//! any other member. It counts as lost once it has been silent for a while.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use rkv_messages::groups::Held;
+use rkv_ring::NodeName;
+
+use super::Groups;
+use crate::event::View;
+
+/// A removed node that is silent for this long counts as lost.
+const SILENT_MS: u64 = 3_000;
+/// A replica that has no leader this long after the removal cannot hand off its data.
+const LEADERLESS_MS: u64 = 10_000;
+
+/// A removed node.
+#[derive(Debug)]
+struct RemovedNode {
+    since: u64,
+    heard_at: u64,
+    is_silent: bool,
+    /// Its replicas; `None` if it has not reported them since its removal.
+    holds: Option<Vec<Held>>,
+}
+
+/// The removed nodes that the ring still records.
+#[derive(Debug, Default)]
+pub(super) struct RemovedNodes(BTreeMap<NodeName, RemovedNode>);
+
+impl RemovedNodes {
+    /// Updates the set from a new view.
+    pub(super) fn are(&mut self, now: u64, view: &View, me: &NodeName) {
+        self.0.retain(|node, _| view.removed.contains(node));
+        for node in view.removed.iter().filter(|node| *node != me) {
+            let removed = || RemovedNode {
+                since: now,
+                heard_at: now,
+                is_silent: false,
+                holds: None,
+            };
+            self.0.entry(node.clone()).or_insert_with(removed);
+        }
+    }
+
+    /// Returns whether no node was removed recently.
+    pub(super) fn are_none(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether a node was removed and has responded recently.
+    pub(super) fn still_runs(&self, node: &NodeName) -> bool {
+        self.0.get(node).is_some_and(|removed| !removed.is_silent)
+    }
+
+    /// Records a message from a node. Returns whether the node had been considered lost.
+    pub(super) fn speaks(&mut self, now: u64, node: &NodeName) -> bool {
+        let Some(removed) = self.0.get_mut(node) else {
+            return false;
+        };
+        removed.heard_at = now;
+        std::mem::take(&mut removed.is_silent)
+    }
+
+    /// Records the replicas that a node reports.
+    pub(super) fn holds(&mut self, node: &NodeName, holds: &[Held]) {
+        if let Some(removed) = self.0.get_mut(node) {
+            removed.holds = Some(holds.to_vec());
+        }
+    }
+
+    /// Returns whether every removed node has reported its replicas or is lost.
+    pub(super) fn are_known(&self) -> bool {
+        let mut all = self.0.values();
+        all.all(|removed| removed.is_silent || removed.holds.is_some())
+    }
+
+    /// Returns the replicas of responsive nodes whose groups can still remove them safely.
+    pub(super) fn held(&self, now: u64) -> impl Iterator<Item = (Held, NodeName)> {
+        let there = self.0.iter().filter(|(_, removed)| !removed.is_silent);
+        there.flat_map(move |(node, removed)| {
+            let is_new = now < removed.since + LEADERLESS_MS;
+            let holds = removed.holds.iter().flatten();
+            let counted = holds.filter(move |held| held.is_led || is_new);
+            counted.map(|held| (*held, node.clone()))
+        })
+    }
+
+    /// Marks and returns the nodes that have newly exceeded the silence timeout.
+    fn fall_silent(&mut self, now: u64) -> Vec<NodeName> {
+        let falls =
+            |removed: &RemovedNode| !removed.is_silent && now >= removed.heard_at + SILENT_MS;
+        let silent = self.0.iter_mut().filter(|(_, removed)| falls(removed));
+        let silent = silent.map(|(node, removed)| {
+            removed.is_silent = true;
+            node.clone()
+        });
+        silent.collect()
+    }
+}
+
+impl Groups {
+    /// Polls the removed nodes and marks unresponsive ones as down.
+    pub(super) fn poll_removed_nodes(&mut self, now: u64) {
+        for node in self.removed_nodes.fall_silent(now) {
+            self.set_liveness(now, &node, false);
+        }
+        let Some(view) = self
+            .view
+            .as_ref()
+            .filter(|_| !self.removed_nodes.are_none())
+        else {
+            return;
+        };
+        let hello = self.hello(view, true);
+        for (node, _) in self.removed_nodes.0.iter().filter(|(_, it)| !it.is_silent) {
+            self.out.send(node.clone(), hello.clone(), Bytes::new());
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! Commands that this crate evaluates itself, because they concern all keys or other commands.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use rkv_resp::CommandError;
+use rkv_resp::names::Names;
+
+/// A keyspace-level command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum KeyspaceCommand {
+    /// FLUSHDB and FLUSHALL: deletes all keys.
+    Flush,
+    /// DBSIZE: counts the keys.
+    Count,
+    /// EVAL and its variants.
+    Script {
+        /// Whether the script is named by its digest, which cannot be resolved here.
+        is_digest: bool,
+        /// It may not write.
+        only_reads: bool,
+        /// Whether the last argument holds the user's ACL rules; see [`limited`].
+        is_limited: bool,
+    },
+    /// WATCH: returns a token for EXEC; see [`crate::Request::unless_changed`].
+    Watch,
+    /// UNWATCH within MULTI, which has no effect.
+    Unwatch,
+    /// A WATCH condition. Its arguments are the number of guarded commands, the token and the keys.
+    Watched,
+    /// GET from any replica's applied state.
+    Stale,
+    /// PUBLISH and SPUBLISH: the message is returned to the coordinator with the replies.
+    Publish {
+        /// SPUBLISH
+        is_sharded: bool,
+    },
+    /// TIME: returns the entry's time.
+    Time,
+    /// PING
+    Ping,
+    /// ECHO
+    Echo,
+    /// A request to a custom state machine; see [`crate::machine::Ask`].
+    Machine(MachineOp),
+}
+
+/// An operation on a state machine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MachineOp {
+    /// Apply a command.
+    Write,
+    /// Evaluate a query.
+    Read,
+    /// Evaluate a query on any replica.
+    Stale,
+    /// Return the leader.
+    Leader,
+    /// Transfer leadership.
+    HandOver,
+}
+
+impl MachineOp {
+    /// Returns the internal command name, which no client command has.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            MachineOp::Write => "machine|write",
+            MachineOp::Read => "machine|read",
+            MachineOp::Stale => "machine|stale",
+            MachineOp::Leader => "machine|leader",
+            MachineOp::HandOver => "machine|hand-over",
+        }
+    }
+
+    const fn row(self) -> (&'static str, i32, KeyspaceCommand) {
+        (self.name(), 4, KeyspaceCommand::Machine(self))
+    }
+}
+
+const fn script(is_digest: bool, only_reads: bool) -> KeyspaceCommand {
+    KeyspaceCommand::Script {
+        is_digest,
+        only_reads,
+        is_limited: false,
+    }
+}
+
+const fn limited_script(only_reads: bool) -> KeyspaceCommand {
+    KeyspaceCommand::Script {
+        is_digest: false,
+        only_reads,
+        is_limited: true,
+    }
+}
+
+/// Internal command names. Versions that do not know them reject them.
+const LIMITED: &str = "eval|limited";
+const LIMITED_RO: &str = "eval_ro|limited";
+
+/// Rewrites EVAL or EVAL_RO so that the script is restricted by these ACL rules. Returns other
+/// commands unchanged.
+pub fn limited(args: &[Bytes], rules: impl FnOnce() -> String) -> Vec<Bytes> {
+    let name = match args.first() {
+        Some(name) if name.eq_ignore_ascii_case(b"eval") => LIMITED,
+        Some(name) if name.eq_ignore_ascii_case(b"eval_ro") => LIMITED_RO,
+        _ => return args.to_vec(),
+    };
+    let mut args = args.to_vec();
+    args[0] = Bytes::from_static(name.as_bytes());
+    args.push(rules().into());
+    args
+}
+
+const ALL: &[Row] = &[
+    ("eval", -3, script(false, false)),
+    ("eval_ro", -3, script(false, true)),
+    ("evalsha", -3, script(true, false)),
+    ("evalsha_ro", -3, script(true, true)),
+    (LIMITED, -4, limited_script(false)),
+    (LIMITED_RO, -4, limited_script(true)),
+    ("flushdb", -1, KeyspaceCommand::Flush),
+    ("flushall", -1, KeyspaceCommand::Flush),
+    ("dbsize", 1, KeyspaceCommand::Count),
+    ("watch", -2, KeyspaceCommand::Watch),
+    ("unwatch", 1, KeyspaceCommand::Unwatch),
+    (KeyspaceCommand::WATCHED, -2, KeyspaceCommand::Watched),
+    (KeyspaceCommand::STALE, 2, KeyspaceCommand::Stale),
+    ("publish", 3, KeyspaceCommand::Publish { is_sharded: false }),
+    ("spublish", 3, KeyspaceCommand::Publish { is_sharded: true }),
+    ("time", 1, KeyspaceCommand::Time),
+    ("ping", -1, KeyspaceCommand::Ping),
+    ("echo", 2, KeyspaceCommand::Echo),
+    MachineOp::Write.row(),
+    MachineOp::Read.row(),
+    MachineOp::Stale.row(),
+    MachineOp::Leader.row(),
+    MachineOp::HandOver.row(),
+];
+
+impl KeyspaceCommand {
+    /// The internal command name of a WATCH condition.
+    pub(crate) const WATCHED: &str = "watch|unchanged";
+
+    /// The internal command name of a stale read.
+    pub(crate) const STALE: &str = "get|stale";
+
+    /// Replaces the count in a WATCH condition that holds.
+    pub(crate) const HELD: &[u8] = b"held";
+
+    /// Looks up the command by its name.
+    pub(crate) fn find(args: &[Bytes]) -> Option<KeyspaceCommand> {
+        row(args).map(|(_, _, own)| *own)
+    }
+
+    /// Whether it may write.
+    pub(crate) fn writes(self) -> bool {
+        match self {
+            KeyspaceCommand::Flush => true,
+            KeyspaceCommand::Script { only_reads, .. } => !only_reads,
+            KeyspaceCommand::Machine(op) => op == MachineOp::Write,
+            _ => false,
+        }
+    }
+
+    /// Returns whether it must not be batched with other clients' commands, because it depends on
+    /// preceding commands or its reply carries extra data.
+    pub(crate) fn stands_alone(self) -> bool {
+        matches!(
+            self,
+            KeyspaceCommand::Watch
+                | KeyspaceCommand::Watched
+                | KeyspaceCommand::Publish { .. }
+                | KeyspaceCommand::Stale
+                | KeyspaceCommand::Machine(_)
+        )
+    }
+
+    /// Returns whether any node serves it locally outside a transaction.
+    pub(crate) fn is_anywhere(self) -> bool {
+        matches!(
+            self,
+            KeyspaceCommand::Publish { .. }
+                | KeyspaceCommand::Time
+                | KeyspaceCommand::Ping
+                | KeyspaceCommand::Echo
+        )
+    }
+
+    /// Checks the number of arguments.
+    pub(crate) fn check(self, args: &[Bytes]) -> Result<(), CommandError> {
+        let Some((name, arity, _)) = row(args) else {
+            return Ok(());
+        };
+        let min = arity.unsigned_abs() as usize;
+        match args.len() == min || *arity < 0 && args.len() > min {
+            true => Ok(()),
+            false => Err(CommandError::WrongArity(name)),
+        }
+    }
+}
+
+type Row = (&'static str, i32, KeyspaceCommand);
+
+static BY_NAME: LazyLock<Names<&'static Row>> =
+    LazyLock::new(|| Names::new(ALL.iter().map(|row| (row.0, row))));
+
+fn row(args: &[Bytes]) -> Option<&'static Row> {
+    BY_NAME.find(args.first()?)
+}

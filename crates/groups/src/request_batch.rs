@@ -1,0 +1,165 @@
+//! Combines concurrent requests of several clients into one request and one log entry.
+//!
+//! The batch takes effect atomically, which is a valid order for concurrent requests. Each client
+//! receives the replies to its own commands. If the leader rejects the batch, none of it was
+//! applied, and each request is retried individually.
+
+use bytes::{Buf, Bytes, BytesMut};
+
+use crate::event::AskId;
+use crate::request::Parcel;
+
+/// Maximum number of commands in a batch. A single request may be larger.
+const MAX_COMMANDS: usize = 512;
+/// Maximum size of a batch. Allocators tend to retain large short-lived buffers.
+const MAX_BYTES: usize = 16 << 10;
+/// Maximum difference between the deadlines of batched requests.
+const MAX_DEADLINE_SPREAD_MS: u64 = 20;
+
+/// A client's request.
+#[derive(Debug, Clone)]
+pub(crate) struct PendingRequest {
+    pub(crate) ask: AskId,
+    pub(crate) keyspace: String,
+    pub(crate) request: Parcel,
+    pub(crate) until_ms: u64,
+}
+
+impl PendingRequest {
+    fn can_batch_with(&self, other: &PendingRequest) -> bool {
+        self.request.can_batch_with(&other.request)
+            && self.until_ms.abs_diff(other.until_ms) <= MAX_DEADLINE_SPREAD_MS
+            && self.keyspace == other.keyspace
+    }
+}
+
+/// Requests that are sent as one.
+#[derive(Debug, Default)]
+pub(crate) struct RequestBatch {
+    pub(crate) all: Vec<PendingRequest>,
+    commands: usize,
+    bytes: usize,
+}
+
+impl RequestBatch {
+    /// Groups compatible requests into batches.
+    pub(crate) fn of(all: impl IntoIterator<Item = PendingRequest>) -> Vec<RequestBatch> {
+        let mut batches: Vec<RequestBatch> = Vec::new();
+        for pending in all {
+            let mut fitting = batches.iter_mut().rev();
+            match fitting.find(|batch| batch.has_room_for(&pending)) {
+                Some(batch) => batch.add(pending),
+                None => {
+                    batches.push(RequestBatch::default());
+                    batches.last_mut().expect("just pushed").add(pending);
+                }
+            }
+        }
+        batches
+    }
+
+    fn has_room_for(&self, pending: &PendingRequest) -> bool {
+        let request = &pending.request;
+        self.all
+            .first()
+            .is_some_and(|first| first.can_batch_with(pending))
+            && self.commands + request.commands <= MAX_COMMANDS
+            && self.bytes + request.body.len() <= MAX_BYTES
+    }
+
+    fn add(&mut self, pending: PendingRequest) {
+        self.commands += pending.request.commands;
+        self.bytes += pending.request.body.len();
+        self.all.push(pending);
+    }
+
+    /// Returns the batch as a single request.
+    pub(crate) fn request(&self) -> Parcel {
+        let first = &self.all[0].request;
+        if self.all.len() == 1 {
+            return first.clone();
+        }
+        let mut body = BytesMut::with_capacity(self.bytes);
+        body.extend_from_slice(&first.body);
+        let others = self.all[1..].iter();
+        others.for_each(|other| body.extend_from_slice(other.request.commands()));
+        Parcel {
+            body: body.freeze(),
+            commands: self.commands,
+            ..first.clone()
+        }
+    }
+}
+
+/// Splits the first `commands` replies off encoded [`crate::Replies`].
+pub(crate) fn take_replies(replies: &mut Bytes, commands: usize) -> Bytes {
+    let mut rest = &replies[..];
+    for _ in 0..commands {
+        let length = rest.try_get_u32().unwrap_or(0) as usize;
+        rest.advance(length.min(rest.len()));
+    }
+    let length = replies.len() - rest.len();
+    replies.split_to(length)
+}
+
+#[cfg(test)]
+mod tests {
+    use rkv_resp::Protocol;
+
+    use super::*;
+    use crate::request::{Replies, Request};
+
+    fn pending(ask: u64, lines: &[&str]) -> PendingRequest {
+        let args = |line: &&str| {
+            let words = line.split(' ');
+            words
+                .map(|word| Bytes::copy_from_slice(word.as_bytes()))
+                .collect()
+        };
+        let request = Request {
+            protocol: Protocol::Resp2,
+            commands: lines.iter().map(args).collect(),
+            waits_ms: None,
+        };
+        PendingRequest {
+            ask: AskId(ask),
+            keyspace: "strong".to_owned(),
+            request: request.into(),
+            until_ms: 1_000 + ask,
+        }
+    }
+
+    #[test]
+    fn compatible_requests_are_batched_and_their_replies_split() {
+        let all = [
+            pending(1, &["set a 1", "get a"]),
+            pending(2, &["get b"]),
+            pending(3, &["incr c"]),
+            pending(4, &["watch a"]),
+            pending(5, &["eval x 0"]),
+            pending(6, &["publish a b", "set a 1"]),
+            pending(7, &["get a"]),
+            pending(99, &["set a 1"]),
+        ];
+        let batches = RequestBatch::of(all);
+        let asks = |batch: &RequestBatch| batch.all.iter().map(|it| it.ask.0).collect();
+        let found: Vec<Vec<u64>> = batches.iter().map(asks).collect();
+        assert_eq!(
+            found,
+            [vec![1, 3], vec![2, 7], vec![4], vec![5], vec![6], vec![99]]
+        );
+        let together = Request::decode(batches[0].request().body).unwrap();
+        assert_eq!(together.commands.len(), 3);
+        assert_eq!(together.commands[2][0], "incr");
+        let mut replies = Replies(["+OK\r\n", "$1\r\n1\r\n", ":5\r\n"].map(Bytes::from).into());
+        let mut encoded = replies.encode();
+        let last = replies.0.split_off(2);
+        let first = take_replies(&mut encoded, 2);
+        assert_eq!(Replies::decode(first), Some(replies));
+        assert_eq!(
+            Replies::decode(take_replies(&mut encoded, 1)),
+            Some(Replies(last))
+        );
+        assert_eq!(take_replies(&mut encoded, 1), "", "damaged");
+    }
+}

@@ -1,0 +1,222 @@
+//! Queues one replica's writes to the store. One batch is in flight at a time, and writes that
+//! arrive meanwhile form the next.
+//!
+//! A failed batch is retried before any later one, so the disk always holds a prefix of the writes,
+//! even if the store rejects some for a while. All records are idempotent.
+
+use std::sync::Arc;
+
+use rkv_raft::GroupId;
+use rkv_storage::{Batch, Error, Op};
+
+use crate::prefix_map::{PrefixMap, PrefixRange};
+
+/// Delay before a failed batch is retried.
+const RETRY_MS: u64 = 200;
+
+/// An action to take when a batch has been written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum After {
+    /// The Raft write with this number is complete.
+    Write(u64),
+    /// The store reflects the state up to this entry.
+    Applied {
+        /// The entry's index.
+        index: u64,
+        /// The location of the state.
+        prefix_map: Arc<PrefixMap>,
+    },
+    /// A snapshot page is stored.
+    Page {
+        /// The prefix that receives the snapshot.
+        prefix: u32,
+        /// The page number.
+        number: u64,
+    },
+    /// A checkpoint page is stored under this prefix.
+    Saved(u32),
+    /// This range of a prefix is no longer referenced.
+    Abandoned(PrefixRange),
+    /// A group created by a split can be opened.
+    ChildWritten(GroupId),
+}
+
+/// A batch under construction, with its follow-up actions.
+#[derive(Debug, Clone, Default)]
+struct QueuedBatch {
+    ops: Vec<Op>,
+    after: Vec<After>,
+    sync: bool,
+    has_values: bool,
+}
+
+impl QueuedBatch {
+    fn is_empty(&self) -> bool {
+        self.ops.is_empty() && self.after.is_empty() && !self.sync
+    }
+}
+
+/// A submitted batch.
+#[derive(Debug)]
+struct InFlight {
+    /// Retained for retries.
+    batch: Arc<Batch>,
+    after: Vec<After>,
+    sync: bool,
+}
+
+impl From<QueuedBatch> for InFlight {
+    fn from(load: QueuedBatch) -> InFlight {
+        let batch = Batch {
+            ops: load.ops.into(),
+            without_values: !load.has_values,
+        };
+        InFlight {
+            batch: Arc::new(batch),
+            after: load.after,
+            sync: load.sync,
+        }
+    }
+}
+
+/// A completed batch.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Written {
+    pub(crate) after: Vec<After>,
+    /// Whether it is durable.
+    pub(crate) is_synced: bool,
+}
+
+/// The write queue of one replica.
+#[derive(Debug, Default)]
+pub(crate) struct WriteQueue {
+    next: QueuedBatch,
+    in_flight: Option<InFlight>,
+    /// When to retry the in-flight batch, if it has failed.
+    again_at: Option<u64>,
+}
+
+impl WriteQueue {
+    /// Queues operations. With `has_values`, they wait while the store has no space for values.
+    pub(crate) fn write(&mut self, ops: impl IntoIterator<Item = Op>, has_values: bool) {
+        self.next.ops.extend(ops);
+        self.next.has_values |= has_values;
+    }
+
+    /// Like [`Self::write`], but moves the operations in bulk.
+    pub(crate) fn write_all(&mut self, mut ops: Vec<Op>, has_values: bool) {
+        self.next.ops.append(&mut ops);
+        self.next.has_values |= has_values;
+    }
+
+    /// Schedules an action for when all queued operations have been written.
+    pub(crate) fn then(&mut self, after: After) {
+        self.next.after.push(after);
+    }
+
+    /// Requires all queued operations to be durable before their follow-up actions run.
+    pub(crate) fn sync(&mut self) {
+        self.next.sync = true;
+    }
+
+    /// Drops pending writes to a row that another replica now owns. A submitted batch either
+    /// completes before all later ones, or fails and is retried without the row.
+    pub(crate) fn give_up(&mut self, row: &[u8]) {
+        if let Some(in_flight) = &mut self.in_flight {
+            let batch = Arc::make_mut(&mut in_flight.batch);
+            batch.ops.retain(|op| op.key() != row);
+        }
+        self.next.ops.retain(|op| op.key() != row);
+    }
+
+    /// Returns whether no batch is in flight, so the store holds exactly the submitted writes.
+    pub(crate) fn is_still(&self) -> bool {
+        self.in_flight.is_none()
+    }
+
+    /// Returns whether all queued operations have been written.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.in_flight.is_none() && self.next.is_empty()
+    }
+
+    /// Returns the next batch to submit, and whether it must be synced. With `may_use_reserve`, a
+    /// full store accepts the batch.
+    pub(crate) fn submit(&mut self, now: u64, may_use_reserve: bool) -> Option<(Arc<Batch>, bool)> {
+        if self.in_flight.is_some() {
+            self.again_at.take_if(|at| *at <= now)?;
+        } else if !self.next.is_empty() {
+            self.in_flight = Some(std::mem::take(&mut self.next).into());
+        }
+        let in_flight = self.in_flight.as_mut()?;
+        if may_use_reserve {
+            Arc::make_mut(&mut in_flight.batch).without_values = true;
+        }
+        Some((in_flight.batch.clone(), in_flight.sync))
+    }
+
+    /// When a failed batch is to be written again.
+    pub(crate) fn due(&self) -> Option<u64> {
+        self.again_at
+    }
+
+    /// Handles the result of the in-flight batch. `None` if it failed.
+    pub(crate) fn ended(&mut self, now: u64, result: &Result<(), Error>) -> Option<Written> {
+        if result.is_err() {
+            self.again_at = Some(now + RETRY_MS);
+            return None;
+        }
+        let InFlight { after, sync, .. } = self.in_flight.take()?;
+        let is_synced = sync;
+        Some(Written { after, is_synced })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn released_row_is_dropped_from_a_retried_batch() {
+        let mut write_queue = WriteQueue::default();
+        write_queue.write([put(1), put(2)], true);
+        write_queue.submit(0, false).unwrap();
+        write_queue.write([put(1)], true);
+        write_queue.give_up(&[1]);
+        assert_eq!(write_queue.ended(0, &Err(Error::Full)), None);
+        assert_eq!(
+            write_queue.submit(RETRY_MS, false).unwrap().0.ops[..],
+            [put(2)]
+        );
+    }
+
+    fn put(number: u8) -> Op {
+        let bytes = Bytes::copy_from_slice(&[number]);
+        Op::Put(bytes.clone(), bytes)
+    }
+
+    #[test]
+    fn failed_batch_is_retried_before_later_ones() {
+        let mut write_queue = WriteQueue::default();
+        write_queue.write([put(1)], true);
+        write_queue.then(After::Write(1));
+        write_queue.sync();
+        let first = write_queue.submit(0, false).unwrap();
+        write_queue.write([put(2)], true);
+        assert_eq!(write_queue.submit(0, false), None);
+        assert_eq!(write_queue.ended(0, &Err(Error::Full)), None);
+        assert_eq!(write_queue.submit(RETRY_MS - 1, false), None);
+        assert_eq!(write_queue.submit(RETRY_MS, false), Some(first));
+        assert_eq!(write_queue.submit(2 * RETRY_MS, false), None);
+        let landed = write_queue.ended(RETRY_MS, &Ok(())).unwrap();
+        assert_eq!(
+            (landed.after, landed.is_synced),
+            (vec![After::Write(1)], true)
+        );
+        assert_eq!(
+            write_queue.submit(RETRY_MS, false).unwrap().0.ops[..],
+            [put(2)]
+        );
+    }
+}
