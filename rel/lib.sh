@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# What the scripts of rel/ share: where the three nodes are and how to tell whether one runs. To be sourced.
+# Functions for managing the three local nodes. Sourced by the scripts in rel/.
 
 set -euo pipefail
 
@@ -15,7 +15,7 @@ fail() {
   exit 1
 }
 
-# The wrapper of node $1: its configuration, its RKV_NODE.
+# Runs rkv with the configuration and HTTP address of node $1.
 rkv() {
   local node=$1
   shift
@@ -25,10 +25,10 @@ rkv() {
 http_port() { printf '8%s98' "$1"; }
 
 need_build() {
-  [[ -x $rel/node1/bin/rkv ]] || fail "there is no release in _rel: run rel/build first"
+  [[ -x $rel/node1/bin/rkv ]] || fail "no release found in _rel: run rel/build first"
 }
 
-# Node number $1 of the command line, or an error that says what is allowed.
+# Exits with a usage error unless $1 is a valid node number.
 need_node() {
   case ${1-} in
     1 | 2 | 3) ;;
@@ -36,7 +36,8 @@ need_node() {
   esac
 }
 
-# Prints the process id of node $1 if that runs; a pid file may name a process of somebody else by now.
+# Prints the PID of node $1, or fails if it is not running. Checks the command line, because the
+# PID in the file may have been reused.
 pid_of() {
   local file=$rel/node$1/node.pid pid
   [[ -f $file ]] || return 1
@@ -46,7 +47,7 @@ pid_of() {
   printf '%s\n' "$pid"
 }
 
-# Whether node $1 says that it is ready: /health/ready answers 200. Without curl, which a fresh machine may lack.
+# Succeeds if node $1 returns 200 for /health/ready. Avoids curl, which may not be installed.
 is_ready() {
   local status=
   {
@@ -56,7 +57,7 @@ is_ready() {
   [[ $status == *' 200 '* ]]
 } 2>/dev/null
 
-# Waits until process $2 of node $1 is gone, at most $3 tenths of a second.
+# Waits up to $3 tenths of a second for process $2 of node $1 to exit.
 wait_gone() {
   local i
   for ((i = 0; i < $3; i++)); do
@@ -66,15 +67,15 @@ wait_gone() {
   return 1
 }
 
-# Starts node $1 without waiting for it: it is ready only when it hears most others.
+# Starts node $1 without waiting, because it becomes ready only once a majority is running.
 launch_node() {
   local node=$1 folder=$rel/node$1 pid
   if pid=$(pid_of "$node"); then
-    say "node$node runs already (pid $pid)"
+    say "node$node is already running (pid $pid)"
     return
   fi
   mkdir -p "$folder/log"
-  # a session of its own: what ends this shell does not end the node
+  # setsid keeps the node running after this shell exits.
   RUST_BACKTRACE=1 setsid "$folder/bin/rkv" start >>"$folder/log/node.log" 2>&1 </dev/null &
   pid=$!
   printf '%s\n' "$pid" >"$folder/node.pid"
@@ -87,7 +88,7 @@ await_node() {
   for ((i = 0; i < 200; i++)); do
     if ! kill -0 "$pid" 2>/dev/null; then
       tail -n 10 "$folder/log/node.log" >&2
-      fail "node$node ended at its start; its log: $folder/log/node.log"
+      fail "node$node exited during startup; see $folder/log/node.log"
     fi
     if is_ready "$node"; then
       say "node$node is ready (pid $pid): redis 127.0.0.1:6$((node + 2))79, http 127.0.0.1:$(http_port "$node")"
@@ -95,13 +96,13 @@ await_node() {
     fi
     sleep 0.1
   done
-  fail "node$node was not ready within 20 s: it runs, and hears too few others, which rel/up starts; its log: $folder/log/node.log"
+  fail "node$node was not ready within 20 s: it may be waiting for the other nodes, which rel/up starts; see $folder/log/node.log"
 }
 
 stop_node() {
   local node=$1 pid
   if ! pid=$(pid_of "$node"); then
-    say "node$node does not run"
+    say "node$node is not running"
     return
   fi
   kill -TERM "$pid" 2>/dev/null || true
@@ -109,7 +110,7 @@ stop_node() {
     say "node$node stopped"
   else
     kill -KILL "$pid" 2>/dev/null || true
-    wait_gone "$node" "$pid" 50 || fail "node$node (pid $pid) cannot be ended"
+    wait_gone "$node" "$pid" 50 || fail "node$node (pid $pid) cannot be stopped"
     say "node$node did not stop within 20 s of SIGTERM and was killed"
   fi
   rm -f "$rel/node$node/node.pid"

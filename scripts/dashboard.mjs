@@ -1,4 +1,4 @@
-// The browser's part of scripts/dashboard: node dashboard.mjs CHROMIUM REL_DIR OUT_DIR
+// The browser test that scripts/dashboard runs: node dashboard.mjs CHROMIUM REL_DIR OUT_DIR
 import assert from 'node:assert/strict'
 import { execFileSync } from 'node:child_process'
 import { chromium } from 'playwright-core'
@@ -26,7 +26,7 @@ for (const { name, ...screen } of SCREENS) {
 const operate = (script, node) => execFileSync(`${rel}/${script}`, [node], { stdio: 'inherit' })
 const unreachable = number => document.querySelectorAll('#members .bad').length === number
 
-// Until all pages show so many unreachable members.
+// Waits until every page shows `number` unreachable members.
 async function shows(number, what) {
   const begun = Date.now()
   await Promise.all(pages.map(([, page]) => page.waitForFunction(unreachable, number, { timeout: SOON })))
@@ -52,7 +52,7 @@ try {
 }
 await shows(0, 'node3 back')
 
-// by keyboard: the first member's copies are shown in the ring, and a round of news leaves the focus where it is
+// Select the first member with the keyboard. A refresh must preserve the focus and the selection.
 const [, page] = pages[0]
 await page.focus('#members button')
 await page.keyboard.press('Enter')
@@ -61,4 +61,4 @@ assert.equal(await page.evaluate(() => document.activeElement.getAttribute('aria
 await picture('back')
 await browser.close()
 assert.deepEqual(mistakes, [])
-console.log(`pictures are in ${out}`)
+console.log(`screenshots are in ${out}`)

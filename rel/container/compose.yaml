@@ -1,4 +1,4 @@
-# Three nodes that form one cluster. They want four secrets beside this file, which ../PACKAGES.md makes.
+# A three-node cluster. It needs four files in secrets/; ../PACKAGES.md shows how to create them.
 name: rkv
 
 x-image: &image
@@ -11,7 +11,7 @@ x-image: &image
 x-node: &node
   <<: *image
   restart: on-failure
-  # a stop waits for requests under way, and hands over what the node leads
+  # A stopping node finishes its requests and transfers its Raft leaderships.
   stop_grace_period: 60s
 
 x-settings: &settings
@@ -58,7 +58,7 @@ services:
     ports: ["127.0.0.1:6579:6379", "127.0.0.1:8298:8098"]
     volumes: ["node3:/var/lib/rkv"]
 
-  # ends when the three are one cluster
+  # Exits once the three nodes have formed a cluster.
   form:
     <<: *image
     entrypoint: [rkv-form-cluster, "http://node1:8098", "http://node2:8098", "http://node3:8098"]

@@ -1,6 +1,6 @@
-# Three nodes that form one cluster, in the current namespace. First the image and the secrets: see ../PACKAGES.md.
+# A three-node cluster in the current namespace. It needs an image and secrets; see ../PACKAGES.md.
 
-# The nodes' names, also of those that are not ready: they find each other by them.
+# DNS names for peer discovery, including those of nodes that are not ready yet.
 apiVersion: v1
 kind: Service
 metadata:
@@ -16,7 +16,7 @@ spec:
     - { name: gossip, port: 7379, protocol: UDP }
     - { name: http, port: 8098 }
 ---
-# For clients: any node that is ready.
+# Routes clients to any ready node.
 apiVersion: v1
 kind: Service
 metadata:
@@ -28,7 +28,7 @@ spec:
     - { name: redis, port: 6379, targetPort: redis }
     - { name: http, port: 8098, targetPort: http }
 ---
-# Whoever drains machines takes one node after the other.
+# Limits drains to one pod at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -45,7 +45,7 @@ metadata:
 spec:
   serviceName: rkv-nodes
   replicas: 3
-  # a node is ready when it hears most others, so all have to start at once
+  # Readiness needs a majority of the members, so all pods must start together.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: rkv }
@@ -54,9 +54,9 @@ spec:
       labels: { app: rkv }
     spec:
       automountServiceAccountToken: false
-      # else each other service of the namespace sets variables here, such as RKV_PORT
+      # Service links would add variables such as RKV_PORT to the environment.
       enableServiceLinks: false
-      # longer than rkv-before-stop waits, and the stop itself
+      # Covers the wait in rkv-before-stop and the shutdown itself.
       terminationGracePeriodSeconds: 180
       securityContext:
         runAsNonRoot: true
@@ -99,7 +99,7 @@ spec:
             - { name: peer, containerPort: 7379 }
             - { name: gossip, containerPort: 7379, protocol: UDP }
             - { name: http, containerPort: 8098 }
-          # a large store takes its time to open
+          # A large store can take minutes to open.
           startupProbe:
             httpGet: { path: /health/live, port: http }
             periodSeconds: 5
@@ -138,7 +138,7 @@ spec:
         resources:
           requests: { storage: 10Gi }
 ---
-# Runs once: ends when the three are one cluster.
+# Runs once, and completes when the three nodes have formed a cluster.
 apiVersion: batch/v1
 kind: Job
 metadata:

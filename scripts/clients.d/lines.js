@@ -1,4 +1,4 @@
-// What the scripts of Node's clients print, and how they ask for a death.
+// Helpers for the Node.js clients: reporting results, and killing and restarting nodes.
 const readline = require('readline');
 const input = readline.createInterface({ input: process.stdin });
 const said = input[Symbol.asyncIterator]();
@@ -19,13 +19,13 @@ exports.line = async (name, expected, act) => {
 
 exports.sleep = (ms) => new Promise((over) => setTimeout(over, ms));
 
-// `kill 1`, `start 1`: done once the first node is dead, or serves again. `kill` alone means the last.
+// `kill 1` and `start 1` resolve once the first node is down or serving. `kill` means the last node.
 exports.ask = async (order) => {
   console.log(order);
   await said.next();
 };
 
-// How many of 300 reads fail; a node dies at the hundredth.
+// Returns how many of 300 reads fail when a node is killed at the hundredth.
 exports.readsWhileKilled = async (get, dies) => {
   let failed = 0;
   const why = {};

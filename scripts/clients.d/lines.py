@@ -1,4 +1,4 @@
-"""What the scripts of Python's clients print, and how they have a node die and come back."""
+"""Helpers for the Python clients: reporting results, and killing and restarting nodes."""
 
 import os
 import sys
@@ -22,6 +22,6 @@ def line(name, expected, act):
 
 
 def ask(order):
-    """`kill 1`, `start 1`: returns once the first node is dead, or serves again. `kill` alone means the last."""
+    """`kill 1` and `start 1` return once the first node is down or serving. `kill` means the last."""
     print(order, flush=True)
     sys.stdin.readline()

@@ -1,4 +1,5 @@
-// BullMQ: a queue on the first node, its worker on the second. No job is lost; one is done twice only where a connection breaks.
+// BullMQ, with the queue on the first node and its worker on the second. No job may be lost, and a
+// job may run twice only if a connection breaks.
 const { Queue, QueueEvents, Worker } = require('bullmq');
 const { ports, sleep } = require('./lines.js');
 

@@ -1,11 +1,12 @@
-// Applications of Node.js on database 1, on one node or on three: first each by itself, then all at work while nodes die and come
-// back. They are connected to the first node. On three nodes the last dies first, which nobody is to notice; then the first.
+// Tests Node.js applications on database 1 of one or three nodes: first separately, then together
+// while nodes are killed and restarted. They connect to the first node. With three nodes, the last
+// is killed first, which must cause no errors, and then the first.
 const { ports, line, ask, sleep } = require('./lines.js');
 const applications = ['bullmq', 'redlock', 'flexible', 'sessions', 'socket.io'].map((name) => require(`./${name}.js`));
 
 process.on('unhandledRejection', (error) => console.log(`note unhandled: ${error}`.replace(/\n/g, ' ')));
 
-// All work while a node dies and comes back. Returns how many errors each has met.
+// Runs all applications while a node is killed and restarted. Returns the error count of each.
 async function allGoOn(node, deadFor) {
   let stop = false;
   const errors = {};

@@ -1,4 +1,4 @@
-// rate-limiter-flexible: nobody is let in more often than he may be.
+// rate-limiter-flexible: no client may exceed its limit.
 const Redis = require('ioredis');
 const { RateLimiterRedis } = require('rate-limiter-flexible');
 const { ports } = require('./lines.js');
@@ -38,7 +38,7 @@ exports.step = async () => {
 };
 
 exports.complaint = async (isOwn) => {
-  // A count whose answer was lost may have been made.
+  // An increment whose reply was lost may have been applied.
   const wrong = letIn.filter((count) => count > 3 || (count < 3 && !isOwn));
   return wrong.length > 0 ? `let in as often: ${wrong}` : '';
 };

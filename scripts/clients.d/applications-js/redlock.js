@@ -1,4 +1,5 @@
-// Redlock: clients of all nodes work under one lock, one at a time. The nodes are one Redis: each client has one address.
+// Redlock: clients on all nodes contend for one lock. The cluster acts as a single Redis server, so
+// each client gets one address.
 const Redis = require('ioredis');
 const { default: Redlock } = require('redlock');
 const { ports, sleep } = require('./lines.js');
@@ -43,7 +44,7 @@ exports.step = async () => {
   };
   const all = await Promise.allSettled(locks.map(work));
   const failed = all.filter((one) => one.status === 'rejected');
-  // Who is connected to the node that died is told so.
+  // Clients of the killed node get connection errors.
   if (failed.length > (ports.length > 1 ? 1 : 0)) throw failed[0].reason;
 };
 

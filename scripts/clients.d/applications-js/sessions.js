@@ -1,4 +1,4 @@
-// connect-redis: sessions of Express outlive the nodes.
+// connect-redis: Express sessions must survive node failures.
 const express = require('express');
 const session = require('express-session');
 const { RedisStore } = require('connect-redis');
@@ -21,7 +21,7 @@ exports.begin = async () => {
     response.send('ok');
   });
   app.get('/who', (request, response) => response.send(request.session.user ?? 'nobody'));
-  // A session that cannot be kept is told once the response has left.
+  // A failure to save the session is reported after the response has been sent.
   app.use((error, request, response, next) => response.headersSent || response.status(500).send(String(error)));
   const server = await new Promise((begun) => {
     const server = app.listen(0, '127.0.0.1', () => begun(server));

@@ -1,5 +1,5 @@
-// socket.io's adapter: two servers, on the first and on another node, tell each other's clients. What is said while a connection to
-// Redis is broken is lost, as with one Redis.
+// The socket.io adapter: two servers on different nodes broadcast to each other's clients. As with
+// Redis, messages sent while a connection is broken are lost.
 const { createAdapter } = require('@socket.io/redis-adapter');
 const Redis = require('ioredis');
 const { Server } = require('socket.io');
@@ -32,7 +32,7 @@ const isHeard = async (number) => {
 
 exports.works = async () => {
   servers[0].emit('news', -1);
-  // It asks the other server, and counts how many answer by PUBSUB NUMSUB.
+  // The adapter queries the other server, and gets the expected reply count from PUBSUB NUMSUB.
   const sockets = await servers[0].fetchSockets();
   return (await isHeard(-1)) && sockets.length === 1;
 };

@@ -1,6 +1,7 @@
-"""Applications on database 1, on one node or on three: first each by itself, then all at work while nodes die and come back.
+"""Tests Python applications on database 1: first separately, then together while nodes fail.
 
-The applications are connected to the first node. On three nodes the last dies first, which nobody is to notice; then the first.
+The applications connect to the first of one or three nodes. With three, the last node is killed
+first, which must cause no errors, and then the first.
 """
 
 import pathlib
@@ -17,7 +18,7 @@ one, two = [redis.Redis(port=port, db=1) for port in (PORTS * 2)[:2]]
 
 
 def counted():
-    """Two clients that read and write between WATCH and EXEC lose no count."""
+    """Concurrent increments under WATCH and EXEC lose no update."""
     one.set("app:count", 0)
 
     def raise_count(pipe):
@@ -47,13 +48,13 @@ def heard():
 
 
 def waited():
-    """What one client waits for another brings, on another node."""
+    """A push on one node wakes a client that is blocked on another."""
     threading.Timer(0.2, lambda: one.rpush("app:queue", "job")).start()
     return two.blpop(["app:none", "app:queue"], timeout=10)
 
 
 def streamed():
-    """Two consumers of a group share the entries of a stream, and one takes over what the other leaves."""
+    """Two consumers of a group share a stream, and one claims the other's pending entries."""
     one.xgroup_create("app:log", "group", mkstream=True)
     ids = [one.xadd("app:log", {"job": number}) for number in range(4)]
     had = [client.xreadgroup("group", name, {"app:log": ">"}, count=2) for client, name in ((one, "a"), (two, "b"))]
@@ -76,7 +77,7 @@ for application in applications:
 
 
 def all_go_on(while_dead, deaths):
-    """All work while nodes die. Returns what each has to complain of."""
+    """Runs all applications while nodes are killed. Returns the failures of each."""
     stop = threading.Event()
     errors = {application.name: 0 for application in applications}
 

@@ -1,4 +1,4 @@
-"""Celery with results and RQ, each with a worker: no job is lost, and none done twice, but where a connection breaks."""
+"""Celery and RQ, each with a worker. Unless a connection breaks, every job runs exactly once."""
 
 import os
 import pathlib
@@ -13,13 +13,13 @@ from lines import PORTS
 
 
 class Jobs:
-    """Gives jobs to a worker, and counts what it did."""
+    """Submits jobs to a worker and counts their executions."""
 
     def __init__(self, file, command):
         self.file = pathlib.Path(file)
         self.asked = []
         log = open(f"{file}.log", "w")
-        # Some workers end when their connection breaks within a job: what supervises them starts them again.
+        # Some workers exit if their connection breaks during a job. Restart them like a supervisor.
         supervised = f"while :; do {command}; sleep 0.2; done"
         self.worker = subprocess.Popen(["bash", "-c", supervised], stdout=log, stderr=log, start_new_session=True)
 
@@ -41,7 +41,7 @@ class Jobs:
         while True:
             done = self.file.read_text().split()
             missing = given - {int(number) for number in done}
-            # A job that the worker has taken when its connection breaks is lost on any Redis.
+            # As with Redis, a job that the worker takes just as its connection breaks is lost.
             if len(missing) <= is_own or time.monotonic() > until:
                 break
             time.sleep(0.1)

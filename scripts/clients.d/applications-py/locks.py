@@ -1,4 +1,4 @@
-"""redis-py's lock: clients of all nodes work under it, one at a time."""
+"""redis-py's lock: clients on all nodes contend for it, and only one may hold it at a time."""
 
 import threading
 import time
@@ -48,7 +48,7 @@ class Locks:
         threads = [threading.Thread(target=work, args=(client,)) for client in self.clients]
         [thread.start() for thread in threads]
         [thread.join() for thread in threads]
-        # Who is connected to the node that died is told so.
+        # Clients of the killed node get connection errors.
         if len(errors) > sum(client.connection_pool.connection_kwargs["port"] == PORTS[-1] for client in self.clients):
             raise errors[0]
 

@@ -1,4 +1,4 @@
-"""What the workers of Celery and RQ are given to do. Each execution leaves a line in a file, so that it can be counted."""
+"""The Celery and RQ tasks. Each execution appends a line to a file, so that it can be counted."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""What web applications keep in Redis: Django's cache and sessions, Flask-Limiter's counts."""
+"""Django's cache and sessions, and Flask-Limiter's counters."""
 
 import django
 import flask
@@ -103,7 +103,7 @@ class Limiter:
             self.let_in[self.user] += self.ask(self.user)
 
     def complaint(self, is_own):
-        # A count whose answer was lost may have been made.
+        # An increment whose reply was lost may have been applied.
         wrong = {user: count for user, count in self.let_in.items() if count > 3 or count < 3 and not is_own}
         return f"let in as often: {wrong}" if wrong else ""
 

@@ -1,10 +1,11 @@
-// node-redis, plain and cluster. At a death it waits for its reconnect first, and some reads fail: that is its way.
+// node-redis, standalone and cluster. It waits to reconnect to a dead node, so some reads fail.
 const { createClient, createCluster, RESP_TYPES, commandOptions } = require('redis');
 const { ports, binary, line, readsWhileKilled } = require('./lines');
 
 const url = (port) => `redis://127.0.0.1:${port}`;
-// Reads that fail while it waits for a dead node to come back: 6 asks for the ring again after a while, 4 only at a MOVED,
-// which is never sent here, so with 4 the dead node's share fails until it is back.
+// The reads that may fail while a node is down. Version 6 refreshes its slot map after a while.
+// Version 4 does so only on MOVED, which rkv never sends, so the dead node's keys fail until it
+// restarts.
 const PATIENCE = commandOptions ? 100 : 30;
 
 function within(ms, reply) {
@@ -38,7 +39,7 @@ async function common(client, prefix) {
   await line('connect', 'PONG', () => plain.ping());
   await common(plain, 'nr');
   await line('pipeline', 100, async () => {
-    // what is asked in one turn leaves as one pipeline
+    // Commands issued in the same tick are sent as one pipeline.
     const replies = await Promise.all([...Array(100).keys()].map((i) => plain.set(`nr:${i}`, String(i))));
     return replies.filter((reply) => reply === 'OK').length;
   });

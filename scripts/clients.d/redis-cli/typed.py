@@ -1,4 +1,4 @@
-"""Types at redis-cli on a terminal, and prints what it says: typed.py PORT"""
+"""Types commands into redis-cli on a pseudo-terminal and prints its output: typed.py PORT"""
 
 import fcntl
 import os
@@ -10,14 +10,14 @@ import termios
 
 child, terminal = pty.fork()
 if child == 0:
-    # a terminal without a size is asked for the place of its cursor, and nobody would answer
+    # Without a window size, redis-cli would query the cursor position and wait for a reply.
     fcntl.ioctl(0, termios.TIOCSWINSZ, struct.pack("HHHH", 24, 80, 0, 0))
     os.execvp("redis-cli", ["redis-cli", "-p", sys.argv[1]])
 said, asked = b"", 0
 while select.select([terminal], [], [], 20)[0]:
     try:
         some = os.read(terminal, 4096)
-    except OSError:  # it ended
+    except OSError:  # redis-cli exited
         break
     said += some
     if asked == 0 and b"> " in said:

@@ -1,4 +1,4 @@
-# Sidekiq on database 1: no job is lost but that in hand when a connection breaks.
+# Sidekiq on database 1. Only a job that is in flight when a connection breaks may be lost.
 require 'worker'
 
 PORTS = ENV['PORTS'].split

@@ -1,4 +1,4 @@
-# The jobs, for the one who gives them and the one who does them. Each execution leaves a line in a file.
+# The jobs, shared by the client and the worker. Each execution appends a line to a file.
 require 'sidekiq'
 
 at = { url: "redis://127.0.0.1:#{ENV['PORTS'].split.first}/1" }
