@@ -10,9 +10,11 @@ use rkv_resp::table::TABLE;
 use crate::command_line::Cli;
 use crate::repair;
 
-const PAGES: [&str; 15] = [
+const PAGES: [&str; 17] = [
     "README.md",
     "config/README.md",
+    "crates/CONSISTENCY.md",
+    "crates/CONTRIBUTING.md",
     "crates/README.md",
     "crates/bench/README.md",
     "crates/client/README.md",
