@@ -1,8 +1,8 @@
-//! Records what clients did with hashes of the eventual keyspace, and what they were told.
+//! The history of client operations on hashes in the eventually consistent keyspace.
 
 use std::collections::BTreeMap;
 
-/// What is done to a key. Each value is written once.
+/// A write operation on a hash. Each written value is unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deed {
     /// HSET of this field.
@@ -13,59 +13,60 @@ pub enum Deed {
     Delete,
 }
 
-/// What came of it.
+/// The outcome of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// Nobody has said: it may take effect, or have taken it.
+    /// No definite reply: the write may have taken effect, or may still do so.
     Unknown,
-    /// Nothing was written, nor will be.
+    /// The write was not applied and never will be.
     Nothing,
-    /// It was acknowledged.
+    /// The write was acknowledged.
     Done {
-        /// Whether a fallback's vote was among those counted: then quorums need not meet.
+        /// Whether a fallback counted towards the quorum, in which case quorums need not intersect.
         fallback: bool,
     },
 }
 
-/// One change. Its place among all is the value that it wrote.
+/// One write. Its index in the history is also the value that it writes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Of what.
+    /// The key of the hash.
     pub key: String,
-    /// What.
+    /// The operation.
     pub deed: Deed,
-    /// When it began.
+    /// The start time.
     pub began_ms: u64,
-    /// When it ended; `u64::MAX`: nobody was told.
+    /// The completion time, or `u64::MAX` if there was no reply.
     pub ended_ms: u64,
-    /// What came of it.
+    /// The outcome.
     pub fate: Fate,
 }
 
-/// One look at all fields of a key.
+/// One read of all fields of a hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Look {
-    /// Of what.
+    /// The key of the hash.
     pub key: String,
-    /// When it began.
+    /// The start time.
     pub began_ms: u64,
-    /// When it ended, and by field which change had written what it saw; none while it is under way or when it failed.
+    /// The completion time and, for each field, the index of the write that it returned. `None` if
+    /// the read is in flight or has failed.
     pub saw: Option<(u64, BTreeMap<u8, u64>)>,
 }
 
-/// All that clients did with hashes.
+/// All client operations on hashes.
 #[derive(Debug, Default)]
 pub struct Collections {
-    /// In the order in which they began.
+    /// The writes, in start order.
     pub changes: Vec<Change>,
-    /// The same of looks.
+    /// The reads, in start order.
     pub looks: Vec<Look>,
-    /// Numbers of looks, in the order in which they ended: those that died with their node never do.
+    /// The indexes of the reads in completion order. A read on a node that crashes never completes.
     pub ended: Vec<usize>,
 }
 
 impl Collections {
-    /// A change begins: its number.
+    /// Records the start of a write and returns its index.
     pub fn begins(&mut self, key: &str, deed: Deed, now_ms: u64) -> usize {
         self.changes.push(Change {
             key: key.to_owned(),
@@ -91,14 +92,14 @@ impl Collections {
         matches!(hdel.deed, Deed::Remove(_)) && self.changes.iter().enumerate().any(hides)
     }
 
-    /// It ended.
+    /// Records the outcome of a write.
     pub fn ends(&mut self, number: usize, now_ms: u64, fate: Fate) {
         let change = &mut self.changes[number];
         change.ended_ms = now_ms;
         change.fate = fate;
     }
 
-    /// Somebody begins to look: the number of that.
+    /// Records the start of a read and returns its index.
     pub fn looks_begin(&mut self, key: &str, now_ms: u64) -> usize {
         self.looks.push(Look {
             key: key.to_owned(),
@@ -108,7 +109,7 @@ impl Collections {
         self.looks.len() - 1
     }
 
-    /// This was seen; none: the look failed.
+    /// Records the result of a read. `saw` is `None` if the read failed.
     pub fn looks_end(&mut self, number: usize, now_ms: u64, saw: Option<BTreeMap<u8, u64>>) {
         let look = &mut self.looks[number];
         look.saw = saw.map(|saw| (now_ms, saw));

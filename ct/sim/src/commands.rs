@@ -1,23 +1,23 @@
-//! Records what clients asked of the strong keyspace and what they were answered.
+//! The history of client commands on the strong keyspace, with their replies.
 
 use bytes::Bytes;
 use rkv_groups::{Failure, Replies, Request};
 use rkv_resp::Protocol;
 
-/// What is asked of one key. Each number is written once.
+/// An operation on one key. Each written number is unique.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Deed {
     /// INCR.
     Increment,
-    /// GET of what is incremented.
+    /// GET of a counter.
     Count,
     /// RPUSH.
     Push(u64),
-    /// LRANGE of all.
+    /// LRANGE of a whole list.
     List,
     /// SET.
     Set(u64),
-    /// GET of what is set.
+    /// GET of a register, which is a key that [`Deed::Set`] writes.
     Get,
     /// RPUSH to a queue, which is a list that clients also pop from.
     Enqueue(u64),
@@ -79,7 +79,7 @@ const FIELD: &str = "value";
 const SCAN_COUNT: u32 = 6;
 
 impl Deed {
-    /// The Redis command that does it to `key`.
+    /// Returns the Redis command line for this operation on `key`.
     pub fn line(self, key: &str) -> String {
         match self {
             Deed::Increment => format!("incr {key}"),
@@ -120,31 +120,31 @@ impl Deed {
     }
 }
 
-/// What came of a command.
+/// The outcome of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fate {
-    /// Nobody has said: it may take effect, or have taken it.
+    /// No definite reply: the command may have taken effect, or may still do so.
     Unknown,
-    /// Nothing was carried out, nor will be.
+    /// The command was not executed and never will be.
     Nothing,
-    /// It took effect, and these numbers are the reply.
+    /// The command took effect, and its reply contained these numbers.
     Done(Vec<u64>),
 }
 
 /// One command.
 #[derive(Debug, Clone)]
 pub struct Command {
-    /// Of what.
+    /// The key.
     pub key: String,
-    /// What.
+    /// The operation.
     pub deed: Deed,
-    /// Its place among all beginnings and ends.
+    /// The moment at which it began: a position in the order of all starts and completions.
     pub began: u64,
-    /// The same of its end; `u64::MAX`: it has none that anybody knows.
+    /// The moment at which it completed, or `u64::MAX` if its outcome is unknown.
     pub ended: u64,
-    /// What came of it.
+    /// The outcome.
     pub fate: Fate,
-    /// When it ended, in milliseconds since the beginning of a run with real nodes.
+    /// The completion time in milliseconds, by [`Commands::now_ms`].
     pub ended_ms: u64,
     /// The time at which it began.
     pub began_ms: u64,
@@ -164,22 +164,22 @@ impl Command {
     }
 }
 
-/// All commands of a life.
+/// All commands of a run.
 #[derive(Debug, Default)]
 pub struct Commands {
-    /// In the order in which they began; the place of each is its number.
+    /// The commands in start order. The index of a command is its number.
     pub all: Vec<Command>,
-    /// The time, where it is to be noted.
+    /// The current time, which the caller sets if commands are to be timestamped.
     pub now_ms: u64,
     /// The largest difference between the errors of any two wall clock readings so far.
     pub skew_ms: u64,
     moment: u64,
-    /// The first reply that no command like this may get.
+    /// A description of the first unexpected reply.
     odd: Option<String>,
 }
 
 impl Commands {
-    /// A command begins: its number, and what is asked.
+    /// Records the start of a command. Returns its number and the request to send.
     pub fn begins(&mut self, key: &str, deed: Deed) -> (usize, Request) {
         let line = deed.line(key);
         let words = line.split(' ').map(|word| Bytes::from(word.to_owned()));
@@ -192,7 +192,7 @@ impl Commands {
         (self.note(key, deed), request)
     }
 
-    /// A command begins: its number.
+    /// Records the start of a command and returns its number.
     pub fn note(&mut self, key: &str, deed: Deed) -> usize {
         self.moment += 1;
         self.all.push(Command {
@@ -214,7 +214,7 @@ impl Commands {
         self.all[number].resolved_by.get_or_insert(self.moment);
     }
 
-    /// It ended.
+    /// Parses the result of a command and records its outcome.
     pub fn ends(&mut self, number: usize, result: &Result<Bytes, Failure>) {
         match result {
             _ if is_out_of_memory(result) => self.end(number, Fate::Nothing),
@@ -228,7 +228,8 @@ impl Commands {
         }
     }
 
-    /// This came of it. What is unknown may take effect at any later time.
+    /// Records the outcome of a command. An unknown outcome leaves the command open, because it may
+    /// take effect at any later time.
     pub fn end(&mut self, number: usize, fate: Fate) {
         self.moment += 1;
         let command = &mut self.all[number];
@@ -240,19 +241,19 @@ impl Commands {
         command.skew_ms = self.skew_ms;
     }
 
-    /// No command like these may get such a reply.
+    /// Records a reply that is never valid for this kind of command.
     pub fn end_oddly(&mut self, number: usize, reply: &str) {
         let command = &self.all[number];
-        let why = format!("{command:?} is answered {reply}");
+        let why = format!("{command:?} got the unexpected reply {reply}");
         self.odd.get_or_insert(why);
     }
 
-    /// The first reply that no command like these may get.
+    /// Returns a description of the first unexpected reply, if there was one.
     pub fn odd(&self) -> Option<&String> {
         self.odd.as_ref()
     }
 
-    /// Those that took effect or may have, by key.
+    /// Returns the commands on `key` that took effect or may have.
     pub fn of<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a Command> {
         let counts = move |command: &&Command| command.key == key && command.fate != Fate::Nothing;
         self.all.iter().filter(counts)

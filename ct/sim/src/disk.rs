@@ -1,9 +1,17 @@
 //! A simulated disk, and what survives a crash.
 //!
-//! A write is queued, then applied (it has left the process), then synced. A kill loses the end of the queue; a power cut
-//! also loses the end of what was applied and not synced. A volatile disk loses everything. [`Landing`] says how queued
-//! jobs land. A disk that refuses applies nothing, rings included. A store that is full still has a
-//! reserve: it rejects only the batches that need room for values.
+//! A write is queued, then applied (it has left the process), then synced. A kill loses the tail of
+//! the queue. A power cut also loses the tail of the applied but unsynced writes. A volatile disk
+//! loses everything.
+//!
+//! ```text
+//! submit --> queued --------> applied ----------> synced
+//!            lost by a kill   lost by a power cut   lost by a wipe
+//! ```
+//!
+//! [`Landing`] selects how queued jobs are batched. A disk that rejects writes applies nothing, not
+//! even the ring's files. A full store still has a reserve: it rejects only the batches that need
+//! space for values.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -12,14 +20,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use rkv_storage::{Awaited, Batch, Done, Error, Job, Op, Scan, Snapshot, Stats, Store};
 
-use crate::landing::{Group, Landing, Told};
+use crate::landing::{AppliedBatch, Completion, Landing};
 
-/// What a node's disk does to it.
+/// A kind of crash, which determines what the disk loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
-    /// The process dies.
+    /// The process is killed.
     Kill,
-    /// The machine dies.
+    /// The host loses power.
     PowerCut,
     /// The disk is lost.
     Wiped,
@@ -29,7 +37,7 @@ struct Queued {
     batch: Batch,
     drop: Option<(Bytes, Bytes)>,
     sync: bool,
-    told: Told,
+    completion: Completion,
 }
 
 #[derive(Default)]
@@ -38,8 +46,8 @@ struct State {
     synced: BTreeMap<Bytes, Bytes>,
     unsynced: Vec<(Batch, Option<(Bytes, Bytes)>)>,
     queue: VecDeque<Queued>,
-    /// What has landed together, until all are told.
-    untold: Option<Group>,
+    /// The applied batch whose completions have not been delivered yet.
+    unreported: Option<AppliedBatch>,
     is_full: bool,
 }
 
@@ -49,18 +57,19 @@ impl State {
     }
 }
 
-/// What landed together.
+/// The result of applying a batch of jobs.
 pub struct Landed {
-    /// How many copies are to be told of theirs together.
+    /// The number of replicas whose writes complete in this batch.
     pub copies: usize,
-    /// Whether it could not be synced: all of it has failed, though it may be there.
+    /// Whether the batch was rejected or its sync failed. All its jobs then fail, although after a
+    /// failed sync their data may be on disk.
     pub has_failed: bool,
 }
 
 /// One node's disk.
 pub struct SimDisk {
     volatile: bool,
-    /// What it answers to every write, if it takes none.
+    /// The error for every write, if the disk rejects writes.
     refuses: Mutex<Option<Error>>,
     state: Mutex<State>,
     /// Called for each job that is queued, so that the world completes it later.
@@ -68,7 +77,7 @@ pub struct SimDisk {
 }
 
 impl SimDisk {
-    /// An empty disk.
+    /// Returns an empty disk. A `volatile` disk loses everything in any crash.
     pub fn new(volatile: bool) -> SimDisk {
         SimDisk {
             volatile,
@@ -78,27 +87,27 @@ impl SimDisk {
         }
     }
 
-    /// From now on `wake` is called for each job that is queued.
+    /// Sets the callback that is called for each queued job.
     pub fn wake(&self, wake: Arc<dyn Fn() + Send + Sync>) {
         *self.wake.lock() = wake;
     }
 
-    /// From now on every write is refused like this before it is applied, or none.
+    /// Makes every write fail with `error` before it is applied. `None` restores the disk.
     pub fn refuse(&self, error: Option<Error>) {
         *self.refuses.lock() = error;
     }
 
-    /// What a write is answered with now, if it is refused.
+    /// Returns the error with which the disk currently rejects writes, if any.
     pub fn refusal(&self) -> Option<Error> {
         self.refuses.lock().clone()
     }
 
-    fn takes(&self) -> Result<(), Error> {
+    fn check_writable(&self) -> Result<(), Error> {
         self.refusal().map_or(Ok(()), Err)
     }
 
     fn accepts(&self, state: &State, batch: &Batch) -> Result<(), Error> {
-        self.takes()?;
+        self.check_writable()?;
         state.has_room_for(batch).then_some(()).ok_or(Error::Full)
     }
 
@@ -109,10 +118,10 @@ impl SimDisk {
 
     /// Returns whether the store has no space for values, with or without a reserve.
     pub fn is_full(&self) -> bool {
-        self.state.lock().is_full || self.takes() == Err(Error::Full)
+        self.state.lock().is_full || self.check_writable() == Err(Error::Full)
     }
 
-    /// Whether every crash loses all.
+    /// Returns whether the disk is volatile, so that every crash loses all data.
     pub fn is_forgetful(&self) -> bool {
         self.volatile
     }
@@ -125,7 +134,7 @@ impl SimDisk {
         };
         if let Err(error) = self.accepts(&state, &job.batch) {
             drop(state);
-            return job.told.tell(Err(error));
+            return job.completion.tell(Err(error));
         }
         apply(&mut state.applied, &job.batch, job.drop.as_ref());
         state.unsynced.push((job.batch, job.drop));
@@ -133,14 +142,15 @@ impl SimDisk {
             sync(&mut state);
         }
         drop(state);
-        job.told.tell(Ok(()));
+        job.completion.tell(Ok(()));
     }
 
-    /// Applies all that is queued as one group, and syncs it if that is asked for, or `fails` to. None, if nothing is queued or
-    /// a group is not told yet.
+    /// Applies the queued jobs as one batch, and syncs it if `landing` or a job requires that. The
+    /// sync fails if `fails` is set. Returns `None` if the queue is empty or the previous batch has
+    /// not been reported yet.
     pub fn land_all(&self, landing: Landing, fails: bool) -> Option<Landed> {
         let mut state = self.state.lock();
-        if state.untold.is_some() || state.queue.is_empty() {
+        if state.unreported.is_some() || state.queue.is_empty() {
             return None;
         }
         // A group has one result, so it ends where a full store would treat a job differently.
@@ -149,73 +159,73 @@ impl SimDisk {
         let alike = state.queue.iter().take_while(is_alike).count();
         let jobs: Vec<Queued> = state.queue.drain(..alike).collect();
         if let Err(error) = verdict {
-            let told = jobs.into_iter();
-            let group = Group {
-                told: told.map(|job| job.told).collect(),
+            let completion = jobs.into_iter();
+            let group = AppliedBatch {
+                completion: completion.map(|job| job.completion).collect(),
                 result: Err(error),
             };
             let copies = group.copies();
-            state.untold = Some(group);
+            state.unreported = Some(group);
             return Some(Landed {
                 copies,
                 has_failed: true,
             });
         }
         let mut syncs = landing == Landing::Synced;
-        let mut told = Vec::new();
+        let mut completion = Vec::new();
         for job in jobs {
             apply(&mut state.applied, &job.batch, job.drop.as_ref());
             state.unsynced.push((job.batch, job.drop));
             syncs |= job.sync;
-            told.push(job.told);
+            completion.push(job.completion);
         }
         let has_failed = syncs && fails;
         let result = match has_failed {
-            true => Err(Error::Broken("it could not be synced".to_owned())),
+            true => Err(Error::Broken("simulated sync failure".to_owned())),
             false => Ok(()),
         };
         if syncs && !has_failed {
             sync(&mut state);
         }
-        let group = Group { told, result };
+        let group = AppliedBatch { completion, result };
         let copies = group.copies();
-        state.untold = Some(group);
+        state.unreported = Some(group);
         Some(Landed { copies, has_failed })
     }
 
-    /// Tells all that landed together.
+    /// Delivers the completions of the applied batch.
     pub fn tell_landed(&self) {
-        let untold = self.state.lock().untold.take();
-        if let Some(group) = untold {
+        let unreported = self.state.lock().unreported.take();
+        if let Some(group) = unreported {
             group.tell();
         }
     }
 
-    /// Whether something has landed that nobody was told of.
+    /// Returns whether an applied batch has not been reported yet.
     pub fn is_untold(&self) -> bool {
-        self.state.lock().untold.is_some()
+        self.state.lock().unreported.is_some()
     }
 
-    /// Whether something waits.
+    /// Returns whether any job is queued.
     pub fn is_queued(&self) -> bool {
         !self.state.lock().queue.is_empty()
     }
 
     /// The periodic sync of the `batch` durability.
     pub fn sync_all(&self) {
-        if self.takes().is_ok() {
+        if self.check_writable().is_ok() {
             sync(&mut self.state.lock());
         }
     }
 
-    /// The node crashes; `survivors` draws how many of `n` writes on their way still made it.
+    /// Simulates a crash. `survivors(n)` chooses how many of `n` in-flight writes survive.
     pub fn crash(&self, how: Crash, mut survivors: impl FnMut(usize) -> usize) {
         let mut state = self.state.lock();
         if self.volatile || how == Crash::Wiped {
             *state = State::default();
             return;
         }
-        state.untold = None;
+        state.unreported = None;
         let queued: Vec<Queued> = state.queue.drain(..).collect();
         let queued = queued.into_iter();
         let queued: Vec<Queued> = queued.filter(|it| state.has_room_for(&it.batch)).collect();
@@ -234,7 +244,7 @@ impl SimDisk {
         }
     }
 
-    /// What was there once is put back, whatever came since.
+    /// Replaces the contents with an earlier backup and discards all later writes.
     pub fn put_back(&self, entries: BTreeMap<Bytes, Bytes>) {
         *self.state.lock() = State {
             synced: entries.clone(),
@@ -243,12 +253,13 @@ impl SimDisk {
         };
     }
 
-    /// What is readable there now, crash or not.
+    /// Returns a copy of all applied entries, synced or not.
     pub fn entries(&self) -> BTreeMap<Bytes, Bytes> {
         self.look(BTreeMap::clone)
     }
 
-    /// The same without a copy of it; `look` reads nothing else of this disk.
+    /// Calls `look` with the applied entries, without copying them. The disk is locked meanwhile,
+    /// so `look` must not access it.
     pub fn look<T>(&self, look: impl FnOnce(&BTreeMap<Bytes, Bytes>) -> T) -> T {
         look(&self.state.lock().applied)
     }
@@ -321,7 +332,7 @@ impl Store for SimDisk {
     }
 
     fn drop_now(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
-        self.takes()?;
+        self.check_writable()?;
         let range = (Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
         let mut state = self.state.lock();
         apply(&mut state.applied, &Batch::default(), Some(&range));
@@ -332,16 +343,16 @@ impl Store for SimDisk {
     }
 
     fn submit(&self, job: Job) {
-        self.enqueue(job.batch, None, job.sync, Told::Done(job.done));
+        self.enqueue(job.batch, None, job.sync, Completion::Done(job.done));
     }
 
     fn submit_awaited(&self, batch: Batch, awaited: Awaited) {
-        self.enqueue(batch, None, false, Told::Awaited(awaited));
+        self.enqueue(batch, None, false, Completion::Awaited(awaited));
     }
 
     fn drop_range(&self, start: Bytes, end: Bytes, done: Done) {
         let range = Some((start, end));
-        self.enqueue(Batch::default(), range, false, Told::Done(done));
+        self.enqueue(Batch::default(), range, false, Completion::Done(done));
     }
 
     fn snapshot(&self, start: Bytes, end: Bytes, done: Snapshot) {
@@ -350,7 +361,7 @@ impl Store for SimDisk {
     }
 
     fn sync(&self, done: Done) {
-        self.enqueue(Batch::default(), None, true, Told::Done(done));
+        self.enqueue(Batch::default(), None, true, Completion::Done(done));
     }
 
     fn refusal(&self) -> Option<Error> {
@@ -371,12 +382,18 @@ impl Store for SimDisk {
 }
 
 impl SimDisk {
-    fn enqueue(&self, batch: Batch, drop: Option<(Bytes, Bytes)>, sync: bool, told: Told) {
+    fn enqueue(
+        &self,
+        batch: Batch,
+        drop: Option<(Bytes, Bytes)>,
+        sync: bool,
+        completion: Completion,
+    ) {
         self.state.lock().queue.push_back(Queued {
             batch,
             drop,
             sync,
-            told,
+            completion,
         });
         let wake = self.wake.lock().clone();
         wake();

@@ -1,4 +1,4 @@
-//! Records what clients did and what they were answered.
+//! The history of client requests on strings in the quorum keyspaces, with their results.
 
 use std::collections::BTreeMap;
 
@@ -9,24 +9,24 @@ use rkv_quorum::object::{Kind, Object};
 use rkv_quorum::outcome::{GetOutcome, PutOutcome, ReplicaResult, ResultWord};
 use rkv_quorum::tally::Role;
 
-/// How a put ended.
+/// The outcome of a put.
 #[derive(Debug, Clone)]
 pub enum Put {
     /// Acknowledged.
     Acknowledged {
         /// The version.
         stamp: Stamp,
-        /// Whether a fallback's vote was among those counted.
+        /// Whether a fallback counted towards the quorum.
         fallback: bool,
     },
-    /// Said to be applied nowhere.
+    /// Reported as not applied on any replica.
     NotApplied,
     /// It may have been applied.
     Unknown,
 }
 
 impl Put {
-    /// What the store's answer means.
+    /// Classifies the result of a put.
     pub fn of(result: Result<PutOutcome, KvError>) -> Put {
         match result {
             Ok(outcome) => Put::Acknowledged {
@@ -39,21 +39,21 @@ impl Put {
     }
 }
 
-/// How a get ended.
+/// The outcome of a get.
 #[derive(Debug, Clone)]
 pub enum Got {
-    /// The version read; `None`: nothing was there.
+    /// The version read, or `None` if the key was not found.
     Version(Option<Stamp>),
-    /// Read with the vote of a fallback, which promises nothing.
+    /// A fallback took part in the read, so no guarantee applies.
     ByFallback,
-    /// Read though so few had answered whose answers count.
+    /// The read succeeded with only this many valid votes, fewer than [`R`].
     TooFew(usize),
-    /// No answer.
+    /// The read failed.
     Failed,
 }
 
 impl Got {
-    /// What the store's answer means.
+    /// Classifies the result of a get.
     pub fn of(result: Result<GetOutcome, KvError>) -> Got {
         match result {
             Ok(outcome) if has_too_few(&outcome) => Got::TooFew(votes(&outcome)),
@@ -66,43 +66,45 @@ impl Got {
     }
 }
 
-/// Answers that may count for r, as far as they show it: of an owner that does not catch up any, of a fallback an object.
+/// Counts the replies that may count towards R, as far as the outcome shows: any reply of an owner
+/// that is not catching up, and a fallback's reply only if it had an object.
 fn votes(outcome: &GetOutcome) -> usize {
     let is_value = |object: &Object| object.version().kind() == Some(Kind::Value);
     let is_trace = outcome.object.as_ref().is_some_and(|o| !is_value(o));
     let votes = |replica: &&ReplicaResult| match (replica.role, &replica.result) {
         (_, ResultWord::Ok | ResultWord::Stale) => true,
         (Role::Owner, ResultWord::NotFound) => true,
-        // That something was deleted is an object, too.
+        // A tombstone is an object too.
         (Role::Fallback, ResultWord::NotFound) => is_trace,
         _ => false,
     };
     outcome.replicas.iter().filter(votes).count()
 }
 
-/// Whether fewer than r voted. Who answers at once, alone, tells of no replicas.
+/// Returns whether fewer than R replicas voted. The local fast path reports no replicas.
 fn has_too_few(outcome: &GetOutcome) -> bool {
     !outcome.replicas.is_empty() && votes(outcome) < R
 }
 
-/// What a get waits for: a majority of three copies.
+/// The read quorum: a majority of three replicas.
 pub const R: usize = 2;
 
-/// What a get saw, whoever voted.
+/// The object that a get returned, regardless of which replicas voted.
 #[derive(Debug, Clone)]
 pub struct Saw {
     /// The version.
     pub version: Version,
-    /// Whether there was a value to read, by the clock of who coordinated.
+    /// Whether it had a live value, by the coordinator's clock.
     pub live: bool,
-    /// The put whose value it was.
+    /// The number of the put that wrote the value.
     pub number: Option<u64>,
     /// Whether a fallback voted.
     pub fallback: bool,
 }
 
 impl Saw {
-    /// What the store's answer shows; `wall_ms` is the coordinator's clock.
+    /// Returns the object in a result, or `None` if the get failed or found none. `wall_ms` is the
+    /// coordinator's wall clock.
     pub fn of(result: &Result<GetOutcome, KvError>, wall_ms: u64) -> Option<Saw> {
         let outcome = result.as_ref().ok()?;
         let object = outcome.object.as_ref()?;
@@ -118,26 +120,26 @@ impl Saw {
     }
 }
 
-/// How an EXPIRE or PERSIST ended.
+/// The outcome of an EXPIRE or PERSIST.
 #[derive(Debug, Clone)]
 pub enum Expired {
     /// Acknowledged.
     Written {
-        /// The value that it is for.
+        /// The timestamp of the value that it applies to.
         of: Stamp,
-        /// Its own stamp.
+        /// The timestamp of the operation itself.
         stamp: Stamp,
         /// Whether a fallback voted.
         fallback: bool,
     },
-    /// Nothing lived, or it was not applied.
+    /// The key had no live value, or the operation was not applied.
     Nothing,
     /// It may have been applied.
     Unknown,
 }
 
 impl Expired {
-    /// What the store's answer means.
+    /// Classifies the result of an EXPIRE or PERSIST.
     pub fn of(result: Result<Ended, KvError>) -> Expired {
         let ended = match result {
             Ok(ended) => ended,
@@ -163,14 +165,14 @@ pub struct Expire {
     pub key: String,
     /// When it began.
     pub began_ms: u64,
-    /// The deadline, in unix milliseconds; none: PERSIST.
+    /// The expiry time in Unix milliseconds, or `None` for PERSIST.
     pub at_ms: Option<u64>,
     /// When and how it ended.
     pub end: Option<(u64, Expired)>,
 }
 
 impl Expire {
-    /// The value it was written for, and its stamp, if it was acknowledged.
+    /// Returns the timestamps of the value and of the operation, if it was acknowledged.
     pub fn written(&self) -> Option<(Stamp, Stamp)> {
         match self.end {
             Some((_, Expired::Written { of, stamp, .. })) => Some((of, stamp)),
@@ -178,7 +180,8 @@ impl Expire {
         }
     }
 
-    /// When it ended; and what it wrote, if owners alone acknowledged it.
+    /// Returns the completion time, or `None` while in flight. It comes with the result of
+    /// [`Expire::written`] if no fallback voted.
     pub fn by_owners(&self) -> Option<(u64, Option<(Stamp, Stamp)>)> {
         let (at, how) = self.end.as_ref()?;
         let fallback = matches!(how, Expired::Written { fallback: true, .. });
@@ -195,13 +198,13 @@ pub struct PutRecord {
     pub key: String,
     /// Whether it deletes.
     pub delete: bool,
-    /// The deadline that it brings, in unix milliseconds.
+    /// The expiry time that it sets, in Unix milliseconds.
     pub at_ms: Option<u64>,
     /// When it began.
     pub began_ms: u64,
     /// When and how it ended.
     pub end: Option<(u64, Put)>,
-    /// What was wrong meanwhile with who took part in it.
+    /// The faults that affected its coordinator or the key's owners while it was in flight.
     pub amid: Vec<&'static str>,
 }
 
@@ -214,20 +217,21 @@ pub struct GetRecord {
     pub began_ms: u64,
     /// When and how it ended.
     pub end: Option<(u64, Got)>,
-    /// What it saw.
+    /// The object that it returned.
     pub saw: Option<Saw>,
 }
 
-/// One flush of everything.
+/// One flush of the default keyspace.
 #[derive(Debug, Clone)]
 pub struct FlushRecord {
     /// When it began.
     pub began_ms: u64,
-    /// When it was acknowledged, and the floor that it raised; none while it is under way or when it failed.
+    /// The time of the acknowledgement and the new flush watermark. `None` if the flush is in
+    /// flight or has failed.
     pub acknowledged: Option<(u64, u64)>,
 }
 
-/// All that clients did.
+/// All client requests of a run.
 #[derive(Debug, Default)]
 pub struct History {
     /// Puts and deletes, by number.
@@ -238,15 +242,16 @@ pub struct History {
     pub expires: Vec<Expire>,
     /// Flushes, by number.
     pub flushes: Vec<FlushRecord>,
-    /// How many gets have ended.
+    /// The number of completed gets.
     pub gets_ended: u64,
-    /// How much of all this has.
+    /// The number of completed requests of all kinds.
     pub ended: u64,
     writing: BTreeMap<String, u64>,
 }
 
 impl History {
-    /// A put begins, unless one of the same key is under way: each key has one writer at a time.
+    /// Records the start of a put and returns its number. Returns `None` if another put of the key
+    /// is in flight, because each key has one writer at a time.
     pub fn put_begins(
         &mut self,
         key: &str,
@@ -258,7 +263,7 @@ impl History {
             .writing
             .get(key)
             .is_some_and(|n| self.puts[*n as usize].end.is_none());
-        // A writer whose node died is never told; after the request's deadline another may begin.
+        // A put on a crashed node never completes, so another may begin after its timeout.
         let given_up = self
             .writing
             .get(key)
@@ -280,7 +285,8 @@ impl History {
         Some(number)
     }
 
-    /// Whether the last write of `key` was a delete, begun since then and acknowledged.
+    /// Returns whether the last write of `key` is an acknowledged delete that began at or after
+    /// `since_ms`.
     pub fn is_deleted_since(&self, key: &str, since_ms: u64) -> bool {
         let last = self.writing.get(key).map(|n| &self.puts[*n as usize]);
         last.is_some_and(|put| {
@@ -289,16 +295,16 @@ impl History {
         })
     }
 
-    /// A put ended; `amid`: what was wrong meanwhile with who took part in it.
+    /// Records the outcome of a put, and in `amid` the faults that it overlapped.
     pub fn put_ends(&mut self, number: u64, now_ms: u64, how: Put, amid: Vec<&'static str>) {
         let put = &mut self.puts[number as usize];
-        assert!(put.end.is_none(), "a put ends once");
+        assert!(put.end.is_none(), "put completed twice");
         put.end = Some((now_ms, how));
         self.ended += 1;
         put.amid = amid;
     }
 
-    /// A get begins.
+    /// Records the start of a get and returns its number.
     pub fn get_begins(&mut self, key: &str, now_ms: u64) -> u64 {
         self.gets.push(GetRecord {
             key: key.to_owned(),
@@ -309,7 +315,8 @@ impl History {
         self.gets.len() as u64 - 1
     }
 
-    /// An EXPIRE begins, or a PERSIST, beside whatever else is under way.
+    /// Records the start of an EXPIRE or PERSIST and returns its number. It may run concurrently
+    /// with any other request.
     pub fn expire_begins(&mut self, key: &str, now_ms: u64, at_ms: Option<u64>) -> u64 {
         self.expires.push(Expire {
             key: key.to_owned(),
@@ -320,25 +327,25 @@ impl History {
         self.expires.len() as u64 - 1
     }
 
-    /// An EXPIRE ended.
+    /// Records the outcome of an EXPIRE or PERSIST.
     pub fn expire_ends(&mut self, number: u64, now_ms: u64, how: Expired) {
         let expire = &mut self.expires[number as usize];
-        assert!(expire.end.is_none(), "an expire ends once");
+        assert!(expire.end.is_none(), "expire completed twice");
         expire.end = Some((now_ms, how));
         self.ended += 1;
     }
 
-    /// A get ended.
+    /// Records the outcome of a get.
     pub fn get_ends(&mut self, number: u64, now_ms: u64, how: Got, saw: Option<Saw>) {
         self.gets_ended += 1;
         self.ended += 1;
         let get = &mut self.gets[number as usize];
-        assert!(get.end.is_none(), "a get ends once");
+        assert!(get.end.is_none(), "get completed twice");
         get.end = Some((now_ms, how));
         get.saw = saw;
     }
 
-    /// A flush begins.
+    /// Records the start of a flush and returns its number.
     pub fn flush_begins(&mut self, now_ms: u64) -> u64 {
         self.flushes.push(FlushRecord {
             began_ms: now_ms,
@@ -347,26 +354,27 @@ impl History {
         self.flushes.len() as u64 - 1
     }
 
-    /// A flush was acknowledged.
+    /// Records that a flush was acknowledged with the watermark `floor`.
     pub fn flush_ends(&mut self, number: u64, now_ms: u64, floor: u64) {
         let flush = &mut self.flushes[number as usize];
-        assert!(flush.acknowledged.is_none(), "a flush ends once");
+        assert!(flush.acknowledged.is_none(), "flush completed twice");
         flush.acknowledged = Some((now_ms, floor));
         self.ended += 1;
     }
 
-    /// Acknowledged puts and deletes.
+    /// Returns the number of acknowledged puts and deletes.
     pub fn acknowledged(&self) -> u64 {
         self.all_acknowledged().count() as u64
     }
 
-    /// Those of them that fell within a fault.
+    /// Returns the number of acknowledged writes that overlapped a fault.
     pub fn amid_fault(&self) -> u64 {
         let amid = |put: &&PutRecord| !put.amid.is_empty();
         self.all_acknowledged().filter(amid).count() as u64
     }
 
-    /// How many of them while what was wrong; one may count more than once.
+    /// Returns the number of acknowledged writes by the kind of fault that they overlapped. A write
+    /// may count for several kinds.
     pub fn written_amid(&self) -> BTreeMap<&'static str, u64> {
         let mut amid = BTreeMap::new();
         for what in self.all_acknowledged().flat_map(|put| &put.amid) {
@@ -381,7 +389,7 @@ impl History {
         self.puts.iter().filter(acknowledged)
     }
 
-    /// The newest version of each key that was acknowledged.
+    /// Returns the newest acknowledged version of each key.
     pub fn newest_acknowledged(&self) -> BTreeMap<&str, Stamp> {
         let mut newest: BTreeMap<&str, Stamp> = BTreeMap::new();
         for put in &self.puts {

@@ -1,74 +1,76 @@
-//! How queued jobs land on a simulated disk, and who hears of it together.
+//! How a simulated disk batches its queued jobs and reports their completion.
 //!
-//! Either in groups, as with the program's one writer, or one job after the other, which shows each order by itself. When a
-//! group has landed nobody has heard of it yet: the node may die in between.
+//! Jobs are applied either in batches (group commit), as by the server's single writer, or one at a
+//! time, which exposes every intermediate state. A batch is applied first and reported later, so
+//! the node may crash in between.
 
 use rkv_storage::{Awaited, Done, Ended, Error};
 
-/// How what is queued lands.
+/// How a disk applies its queued jobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Landing {
-    /// One job after the other, each told by itself as it lands.
+    /// One job at a time, each reported as soon as it is applied.
     OneByOne,
-    /// All that is queued as a group, which is synced if anybody asks for it, and told together some time after that.
+    /// All queued jobs as one batch, which is synced if any job requests it and reported later.
     Together,
-    /// The same, and each group is synced.
+    /// Like [`Landing::Together`], but every batch is synced.
     Synced,
 }
 
-/// Whom to tell of a job.
-pub(crate) enum Told {
+/// The receiver of a job's result.
+pub(crate) enum Completion {
     Done(Done),
     Awaited(Awaited),
 }
 
-impl Told {
-    /// Tells of this one alone.
+impl Completion {
+    /// Delivers the result of this job alone.
     pub(crate) fn tell(self, result: Result<(), Error>) {
         match self {
-            Told::Done(done) => done(result),
-            Told::Awaited(awaited) => awaited.tell(result),
+            Completion::Done(done) => done(result),
+            Completion::Awaited(awaited) => awaited.tell(result),
         }
     }
 }
 
-/// What landed, or did not, as one, and nobody has been told of yet.
-pub(crate) struct Group {
-    pub(crate) told: Vec<Told>,
+/// A batch of jobs whose shared result has not been delivered yet.
+pub(crate) struct AppliedBatch {
+    pub(crate) completion: Vec<Completion>,
     pub(crate) result: Result<(), Error>,
 }
 
-impl Group {
-    /// How many copies are told of their writes together.
+impl AppliedBatch {
+    /// Returns the number of distinct replicas that await a write in this batch.
     pub(crate) fn copies(&self) -> usize {
-        let of = |told: &Told| match told {
-            Told::Awaited(awaited) => Some(awaited.of),
-            Told::Done(_) => None,
+        let of = |completion: &Completion| match completion {
+            Completion::Awaited(awaited) => Some(awaited.of),
+            Completion::Done(_) => None,
         };
-        let mut copies: Vec<u64> = self.told.iter().filter_map(of).collect();
+        let mut copies: Vec<u64> = self.completion.iter().filter_map(of).collect();
         copies.sort_unstable();
         copies.dedup();
         copies.len()
     }
 
-    /// Tells all, in the order in which they were queued; together those between whom nobody is told alone.
+    /// Delivers the result to all jobs in queue order. Consecutive awaited writes are reported in
+    /// one call.
     pub(crate) fn tell(self) {
         let mut together: Vec<Awaited> = Vec::new();
-        for told in self.told {
-            match told {
-                Told::Awaited(awaited) => together.push(awaited),
-                Told::Done(done) => {
-                    tell_together(std::mem::take(&mut together), &self.result);
+        for completion in self.completion {
+            match completion {
+                Completion::Awaited(awaited) => together.push(awaited),
+                Completion::Done(done) => {
+                    report_together(std::mem::take(&mut together), &self.result);
                     done(self.result.clone());
                 }
             }
         }
-        tell_together(together, &self.result);
+        report_together(together, &self.result);
     }
 }
 
-/// They have one listener: the node whose disk it is.
-fn tell_together(awaited: Vec<Awaited>, result: &Result<(), Error>) {
+/// Reports several writes in one call. They share a listener: the node that owns the disk.
+fn report_together(awaited: Vec<Awaited>, result: &Result<(), Error>) {
     let listener = awaited.first().and_then(|first| first.by.upgrade());
     let ended = awaited.into_iter().map(|Awaited { of, number, .. }| {
         let result = result.clone();

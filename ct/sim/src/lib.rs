@@ -1,7 +1,8 @@
 //! Simulates a whole cluster in one thread, from one seed.
 //!
-//! The state machines are the program's own. The network, the disks, the clocks, gossip and the faults are drawn from the
-//! seed, so the same seed gives the same run and the same trace digest.
+//! The state machines are those of the server. The network, the disks, the clocks, gossip and the
+//! faults are generated from the seed, so the same seed gives the same run and the same trace
+//! digest.
 //!
 //! In reading order:
 //!
@@ -73,7 +74,7 @@ pub const OUTAGE_FAULTS: [rkv_raft::Fault; 4] = [
     rkv_raft::Fault::FullStoreBlocksGroup,
 ];
 
-/// Faults that show in less than one life of fifty: too long for every run of the tests.
+/// Faults that show in less than one run in fifty, which is too slow for the default tests.
 pub const RARE_FAULTS: [Fault; 7] = [
     Fault::VoteNotSynced,
     Fault::ReadWithoutBarrier,
@@ -84,7 +85,7 @@ pub const RARE_FAULTS: [Fault; 7] = [
     Fault::ActOnOldReady,
 ];
 
-/// The fault of that name.
+/// Returns the fault with this name, or `None` if it is unknown or one of [`OUTAGE_FAULTS`].
 pub fn fault_named(name: &str) -> Option<Fault> {
     let mut all = FAULTS.into_iter().chain(STRONG_FAULTS).chain(RARE_FAULTS);
     all.find(|fault| format!("{fault:?}") == name)

@@ -1,17 +1,18 @@
-//! Simulates many clusters, one for each seed, or one of them again.
+//! Runs the simulator on a range of seeds, or replays one seed.
 //!
 //!     cargo run -p rkv-sim -- 2000            seeds 0 to 1999
 //!     cargo run -p rkv-sim -- 2000 --from 500
-//!     cargo run -p rkv-sim -- --seed 17       one life, twice, and its digest
-//!     cargo run -p rkv-sim -- --seed 17 --trace   the same, told step by step
+//!     cargo run -p rkv-sim -- --seed 17       runs one seed twice and compares the digests
+//!     cargo run -p rkv-sim -- --seed 17 --trace   also prints every step
 //!     cargo run -p rkv-sim -- 2000 --fault AckBeforeForward
-//!     cargo run -p rkv-sim -- 2000 --strong      all lives have the strong keyspace; with --eventual none has
-//!     cargo run -p rkv-sim -- 2000 --shards      and in all it is split and merged
-//!     cargo run -p rkv-sim -- 2000 --resize      in all that can, the number of partitions changes
-//!     cargo run -p rkv-sim -- 2000 --outages     all runs have long outages instead of the usual faults
+//!     cargo run -p rkv-sim -- 2000 --strong      strong keyspace in all runs; --eventual: in none
+//!     cargo run -p rkv-sim -- 2000 --shards      also splits and merges it in all runs
+//!     cargo run -p rkv-sim -- 2000 --resize      resizes the ring in all runs that allow it
+//!     cargo run -p rkv-sim -- 2000 --outages     long outages instead of the usual faults
 //!
-//! Ends with 1 when a promise was broken (with `--fault`: when none was), and when in 2,000 lives or more something never
-//! occurred that must, or less than a third of the acknowledged writes fell within a fault.
+//! Exits with 1 if an invariant was violated (with `--fault`: if none was). With 2,000 seeds or
+//! more, also exits with 1 if a required event never occurred, or if less than a third of the
+//! acknowledged writes overlapped a fault.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -69,8 +70,8 @@ fn main() -> ExitCode {
         }
     }
     println!(
-        "{count} seeds, {steps} steps, {acknowledged} acknowledged writes, {amid_fault} ({:.1} %) of them within a fault, \
-         {broken} broken; in {excused} more disks were lost at once than the promises about data speak of",
+        "{count} seeds, {steps} steps, {acknowledged} acknowledged writes, {amid_fault} ({:.1} %) of them during a fault, \
+         {broken} violations; {excused} runs lost more disks at once than durability tolerates",
         100.0 * amid_fault as f64 / f64::max(acknowledged as f64, 1.0)
     );
     let told: Vec<String> = occurred
@@ -81,12 +82,13 @@ fn main() -> ExitCode {
     if has_fault {
         return ExitCode::from(u8::from(broken == 0));
     }
-    let is_enough = count < ENOUGH_SEEDS || tells_all(&occurred, amid_fault * 3 >= acknowledged);
+    let is_enough =
+        count < ENOUGH_SEEDS || check_coverage(&occurred, amid_fault * 3 >= acknowledged);
     ExitCode::from(u8::from(broken > 0 || !is_enough))
 }
 
-/// Says what a long run should have shown and did not; whether it showed all.
-fn tells_all(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
+/// Returns whether a long run met its coverage requirements, and prints those that it missed.
+fn check_coverage(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
     let never: Vec<&str> = occurred
         .iter()
         .filter(|(_, count)| **count == 0)
@@ -96,7 +98,7 @@ fn tells_all(occurred: &BTreeMap<String, u64>, is_third: bool) -> bool {
         println!("never occurred: {}", never.join(", "));
     }
     if !is_third {
-        println!("less than a third of the acknowledged writes fell within a fault");
+        println!("less than a third of the acknowledged writes overlapped a fault");
     }
     never.is_empty() && is_third
 }
@@ -162,7 +164,7 @@ fn one(seed: u64, faults: Faults, args: &[String]) -> ExitCode {
     let second = World::new(options).live();
     println!("{first:?}");
     if first != second {
-        println!("the same seed lived two lives: {second:?}");
+        println!("the same seed produced a different second run: {second:?}");
         return ExitCode::FAILURE;
     }
     ExitCode::from(u8::from(first.violation.is_some()))

@@ -17,32 +17,33 @@ use rkv_vnode::{Beginning, World};
 use crate::disk::{Crash, SimDisk};
 use crate::strong::Strong;
 
-/// What a node wished for during a step, in order; the world draws what becomes of it.
+/// An effect that a node requested during a step. The world executes effects in order and decides
+/// their outcome at random.
 #[derive(Debug)]
 pub enum Wish {
     /// A message to a member.
     Send(NodeName, Message),
-    /// A message about rings.
+    /// A message of the ring protocol.
     SendCluster(Target, ClusterMessage),
-    /// An event for its own keeper.
+    /// An event for the node's own ring driver.
     Keeper(Event),
-    /// Gossip.
+    /// Facts to publish by gossip.
     Publish(Facts),
     /// A job was queued on its disk.
     DiskJob,
-    /// A write of its groups has ended.
+    /// A write of its Raft groups has completed.
     Written(Writer, Result<(), Error>),
-    /// It has this on disk now.
+    /// It persisted this ring state.
     Saved(Box<Stored>),
-    /// Its disk refused to save a ring.
+    /// Its disk rejected a write of the ring state.
     NotSaved,
     /// It adopted a ring.
     Adopted(Arc<Ring>),
-    /// It was let go.
+    /// It has left the cluster.
     Left,
-    /// Others have seen a start that its folder knows nothing of.
+    /// Its peers have seen a later boot than its data directory records.
     Superseded,
-    /// It warns.
+    /// A warning.
     Warn(String),
 }
 
@@ -50,15 +51,15 @@ pub enum Wish {
 pub struct NodeWorld {
     /// Virtual time, shared by all.
     pub now_ms: Arc<AtomicU64>,
-    /// How far this node's wall clock is off.
+    /// The offset of this node's wall clock from true time.
     pub wall_offset_ms: Arc<AtomicI64>,
-    /// What it wished for.
+    /// The effects that it has requested.
     pub wishes: Arc<Mutex<Vec<Wish>>>,
-    /// Whether a replica of a strong group lies here that its group has not let go.
+    /// Whether it hosts a Raft replica that has not been removed from its group.
     pub holds_groups: Arc<AtomicBool>,
 }
 
-/// Where virtual time begins in unix time.
+/// The Unix time at which virtual time begins.
 pub const WALL_START_MS: u64 = 1_700_000_000_000;
 
 impl World for NodeWorld {
@@ -78,7 +79,7 @@ impl World for NodeWorld {
 
 impl Surroundings for NodeWorld {
     fn tell_keeper(&self, event: Event) {
-        // A node may go when its groups have let it go too.
+        // A node may leave only after its Raft groups have removed it too.
         if matches!(event, Event::Drained) && self.holds_groups.load(Ordering::Relaxed) {
             return;
         }
@@ -112,13 +113,13 @@ impl Surroundings for NodeWorld {
 
 /// The ring's files: what was saved survives every crash.
 pub struct SimRingFile {
-    /// The disk that the files lie on.
+    /// The disk that stores the files.
     pub disk: Arc<SimDisk>,
     /// The state saved last.
     pub saved: Arc<Mutex<Option<Stored>>>,
-    /// Effects that may still be carried out before the crash; shared with [`Crashing`].
+    /// The crash point, shared with [`Crashing`].
     pub mortal: Arc<Mortal>,
-    /// Told what was saved.
+    /// The node's effect queue, in which each save is recorded.
     pub wishes: Arc<Mutex<Vec<Wish>>>,
 }
 
@@ -131,7 +132,7 @@ impl RingStore for SimRingFile {
         let mut saved = self.saved.lock();
         if !self
             .mortal
-            .spend(|| news(saved.as_ref(), stored).to_owned())
+            .spend(|| describe_save(saved.as_ref(), stored).to_owned())
         {
             return Err("crashed".to_owned());
         }
@@ -144,8 +145,8 @@ impl RingStore for SimRingFile {
     }
 }
 
-/// What `after` has that `before` has not.
-fn news(before: Option<&Stored>, after: &Stored) -> &'static str {
+/// Describes the save that changes the state from `before` to `after`.
+fn describe_save(before: Option<&Stored>, after: &Stored) -> &'static str {
     let Some(before) = before.filter(|before| before.ring.id() == after.ring.id()) else {
         return "saving a ring";
     };
@@ -158,7 +159,8 @@ fn news(before: Option<&Stored>, after: &Stored) -> &'static str {
     }
 }
 
-/// How many effects a keeper may still carry out, and which one it did not live to.
+/// A crash point: the number of effects that a ring driver may still execute, and the effect before
+/// which it crashed.
 pub struct Mortal {
     left: AtomicU64,
     died_before: Mutex<Option<String>>,
@@ -174,22 +176,23 @@ impl Default for Mortal {
 }
 
 impl Mortal {
-    /// How many are left.
+    /// Returns the number of effects left before the crash.
     pub fn left(&self) -> u64 {
         self.left.load(Ordering::Relaxed)
     }
 
-    /// So many are left from now on.
+    /// Sets the number of effects left before the crash.
     pub fn leave(&self, left: u64) {
         self.left.store(left, Ordering::Relaxed);
     }
 
-    /// Before which effect it died, if it did.
+    /// Returns the name of the effect before which the node crashed, if it did.
     pub fn died_before(&self) -> Option<String> {
         self.died_before.lock().clone()
     }
 
-    /// Takes one effect from what is left; `what` names it, should it be the one that is not lived to.
+    /// Consumes one effect. If none is left, records the name that `what` returns and returns
+    /// `false`.
     fn spend(&self, what: impl FnOnce() -> String) -> bool {
         let left = &self.left;
         let spent = left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
@@ -200,16 +203,16 @@ impl Mortal {
     }
 }
 
-/// The keeper's way out, which ends in the middle of a step when the node is to crash there.
+/// The ring driver's I/O, which drops all effects from the crash point on, even within a step.
 pub struct Crashing<'a> {
-    /// The engine behind it.
+    /// The node core that executes the effects.
     pub engine: &'a Engine,
-    /// Effects that may still be carried out.
+    /// The crash point.
     pub mortal: &'a Mortal,
 }
 
 impl Crashing<'_> {
-    fn goes_on(&self, what: &str) -> bool {
+    fn may_execute(&self, what: &str) -> bool {
         self.mortal.spend(|| what.to_owned())
     }
 }
@@ -227,37 +230,37 @@ impl Outward for Crashing<'_> {
     }
 
     fn adopt(&self, ring: Arc<Ring>) {
-        if self.goes_on("adopt") {
+        if self.may_execute("adopt") {
             self.engine.adopt(ring);
         }
     }
 
     fn answer(&self, id: u64, result: Result<AdminReply, Refusal>) {
-        if self.goes_on("answer") {
+        if self.may_execute("answer") {
             self.engine.answer(id, result);
         }
     }
 
     fn publish(&self, facts: Facts) {
-        if self.goes_on("publish") {
+        if self.may_execute("publish") {
             self.engine.publish(facts);
         }
     }
 
     fn left(&self) {
-        if self.goes_on("left") {
+        if self.may_execute("left") {
             self.engine.left();
         }
     }
 
     fn superseded(&self, may_return: bool) {
-        if self.goes_on("superseded") {
+        if self.may_execute("superseded") {
             self.engine.superseded(may_return);
         }
     }
 
     fn warn(&self, text: String) {
-        if self.goes_on("warn") {
+        if self.may_execute("warn") {
             self.engine.warn(text);
         }
     }
@@ -273,15 +276,15 @@ impl Outward for Crashing<'_> {
 
 /// One boot of a node.
 pub struct Running {
-    /// Its machines.
+    /// Its node core.
     pub engine: Arc<Engine>,
-    /// Its ring's keeper.
+    /// Its ring driver.
     pub keeper: Keeper,
-    /// Its strong keyspaces, in lives that have them.
+    /// Its strong keyspaces, in runs that have them.
     pub strong: Option<Strong>,
-    /// What it wished for.
+    /// The effects that it has requested.
     pub wishes: Arc<Mutex<Vec<Wish>>>,
-    /// Effects of its keeper that may still be carried out.
+    /// The crash point of its ring driver.
     pub mortal: Arc<Mortal>,
 }
 
@@ -293,28 +296,28 @@ pub struct SimNode {
     pub disk: Arc<SimDisk>,
     /// Its ring's files.
     pub ring_file: Arc<Mutex<Option<Stored>>>,
-    /// How often it was started.
+    /// The number of times that it has started.
     pub boot: u64,
-    /// The boot number that its folder keeps; a folder that was put back keeps an older one.
+    /// The boot ID in its data directory. Restoring a backup reverts it.
     pub folder_boot: u64,
-    /// How many incarnations it had before.
+    /// The number of its earlier incarnations.
     pub life: u32,
-    /// Whose place it takes back.
+    /// The earlier incarnation that it replaces, if it rejoins after a restore.
     pub comeback: Option<Comeback>,
-    /// Its clock's error.
+    /// The offset of its wall clock from true time.
     pub wall_offset_ms: Arc<AtomicI64>,
-    /// The machines, while it runs.
+    /// Its state machines, while it runs.
     pub running: Option<Running>,
-    /// What its gossip says last.
+    /// The facts that it last published by gossip.
     pub facts: Option<Facts>,
-    /// Set when the cluster let it go.
+    /// Whether it has left the cluster.
     pub left: bool,
-    /// Whether the last crash was one of the machine.
+    /// Whether the last crash was a power cut.
     pub power_cut: bool,
 }
 
 impl SimNode {
-    /// It crashed like this.
+    /// Records the kind of the last crash.
     pub fn crashed(&mut self, how: Crash) {
         self.power_cut = how == Crash::PowerCut;
     }
@@ -324,19 +327,19 @@ impl SimNode {
         Some(&self.running.as_ref()?.strong.as_ref()?.groups)
     }
 
-    /// How far its clock is ahead of true time.
+    /// Returns how far its clock is ahead of true time.
     pub fn offset_ms(&self) -> i64 {
         self.wall_offset_ms.load(Ordering::Relaxed)
     }
 
-    /// Whether `ring` lists the incarnation whose place it takes back.
+    /// Returns whether `ring` still lists the earlier incarnation that this node replaces.
     pub fn comes_back(&self, ring: &Ring) -> bool {
         let listed = ring.members.get(&self.name);
         let from = self.comeback.map(|comeback| comeback.from);
         listed.is_some_and(|member| Some(member.incarnation) == from)
     }
 
-    /// What a start finds, on a disk that remembers.
+    /// Returns the state in which the next boot finds a durable disk.
     pub fn beginning(&self) -> Beginning {
         if self.power_cut {
             Beginning::Lossy

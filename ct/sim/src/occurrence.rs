@@ -1,7 +1,7 @@
-//! Counts what occurred in many simulated runs, and lists what must have occurred.
+//! Coverage counters: the events that must occur in a large set of runs.
 //!
-//! A check proves nothing about faults that never happened, so a run reports how often each occurred, also those that never
-//! did.
+//! A check proves nothing about faults that never happened, so the simulator reports the count of
+//! every event, including counts of zero.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use rkv_vnode::actor::Step;
 
 use crate::world::AMID;
 
-/// From how many lives on all of it must have occurred.
+/// The number of seeds from which every listed event must have occurred.
 pub const ENOUGH_SEEDS: u64 = 2_000;
 
-/// Faults, upheavals and requests.
-const DEEDS: [&str; 56] = [
+/// Faults, membership changes and requests.
+const EVENTS: [&str; 56] = [
     "asked Cancel",
     "asked Clear",
     "asked Commit",
@@ -35,25 +35,25 @@ const DEEDS: [&str; 56] = [
     "command done",
     "command unknown",
     "command without leader",
-    "copies told together",
+    "batch completed for several replicas",
     "crash Kill",
     "crash PowerCut",
     "crash Wiped",
     "cut both ways",
     "cut one way",
-    "deaf",
-    "died before telling what landed",
+    "inbound links cut",
+    "crashed before reporting a batch",
     "disk full",
-    "disk refuses",
+    "disk rejects writes",
     "disk stalls",
-    "dumb",
+    "outbound links cut",
     "false suspicion",
     "get hedged",
     "left",
     "long absence",
     "old disk",
     "old disk merged",
-    "old disk set aside",
+    "old disk quarantined",
     "message late",
     "message lost",
     "message twice",
@@ -64,7 +64,7 @@ const DEEDS: [&str; 56] = [
     "ring not saved",
     "shard split",
     "shards merged",
-    "state sent",
+    "snapshot sent",
     "sync failed",
     "ForceReplace",
     "OldDisk",
@@ -72,7 +72,7 @@ const DEEDS: [&str; 56] = [
     "Replace",
 ];
 
-/// The same, of members that go by force.
+/// Forced removals of members.
 const REMOVALS: [&str; 2] = ["RemoveDead", "RemoveLive"];
 
 /// Partial and long faults, full stores, blocking commands and scans.
@@ -104,18 +104,18 @@ const SERVICE: [&str; 25] = [
     "xread $ woken",
 ];
 
-/// Transfers, by what flowed in them.
+/// The kinds of transfer.
 pub const TRANSFERS: [&str; 6] = [
     "transfer ownership",
     "transfer ownership resumed",
     "transfer hinted",
     "transfer repair",
     "transfer catching up",
-    "transfer old copy",
+    "transfer old replica",
 ];
 
-/// What a keeper was about to do when it died.
-const KEEPERS: [&str; 12] = [
+/// The effects before which a ring driver must have crashed.
+const RING_DRIVER_EFFECTS: [&str; 12] = [
     "Prepare",
     "Promise",
     "Accept",
@@ -130,27 +130,27 @@ const KEEPERS: [&str; 12] = [
     "adopt",
 ];
 
-/// The name by which writes are counted that were acknowledged while this was wrong.
+/// Returns the counter name for acknowledged writes that overlapped the fault `what`.
 pub fn written_amid(what: &str) -> String {
-    format!("written amid {what}")
+    format!("written during {what}")
 }
 
-/// The name by which a death is counted that came in this step of a transfer.
+/// Returns the counter name for crashes in this step of a transfer.
 pub fn death_amid(step: Step) -> String {
-    format!("died amid {step:?}")
+    format!("crashed during {step:?}")
 }
 
-/// The name by which a keeper's death is counted.
+/// Returns the counter name for crashes of a ring driver before the effect `what`.
 pub fn death_before(what: &str) -> String {
-    format!("died before {what}")
+    format!("crashed before {what}")
 }
 
-/// Everything that must occur, at 0 each.
+/// Returns a counter at zero for every event that must occur.
 pub fn none_yet() -> BTreeMap<String, u64> {
-    let named = DEEDS.into_iter().chain(REMOVALS).chain(TRANSFERS);
+    let named = EVENTS.into_iter().chain(REMOVALS).chain(TRANSFERS);
     let named = named.chain(SERVICE);
     let deaths = Step::ALL.into_iter().map(death_amid);
-    let keepers = KEEPERS.into_iter().map(death_before);
+    let keepers = RING_DRIVER_EFFECTS.into_iter().map(death_before);
     let amid = AMID.into_iter().map(written_amid);
     let all = named.map(str::to_owned).chain(deaths);
     all.chain(keepers)

@@ -1,55 +1,55 @@
-//! Draws the options of a simulated run from its seed.
+//! Derives the options of a simulated run from its seed.
 
 use rkv_kv::Bounds;
 use rkv_vnode::Fault;
 
 use crate::landing::Landing;
 
-/// Longer than any request lasts, its latest message included.
+/// The tombstone grace period. Exceeds the duration of any request, including delayed messages.
 const DELETE_GRACE_MS: u64 = 3_000;
 /// The same in runs with long outages, where a paused node receives a message ten seconds late.
 const OUTAGE_DELETE_GRACE_MS: u64 = 12_000;
 
-/// How a life is drawn.
+/// The configuration of one run.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// All that is random comes from it.
+    /// The source of all randomness.
     pub seed: u64,
-    /// Nodes that end up in the cluster.
+    /// The number of nodes.
     pub nodes: usize,
-    /// Q.
+    /// The initial number of partitions (Q).
     pub partitions: u16,
-    /// Whether the disks forget everything at a crash.
+    /// Whether the disks lose all data in a crash.
     pub volatile: bool,
-    /// How what is queued on the disks lands.
+    /// How the disks batch queued jobs.
     pub landing: Landing,
-    /// A fault built in on purpose.
+    /// A deliberately injected bug, which the checks should catch.
     pub fault: Fault,
     /// The same for faults that only Raft groups have; see [`crate::OUTAGE_FAULTS`].
     pub group_fault: rkv_raft::Fault,
-    /// How long faults go on, in virtual milliseconds; then everything heals.
+    /// The virtual time in milliseconds at which fault injection stops and all faults are healed.
     pub trouble_ms: u64,
-    /// Within how long after the last fault everything must have settled.
+    /// The time after the last fault within which the cluster must converge.
     pub settle_within_ms: u64,
-    /// One in how many messages about data comes late, up to a second and a half.
+    /// One in this many data messages is delayed, by up to 1.5 s.
     pub late_one_in: u32,
-    /// Keys that all clients use.
+    /// The number of keys that all clients share.
     pub keys: u32,
-    /// Keys that each node is given before it joins.
+    /// The number of keys written to each node before it joins.
     pub own_keys: u32,
-    /// One in how many things that clients do is a flush of everything; 0: none ever.
+    /// One in this many client operations is a flush; 0 disables flushes.
     pub flush_one_in: u32,
-    /// Whether clients use a second keyspace, which is dropped and created anew now and then.
+    /// Whether clients use a second keyspace, which is repeatedly dropped and recreated.
     pub keyspaces: bool,
     /// Whether clients use the strong keyspace too.
     pub strong: bool,
-    /// Whether that one is split into shards, which are merged again.
+    /// Whether the strong keyspace is split into shards and merged again.
     pub shards: bool,
     /// Whether clients use hashes of the keyspace `default`.
     pub collections: bool,
-    /// Whether clients count numbers of the keyspace `default`.
+    /// Whether clients increment CRDT counters in the keyspace `default`.
     pub counters: bool,
-    /// Whether clients write values side by side.
+    /// Whether clients write to a keyspace that keeps concurrent values as siblings.
     pub siblings: bool,
     /// Whether clients scan the keyspaces.
     pub scans: bool,
@@ -57,46 +57,46 @@ pub struct Options {
     pub outages: bool,
     /// Whether the last node leaves again.
     pub leaves: bool,
-    /// How a member goes by force, is replaced, or comes back with nothing.
+    /// The membership fault of this run, if any.
     pub upheaval: Option<Upheaval>,
-    /// Whether somebody changes weights, marks the dead as down and gives up what is on the move.
+    /// Whether the operator changes weights, marks crashed nodes as down and cancels handoffs.
     pub fidgets: bool,
-    /// Whether the number of partitions changes now and then.
+    /// Whether the operator changes the number of partitions.
     pub resizes: bool,
-    /// Whether operators hold transfers now and then, and bound how many run at once.
+    /// Whether the operator pauses transfers and limits their concurrency.
     pub pauses: bool,
     /// Whether clocks that jump are off by up to an hour.
     pub wrong_hours: bool,
-    /// Whether the nemesis only sets clocks, one at a time, by up to an hour: what a node makes of that shows while its peers are
-    /// there and right.
+    /// Whether the nemesis only skews clocks, one at a time and by up to an hour. This tests a node
+    /// with a wrong clock while its peers are up and have correct ones.
     pub lone_clock: bool,
-    /// Whether disks fill, refuse and stall for seconds.
+    /// Whether disks fill up, reject writes and stall for seconds.
     pub disks_fail: bool,
-    /// Whether a node is away for so long that what was deleted meanwhile could be let go of.
+    /// Whether a node is down for so long that tombstones written meanwhile could be reaped.
     pub long_absence: bool,
-    /// How long what was deleted is known to be deleted, in virtual milliseconds.
+    /// The tombstone grace period, in virtual milliseconds.
     pub delete_grace_ms: u64,
-    /// What those who choose rings have to bear.
+    /// The timing and the faults of ring consensus.
     pub council: Council,
-    /// Whether to print what happens.
+    /// Whether to print every step.
     pub trace: bool,
 }
 
-/// What happens to the membership of one node beside joining and leaving.
+/// A membership fault: a change of one member other than a normal join or leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Upheaval {
-    /// It is removed while it runs.
+    /// The node is force-removed while it runs.
     RemoveLive,
-    /// It dies, is removed, and comes back with its old disk.
+    /// The node crashes, is force-removed, and restarts with its old disk.
     RemoveDead,
-    /// A new node takes over what it has.
+    /// A new node replaces it by handoff.
     Replace,
-    /// It dies, a new node takes its places, and it comes back with its old disk.
+    /// The node crashes, is replaced by force, and restarts with its old disk.
     ForceReplace,
-    /// It loses its disk and joins under its old name.
+    /// The node loses its disk and joins under its old name.
     Rejoin,
-    /// An older state of its disk is put back; it is told so, and takes its place back with a new incarnation, and with what it holds if
-    /// that may still be merged.
+    /// The node's disk is restored from a backup. Once its peers notify it, it rejoins with a new
+    /// incarnation, and keeps its data if that is recent enough to be merged.
     OldDisk,
 }
 
@@ -111,27 +111,28 @@ impl Upheaval {
     ];
 }
 
-/// The pace of choosing rings, and what goes wrong with it.
+/// The timing and the faults of ring consensus.
 #[derive(Debug, Clone, Copy)]
 pub struct Council {
     /// How long a node is silent before it is suspected.
     pub detection_ms: u64,
-    /// The least time between two epochs.
+    /// The minimum time between two epochs.
     pub epoch_interval_ms: u64,
-    /// One in how many messages about rings comes late, up to a second and a half.
+    /// One in this many ring messages is delayed, by up to 1.5 s.
     pub late_one_in: u32,
-    /// A keeper dies after at most so many effects, between any two of them.
+    /// The maximum number of effects after which a ring driver crashes, between any two of them.
     pub dies_within: u64,
-    /// How soon it is back, from and to.
+    /// The minimum and maximum time until it restarts.
     pub back_ms: (u64, u64),
-    /// How often somebody is taken for dead who is not, at most; `None`: only when the nemesis thinks of it.
+    /// The maximum interval between false suspicions. With `None`, only the nemesis causes them.
     pub rumour_ms: Option<u64>,
-    /// Whether operators stage and withdraw changes all the time, so that there is always an epoch to choose.
+    /// Whether the operator keeps staging and clearing changes, so that there is always an epoch to
+    /// decide.
     pub unrest: bool,
 }
 
 impl Council {
-    /// As it usually is.
+    /// The default conditions.
     pub const CALM: Council = Council {
         detection_ms: 700,
         epoch_interval_ms: 300,
@@ -142,14 +143,15 @@ impl Council {
         unrest: false,
     };
 
-    /// What is said of moves comes late, while operators give them up and have them made again all the time.
+    /// Messages about handoffs are delayed, while the operator keeps cancelling and restarting
+    /// handoffs.
     pub const DELAYED: Council = Council {
         late_one_in: 4,
         ..Council::CALM
     };
 
-    /// A storm: who was promised something comes back before the promise is called in, and old ballots arrive after
-    /// new ones. Only so does it show whether promises are kept.
+    /// A storm: an acceptor restarts between its promise and the accept request, and old ballots
+    /// arrive after new ones. Only these conditions reveal a Paxos promise that is not kept.
     pub const STORM: Council = Council {
         detection_ms: 300,
         epoch_interval_ms: 100,
@@ -162,26 +164,27 @@ impl Council {
 }
 
 impl Options {
-    /// The usual life of `seed`: what differs between lives is drawn from it.
+    /// Returns the default options of `seed`.
     pub fn of_seed(seed: u64) -> Options {
-        // Both with and without a node that leaves: of three nodes, rows of three collapse to two.
+        // Runs with and without a leaving node: when one of three leaves, replica sets shrink to
+        // two nodes.
         let volatile = seed % 5 == 4;
         let upheaval = (seed % 4 == 3).then(|| Upheaval::ALL[(seed / 4 % 6) as usize]);
-        // Where nothing is kept there is nothing to put back.
+        // A volatile disk has no state to restore.
         let upheaval = upheaval.map(|upheaval| match upheaval {
             Upheaval::OldDisk if volatile => Upheaval::Rejoin,
             upheaval => upheaval,
         });
         let nodes = match upheaval {
             None => 3 + (seed / 4 % 2) as usize,
-            // Three are left, or four and one that comes.
+            // Three nodes remain; a replacement needs four members and a spare.
             Some(Upheaval::Replace | Upheaval::ForceReplace) => 5,
             Some(_) => 4,
         };
         let long_absence = seed % 8 == 4 && upheaval.is_none();
         let leaves = seed % 4 == 1;
         let lone_clock = seed.is_multiple_of(40);
-        // Staging and withdrawing would get in the way of a node that leaves.
+        // Staging and clearing changes would interfere with a leaving node.
         let stormy = seed % 3 == 2 && !leaves && upheaval.is_none() && !lone_clock;
         let fidgets = seed % 4 == 2 && !volatile;
         let usual = Options {
@@ -201,10 +204,10 @@ impl Options {
             late_one_in: if seed % 3 == 2 { 8 } else { 200 },
             keys: 12,
             own_keys: 3,
-            // Most lives have none, so that what they show is not cut short by one.
+            // Most runs have no flush, because a flush can erase the evidence of a bug.
             flush_one_in: if seed % 7 < 3 { 40 } else { 0 },
             keyspaces: seed % 5 == 1 || seed % 7 == 4,
-            // In part of them, since they take longer; of every kind some.
+            // Only some runs of each kind, because these take longer.
             strong: seed % 11 < 4,
             shards: seed % 11 < 2,
             collections: seed / 3 % 4 == 1,
@@ -222,7 +225,7 @@ impl Options {
             disks_fail: seed % 5 == 2,
             long_absence,
             delete_grace_ms: match upheaval {
-                // So that in half of these lives an older state is not too old to be merged.
+                // In half of these runs the backup is recent enough to be merged.
                 Some(Upheaval::OldDisk) if (seed / 24).is_multiple_of(2) => 10 * DELETE_GRACE_MS,
                 _ => DELETE_GRACE_MS,
             },
@@ -269,7 +272,7 @@ impl Options {
         }
     }
 
-    /// The same where the number of partitions changes, if it may in such a life.
+    /// Returns the same run with ring resizing, if its membership fault allows that.
     pub fn resizing(self) -> Options {
         Options {
             resizes: may_resize(self.upheaval),
@@ -277,7 +280,7 @@ impl Options {
         }
     }
 
-    /// A life in which `nodes` join at once and nothing goes wrong but with the network.
+    /// Returns a run in which `nodes` nodes join concurrently and only the network has faults.
     pub fn crowd(seed: u64, nodes: usize, partitions: u16) -> Options {
         Options {
             nodes,
@@ -297,7 +300,7 @@ impl Options {
         }
     }
 
-    /// In half of the lives all gets spare owners.
+    /// Returns the coordinator's limits. In half of the runs every get first reads only R owners.
     pub fn bounds(&self) -> Bounds {
         let usual = Bounds::default();
         let sparing_from = if self.seed / 8 % 2 == 1 {
@@ -311,8 +314,9 @@ impl Options {
         }
     }
 
-    /// Whether `fault` may show: a forgotten promise only does in a storm, an older disk only where one is put back, a clock that is
-    /// believed against all others only where the others are right, and a read of a leader that was deposed where nodes are cut off.
+    /// Returns whether this run can expose `fault`. For example, a lost promise needs a storm, a
+    /// reused identity a restored disk, trust in the local clock correct peers, and a read at a
+    /// deposed leader a partition.
     pub fn may_show(&self, fault: Fault) -> bool {
         match fault {
             Fault::PromiseNotPersisted => self.is_stormy(),
@@ -329,18 +333,19 @@ impl Options {
         }
     }
 
-    /// Whether rings are chosen under [`Council::DELAYED`].
+    /// Returns whether ring consensus runs under [`Council::DELAYED`].
     pub fn is_delayed(&self) -> bool {
         self.fidgets && self.council.late_one_in == Council::DELAYED.late_one_in
     }
 
-    /// Whether rings are chosen under [`Council::STORM`].
+    /// Returns whether ring consensus runs under [`Council::STORM`].
     pub fn is_stormy(&self) -> bool {
         self.council.unrest
     }
 }
 
-/// Whether the number of partitions may change: not where a node comes later that was founded with the first one.
+/// Returns whether the ring may be resized. It may not if a node joins later, because that node was
+/// bootstrapped with the initial number of partitions.
 fn may_resize(upheaval: Option<Upheaval>) -> bool {
     use Upheaval::{ForceReplace, Rejoin, Replace};
     !matches!(upheaval, Some(Replace | ForceReplace | Rejoin))

@@ -1,4 +1,5 @@
-//! The strong keyspaces of one simulated node, as the program carries them: what they are told of the node around them.
+//! Drives the Raft groups of one simulated node, passing them the clock and the cluster view as the
+//! server does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,24 +10,24 @@ use rkv_raft::{Fault, Options};
 use rkv_storage::{Error, Store};
 use rkv_types::Limits;
 
-/// How often the groups are told the time of the wall clock.
+/// The interval at which the groups receive the wall clock time.
 const CLOCK_MS: u64 = 1_000;
 
-/// One start of them.
+/// The Raft groups of one boot.
 pub struct Strong {
-    /// The machine.
+    /// The state machine.
     pub groups: Groups,
-    /// When it is to be looked after, as the world has noted it.
+    /// The time of the next timer event that the world has scheduled.
     pub due_ms: u64,
-    /// Whether a replica lies here that its group has not let go, or may come yet.
+    /// Whether the node hosts a replica that its group has not removed, or may still receive one.
     holds: Arc<AtomicBool>,
-    /// The view that the groups know.
+    /// The view that was last passed to the groups.
     seen: Option<Arc<rkv_vnode::View>>,
     told_at_ms: Option<u64>,
 }
 
 impl Strong {
-    /// Opens what the store holds.
+    /// Opens the groups in `store`. Fails if their state cannot be read.
     pub fn open(
         identity: &Identity,
         store: Arc<dyn Store>,
@@ -46,11 +47,12 @@ impl Strong {
         Ok(strong)
     }
 
-    /// Tells the groups what has changed; whether anything has.
+    /// Passes the clock and the view to the groups when due or changed. Returns whether it passed
+    /// either.
     pub fn look(&mut self, engine: &Engine, now_ms: u64) -> bool {
         let mut has_changed = false;
         if self.told_at_ms.is_none_or(|at| now_ms >= at + CLOCK_MS) {
-            // What it shows at first is believed: there is nothing better to begin with.
+            // The first reading is trusted, because there is no better one to start from.
             let is_trusted = self.told_at_ms.is_none() || engine.drift().1;
             self.told_at_ms = Some(now_ms);
             let unix_ms = is_trusted.then(|| engine.wall_ms());
@@ -70,14 +72,16 @@ impl Strong {
         has_changed
     }
 
-    /// What the node around them may ask at any time. `is_lost`: no group will ever let a replica go any more.
+    /// Publishes whether the groups keep the node from leaving. They do not if `is_lost` is set,
+    /// because a lost group will never remove a replica.
     pub fn tell(&self, is_lost: bool) {
         let holds = !is_lost && !self.groups.may_go();
         self.holds.store(holds, Ordering::Relaxed);
     }
 }
 
-/// Returns the Raft groups' view of the cluster. Simulated nodes run no user-defined state machines.
+/// Returns the Raft groups' view of the cluster. Simulated nodes run no user-defined state
+/// machines.
 pub(crate) fn groups_view(view: &rkv_vnode::View) -> View {
     View::from_ring(view.ring(), view.me(), |node| view.known(node), |_, _| true)
 }
@@ -90,7 +94,7 @@ pub(crate) fn fault_of(options: &crate::Options) -> Fault {
     }
 }
 
-/// The raft machine's part of a fault built in on purpose.
+/// Returns the Raft equivalent of an injected fault, or `Fault::None` if it has none.
 pub fn fault(fault: rkv_vnode::Fault) -> Fault {
     match fault {
         rkv_vnode::Fault::VoteNotSynced => Fault::VoteNotSynced,

@@ -1,25 +1,42 @@
 //! The simulated cluster: its events, nodes, network and clients.
 //!
-//! Everything that happens is an entry in one queue ordered by virtual time. A step takes the next, gives it to a node
-//! and draws what becomes of the wishes that follow. Observers look at each step.
+//! Every event is an entry in one queue, ordered by virtual time. A step takes the next event,
+//! passes it to a node, and decides at random the outcome of the resulting effects. The checks then
+//! inspect the cluster.
 //!
-//! Beside this file, one question each: `boot` how a node starts, acts and crashes · `network` what becomes of
-//! messages, and who is heard by whom · `nemesis` what goes wrong · `disks` what goes wrong with disks · `operator` who joins and leaves · `upheaval` who goes
-//! by force · `client` who reads and writes, `collections` who uses hashes, `counters` who counts, `siblings` who writes values side by side · `landing` when disks land what is queued · `mass` how many join at once · `strong` the strong keyspaces and their clients · `amid` whether a write is within a fault ·
-//! `tally` what is counted · `outages` long faults · `blocking` clients of queues, streams and leases · `scans` clients that scan ·
-//! `service` whether nodes serve when they can · `deposed` reads at deposed leaders.
+//! ```text
+//! event queue --> node --> effects --> network, disks, timers --> event queue
+//!                   |
+//!                   +--> checks
+//! ```
+//!
+//! The submodules:
+//!
+//! - `boot`: starting, stepping and crashing a node
+//! - `network`: message delivery and gossip
+//! - `landing`: the timing of disk writes
+//! - `nemesis`, `disks`, `outages`: random faults, disk faults and long faults
+//! - `operator`, `membership_faults`: joins and leaves; forced removals, replacements, restores
+//! - `client`, `collections`, `counters`, `siblings`, `keyspaces`: clients of quorum keyspaces
+//! - `strong`, `shards`: the Raft groups and their clients; splits and merges
+//! - `blocking`, `scans`, `deposed`: queues, streams and leases; scans; reads at deposed leaders
+//! - `service`: whether nodes serve requests when they can
+//! - `fault_overlap`, `coverage`: writes that overlap a fault; counts of transfers and crashes
+//! - `mass_join`: many nodes that join concurrently
 
-mod amid;
 mod blocking;
 mod boot;
 mod client;
 mod collections;
 mod counters;
+mod coverage;
 mod deposed;
 mod disks;
+mod fault_overlap;
 mod keyspaces;
 mod landing;
-mod mass;
+mod mass_join;
+mod membership_faults;
 mod nemesis;
 mod network;
 mod operator;
@@ -29,10 +46,8 @@ mod service;
 mod shards;
 mod siblings;
 mod strong;
-mod tally;
-mod upheaval;
 
-pub use amid::AMID;
+pub use fault_overlap::AMID;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -61,33 +76,33 @@ use crate::node::SimNode;
 use crate::occurrence::written_amid;
 use crate::options::{Council, Options};
 
-/// What a life came to.
+/// The result of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
-    /// Equal for equal lives.
+    /// A hash of the trace, equal for identical runs.
     pub digest: u64,
-    /// The first promise that was broken.
+    /// The first invariant violation.
     pub violation: Option<String>,
     /// Steps taken.
     pub steps: u64,
     /// Writes acknowledged.
     pub acknowledged: u64,
-    /// Those of them that fell within a fault.
+    /// The number of acknowledged writes that overlapped a fault.
     pub amid_fault: u64,
     /// The highest epoch.
     pub epochs: u64,
-    /// Whether more disks were lost at once than the promises about data speak of.
+    /// Whether more disks were lost at once than the durability guarantees tolerate.
     pub excused: bool,
-    /// How often what occurred.
+    /// The number of occurrences of each counted event.
     pub occurred: BTreeMap<String, u64>,
 }
 
-/// What can happen next.
-enum Happening {
+/// An event in the queue.
+enum SimEvent {
     Deliver {
         from: usize,
         to: usize,
-        /// In which life and start the sender was.
+        /// The sender's incarnation and boot ID at the time of sending.
         speaks_as: Option<Facts>,
         envelope: Envelope,
     },
@@ -99,8 +114,8 @@ enum Happening {
         node: usize,
         boot: u64,
     },
-    /// A disk tells of what landed together.
-    DiskTell {
+    /// A disk reports the completion of a batch.
+    DiskCompletion {
         node: usize,
         boot: u64,
     },
@@ -112,13 +127,13 @@ enum Happening {
         boot: u64,
         event: Event,
     },
-    /// Something happens to the groups of a node.
+    /// An event for the Raft groups of a node.
     Groups {
         node: usize,
         boot: u64,
         event: Box<rkv_groups::Event>,
     },
-    /// The groups of a node have something to do.
+    /// A timer of a node's Raft groups expires.
     GroupsDue {
         node: usize,
         boot: u64,
@@ -129,35 +144,35 @@ enum Happening {
     DiskWorks {
         node: usize,
     },
-    /// A node looks at what gossip says of another.
-    Look {
+    /// Node `at` receives the gossip state of node `of`.
+    GossipArrives {
         at: usize,
         of: usize,
     },
-    /// Everybody looks at everybody.
+    /// A gossip round between all nodes.
     Gossip,
     Start {
         node: usize,
     },
-    /// A paused node goes on.
+    /// A paused node resumes.
     Resume {
         node: usize,
     },
-    /// A node is given a key before it joins.
+    /// A client writes a key to a node before it joins.
     OwnKey {
         node: usize,
         number: u32,
     },
-    /// The folder of the node that is to lose its present is exchanged for an older one.
-    PutBack {
+    /// A node's data directory is restored from its backup.
+    RestoreBackup {
         node: usize,
     },
     Client,
     /// A client uses a hash.
     Collection,
-    /// A client counts.
+    /// A client increments a counter.
     Counter,
-    /// A client writes a value beside others.
+    /// A client writes a sibling.
     Sibling,
     /// A client uses the strong keyspace.
     Command,
@@ -174,96 +189,94 @@ enum Happening {
         node: usize,
     },
     Nemesis,
-    Rumour,
+    Storm,
     Operator,
 }
 
-impl Happening {
-    /// The node whose process takes it, which must not be paused for that.
+impl SimEvent {
+    /// Returns the node whose process handles the event. The event waits while that node is paused.
     fn process(&self) -> Option<usize> {
         match self {
-            Happening::Deliver { to: node, .. }
-            | Happening::Tick { node, .. }
-            | Happening::DiskJob { node, .. }
-            | Happening::DiskTell { node, .. }
-            | Happening::DiskSync { node }
-            | Happening::Keeper { node, .. }
-            | Happening::Groups { node, .. }
-            | Happening::GroupsDue { node, .. }
-            | Happening::Look { at: node, .. } => Some(*node),
+            SimEvent::Deliver { to: node, .. }
+            | SimEvent::Tick { node, .. }
+            | SimEvent::DiskJob { node, .. }
+            | SimEvent::DiskCompletion { node, .. }
+            | SimEvent::DiskSync { node }
+            | SimEvent::Keeper { node, .. }
+            | SimEvent::Groups { node, .. }
+            | SimEvent::GroupsDue { node, .. }
+            | SimEvent::GossipArrives { at: node, .. } => Some(*node),
             _ => None,
         }
     }
 
-    /// Whether it only concerns strong groups.
+    /// Returns whether the event concerns only the Raft groups.
     fn is_of_groups(&self) -> bool {
         match self {
-            Happening::Groups { .. }
-            | Happening::GroupsDue { .. }
-            | Happening::Command
-            | Happening::Sample => true,
-            Happening::Deliver { envelope, .. } => {
+            SimEvent::Groups { .. }
+            | SimEvent::GroupsDue { .. }
+            | SimEvent::Command
+            | SimEvent::Sample => true,
+            SimEvent::Deliver { envelope, .. } => {
                 matches!(envelope.message, Message::Raft { .. })
             }
             _ => false,
         }
     }
 
-    /// The node whose disk it waits for.
+    /// Returns the node whose disk the event waits for.
     fn disk(&self) -> Option<usize> {
         match self {
-            Happening::DiskJob { node, .. }
-            | Happening::DiskSync { node }
-            | Happening::Keeper { node, .. } => Some(*node),
+            SimEvent::DiskJob { node, .. }
+            | SimEvent::DiskSync { node }
+            | SimEvent::Keeper { node, .. } => Some(*node),
             _ => None,
         }
     }
 }
 
-/// One life.
+/// One run of the simulator.
 pub struct World {
     options: Options,
     rng: ChaCha8Rng,
     now_ms: Arc<AtomicU64>,
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), SimEvent>,
     sequence: u64,
     nodes: Vec<SimNode>,
-    /// Nodes whose process stands still, and what waits for each, in order.
-    paused: BTreeMap<usize, Vec<Happening>>,
+    /// The paused nodes, each with its deferred events in order.
+    paused: BTreeMap<usize, Vec<SimEvent>>,
     links: Links,
-    /// Disks that stand still.
     stalls: disks::Stalls,
-    /// Who takes whom for dead without reason, and until when.
-    rumours: BTreeMap<(usize, usize), u64>,
-    /// Who has done something since promises were looked at.
+    /// The end time of each false suspicion, by suspecting and suspected node.
+    false_suspicions: BTreeMap<(usize, usize), u64>,
+    /// The nodes that have taken a step since the invariants were last checked.
     acted: BTreeSet<usize>,
     trace: Xxh3,
     occurred: BTreeMap<String, u64>,
-    /// How often something went wrong with whom.
-    struck: amid::Struck,
+    fault_counts: fault_overlap::FaultCounts,
     steps: u64,
     epochs: u64,
-    /// How many there are by the latest ring.
+    /// The number of partitions in the latest ring.
     partitions: Option<PartitionCount>,
     healed: bool,
-    /// Whether the last gets, of everything at every node, were begun: then how many of all gets came before.
+    /// During the final read of every key at every node: the number of its first get.
     reading_back: Option<usize>,
-    /// Whether they were answered; everything is read once more when the last deadline has passed.
+    /// Whether the first final read has completed. A second one follows after the last expiry time.
     read_once: bool,
     loss_percent: u32,
     history: Arc<Mutex<History>>,
-    /// What was done with hashes.
+    /// The history of hashes.
     collections: Arc<Mutex<Collections>>,
     fields: Fields,
-    /// What was counted.
+    /// The history of counters.
     counts: Arc<Mutex<Counts>>,
-    /// What was written side by side.
+    /// The history of siblings.
     carts: Arc<Mutex<Carts>>,
-    /// How many looks there were when everything was read back.
-    looks_before: usize,
-    /// What was asked of the strong keyspace.
+    /// The number of hash reads before the final read.
+    hash_reads_before: usize,
+    /// The history of the strong keyspace.
     commands: Commands,
-    /// How many there were when everything was read back.
+    /// The number of commands before the final read.
     commands_before: usize,
     /// The commands that clients still wait for, by number.
     pending: BTreeMap<usize, service::Pending>,
@@ -279,26 +292,26 @@ pub struct World {
     clock_offsets_ms: Option<(i64, i64)>,
     observer: Observer,
     operator: operator::Operator,
-    upheaval: upheaval::Stage,
-    /// An older state of a folder, until it is put back.
-    backup: Option<upheaval::Backup>,
-    /// When it was saved, in Unix time.
+    upheaval: membership_faults::Stage,
+    /// A backup of a data directory, until it is restored.
+    backup: Option<membership_faults::Backup>,
+    /// The Unix time of the backup.
     backed_up_ms: u64,
-    /// Who runs on such.
-    was_put_back: Option<usize>,
-    /// When the one long absence began, if it has, and when it ends.
+    /// The node whose data directory was restored.
+    restored_node: Option<usize>,
+    /// The start and end of the run's long absence, once it has begun.
     absence: Option<(u64, u64)>,
 }
 
 const TICK_MS: u64 = 50;
 const GOSSIP_MS: u64 = 100;
-/// Nothing but the network goes wrong before: the first joins may get through.
-const TROUBLE_FROM_MS: u64 = 4_000;
-/// How often settling is looked for, in steps: it costs.
+/// Until this time only the network has faults, so that the first joins can complete.
+const FAULTS_FROM_MS: u64 = 4_000;
+/// The number of steps between two convergence checks, which are expensive.
 const SETTLED_EVERY: u64 = 64;
 
 impl World {
-    /// A world in which every node runs alone and the operator is about to join them.
+    /// Returns a world in which every node runs alone and the operator is about to join them.
     pub fn new(options: Options) -> World {
         let rng = ChaCha8Rng::seed_from_u64(options.seed);
         let mut world = World {
@@ -310,11 +323,11 @@ impl World {
             paused: BTreeMap::new(),
             links: Links::default(),
             stalls: disks::Stalls::default(),
-            rumours: BTreeMap::new(),
+            false_suspicions: BTreeMap::new(),
             acted: BTreeSet::new(),
             trace: Xxh3::new(),
             occurred: BTreeMap::new(),
-            struck: amid::Struck::of(options.nodes),
+            fault_counts: fault_overlap::FaultCounts::of(options.nodes),
             steps: 0,
             epochs: 0,
             partitions: None,
@@ -327,7 +340,7 @@ impl World {
             fields: Fields::default(),
             counts: Arc::default(),
             carts: Arc::default(),
-            looks_before: 0,
+            hash_reads_before: 0,
             commands: Commands::default(),
             commands_before: 0,
             pending: BTreeMap::new(),
@@ -341,10 +354,10 @@ impl World {
             clock_offsets_ms: None,
             observer: Observer::default(),
             operator: operator::Operator::default(),
-            upheaval: upheaval::Stage::default(),
+            upheaval: membership_faults::Stage::default(),
             backup: None,
             backed_up_ms: 0,
-            was_put_back: None,
+            restored_node: None,
             absence: None,
             options,
         };
@@ -367,50 +380,51 @@ impl World {
                 left: false,
                 power_cut: false,
             });
-            world.push(1, Happening::Start { node });
-            world.push(1_000, Happening::DiskSync { node });
+            world.push(1, SimEvent::Start { node });
+            world.push(1_000, SimEvent::DiskSync { node });
             for number in 0..world.options.own_keys {
                 let after = world.rng.random_range(50..450);
-                world.push(after, Happening::OwnKey { node, number });
+                world.push(after, SimEvent::OwnKey { node, number });
             }
         }
-        world.push(300, Happening::Gossip);
-        world.push(500, Happening::Client);
+        world.push(300, SimEvent::Gossip);
+        world.push(500, SimEvent::Client);
         if world.options.strong {
-            world.push(500, Happening::Command);
-            world.push(500, Happening::Sample);
+            world.push(500, SimEvent::Command);
+            world.push(500, SimEvent::Sample);
         }
         if world.options.scans {
-            world.push(500, Happening::Scan);
+            world.push(500, SimEvent::Scan);
         }
         if world.options.collections {
-            world.push(500, Happening::Collection);
+            world.push(500, SimEvent::Collection);
         }
         if world.options.counters {
-            world.push(500, Happening::Counter);
+            world.push(500, SimEvent::Counter);
         }
         if world.options.siblings {
-            world.push(500, Happening::Sibling);
+            world.push(500, SimEvent::Sibling);
         }
-        world.push(500, Happening::Operator);
+        world.push(500, SimEvent::Operator);
         if world.options.outages {
             world.plan_outage(outages::FIRST_OUTAGE_MS);
         } else {
             world.loss_percent = world.rng.random_range(0..4);
-            world.push(TROUBLE_FROM_MS - 1_000, Happening::Nemesis);
-            world.push(TROUBLE_FROM_MS - 1_000, Happening::Rumour);
+            world.push(FAULTS_FROM_MS - 1_000, SimEvent::Nemesis);
+            world.push(FAULTS_FROM_MS - 1_000, SimEvent::Storm);
         }
         if world.options.disks_fail {
-            world.push(TROUBLE_FROM_MS, Happening::DiskFails);
+            world.push(FAULTS_FROM_MS, SimEvent::DiskFails);
         }
         world
     }
 
-    /// Lives until everything has settled and was read back, a promise is broken, or the bound is reached.
+    /// Runs until the cluster has converged and all keys have been read back, an invariant is
+    /// violated, or the time limit is reached.
     pub fn live(mut self) -> Outcome {
         let mut violation = None;
         while violation.is_none() {
-            let Some(((at, _), happening)) = self.queue.pop_first() else {
+            let Some(((at, _), sim_event)) = self.queue.pop_first() else {
                 break;
             };
             self.now_ms.store(at, Ordering::Relaxed);
@@ -418,12 +432,12 @@ impl World {
             if at >= self.options.trouble_ms && !self.healed {
                 self.heal();
             }
-            let is_of_groups = happening.is_of_groups();
-            match happening.process() {
+            let is_of_groups = sim_event.is_of_groups();
+            match sim_event.process() {
                 Some(node) => drop(self.acted.insert(node)),
                 None => self.acted.extend(0..self.nodes.len()),
             }
-            self.happen(happening);
+            self.dispatch(sim_event);
             violation = match is_of_groups {
                 true => self.observer.broken(),
                 false => {
@@ -431,7 +445,7 @@ impl World {
                     let history = self.history.lock();
                     let broken = self.observer.step(&self.nodes, &acted, at, &history);
                     drop(history);
-                    broken.or_else(|| self.collections_are_right().err())
+                    broken.or_else(|| self.check_collections().err())
                 }
             };
             if violation.is_none() && self.healed && self.steps.is_multiple_of(SETTLED_EVERY) {
@@ -445,8 +459,8 @@ impl World {
         let is_of_liveness =
             |why: &String| ["10 ", "22 ", "23 "].iter().any(|it| why.starts_with(it));
         if violation.as_ref().is_none_or(is_of_liveness) {
-            // What was not acknowledged rightly is worth more than that nothing comes to rest for it.
-            violation = self.replies_are_right().err().or(violation);
+            // A wrong reply is more informative than the liveness failure that it may cause.
+            violation = self.check_linearizability().err().or(violation);
         }
         let history = self.history.lock();
         Outcome {
@@ -469,7 +483,8 @@ impl World {
         }
     }
 
-    /// After the last fault: whether all has come to rest and was read back; what is wrong if it never does.
+    /// After the last fault, returns whether the cluster has converged and all keys have been read
+    /// back. Fails if it does not converge in time or a final read is wrong.
     fn has_ended(&mut self) -> Result<bool, String> {
         if let Some(before) = self.reading_back {
             let (nodes, last) = (&self.nodes, self.read_once);
@@ -479,8 +494,8 @@ impl World {
             let read = read
                 && self.groups_are_read()?
                 && self.collections_are_read()
-                && self.counters_are_right()?
-                && self.siblings_are_right()?;
+                && self.check_counters()?
+                && self.check_siblings()?;
             if read && !last {
                 self.reading_back = None;
                 self.read_once = true;
@@ -494,7 +509,7 @@ impl World {
         if self.now() < self.options.trouble_ms + client::AFTERWARDS_MS {
             return Ok(false);
         }
-        if !self.upheaval_is_over() {
+        if !self.membership_fault_is_over() {
             return self.not_yet(format!("{:?} never ended", self.options.upheaval));
         }
         let settled = self.observer.settled(&self.nodes, &self.history.lock());
@@ -512,7 +527,8 @@ impl World {
         }
     }
 
-    /// Whether every node answers clients. One that was marked as down does so again with the ring that says it is back.
+    /// Fails unless every node serves clients. A node that was marked down serves again once it has
+    /// a ring that lists it as up.
     fn all_serve(&self) -> Result<(), String> {
         let there = self.nodes.iter().filter(|node| !node.left);
         let serves = |node: &SimNode| {
@@ -525,7 +541,8 @@ impl World {
         }
     }
 
-    /// Reads everything once more when the last deadline has passed and all has come to rest again.
+    /// Starts the second final read once the last expiry time has passed and the cluster has
+    /// converged again.
     fn reads_again(&mut self) -> Result<bool, String> {
         let now_ms = self.now();
         let gone = self
@@ -543,7 +560,7 @@ impl World {
         }
     }
 
-    /// It has not come to rest, and has so much time left to.
+    /// Returns `Ok(false)` while there is time left to converge, and then fails with `why`.
     fn not_yet(&self, why: String) -> Result<bool, String> {
         if self.now() >= self.options.trouble_ms + self.options.settle_within_ms {
             return Err(format!("10 converges: {why}"));
@@ -555,19 +572,19 @@ impl World {
         self.now_ms.load(Ordering::Relaxed)
     }
 
-    fn push(&mut self, after_ms: u64, happening: Happening) {
+    fn push(&mut self, after_ms: u64, sim_event: SimEvent) {
         self.sequence += 1;
         let at = self.now() + after_ms;
-        self.queue.insert((at, self.sequence), happening);
+        self.queue.insert((at, self.sequence), sim_event);
     }
 
-    fn tell(&self, what: impl FnOnce() -> String) {
+    fn log(&self, what: impl FnOnce() -> String) {
         if self.options.trace {
             println!("{:>7} {}", self.now(), what());
         }
     }
 
-    /// Something occurred that a run counts.
+    /// Increments a coverage counter.
     fn count(&mut self, what: impl Into<String>) {
         *self.occurred.entry(what.into()).or_default() += 1;
     }
@@ -578,105 +595,105 @@ impl World {
         self.trace.update(&(node as u64).to_le_bytes());
     }
 
-    /// Whether things may go wrong now.
-    fn is_troubled(&self) -> bool {
-        !self.healed && self.now() >= TROUBLE_FROM_MS
+    /// Returns whether faults may be injected now.
+    fn faults_are_active(&self) -> bool {
+        !self.healed && self.now() >= FAULTS_FROM_MS
     }
 
-    /// What those who choose rings have to bear now.
+    /// Returns the current conditions of ring consensus.
     fn council(&self) -> Council {
-        if self.is_troubled() {
+        if self.faults_are_active() {
             self.options.council
         } else {
             Council::CALM
         }
     }
 
-    fn happen(&mut self, happening: Happening) {
-        if let Some(node) = happening.process()
+    fn dispatch(&mut self, sim_event: SimEvent) {
+        if let Some(node) = sim_event.process()
             && let Some(waiting) = self.paused.get_mut(&node)
         {
-            waiting.push(happening);
+            waiting.push(sim_event);
             return;
         }
-        if let Some(node) = happening.disk()
+        if let Some(node) = sim_event.disk()
             && let Some(after) = self.stalled_for(node)
         {
-            return self.push(after, happening);
+            return self.push(after, sim_event);
         }
-        match happening {
-            Happening::Deliver {
+        match sim_event {
+            SimEvent::Deliver {
                 from,
                 to,
                 speaks_as,
                 envelope,
             } => self.deliver((from, to), speaks_as, envelope),
-            Happening::Tick { node, boot } => {
+            SimEvent::Tick { node, boot } => {
                 if self.runs(node, boot) {
                     self.note(2, node);
                     self.with(node, |engine| engine.tick());
-                    self.look_at_groups(node);
-                    self.push(TICK_MS, Happening::Tick { node, boot });
+                    self.update_groups(node);
+                    self.push(TICK_MS, SimEvent::Tick { node, boot });
                 }
             }
-            Happening::DiskJob { node, boot } => {
+            SimEvent::DiskJob { node, boot } => {
                 if self.runs(node, boot) {
                     self.note(3, node);
                     self.land(node, boot);
                 }
             }
-            Happening::DiskTell { node, boot } => {
+            SimEvent::DiskCompletion { node, boot } => {
                 if self.runs(node, boot) {
                     self.note(7, node);
                     self.tell_landed(node, boot);
                 }
             }
-            Happening::DiskSync { node } => {
+            SimEvent::DiskSync { node } => {
                 self.nodes[node].disk.sync_all();
-                self.push(100, Happening::DiskSync { node });
+                self.push(100, SimEvent::DiskSync { node });
             }
-            Happening::Keeper { node, boot, event } => {
+            SimEvent::Keeper { node, boot, event } => {
                 if self.runs(node, boot) {
                     self.step_keeper(node, event);
                 }
             }
-            Happening::Look { at, of } => self.look(at, of),
-            Happening::Gossip => {
+            SimEvent::GossipArrives { at, of } => self.look(at, of),
+            SimEvent::Gossip => {
                 for of in 0..self.nodes.len() {
                     self.gossip_round(of);
                 }
-                self.push(GOSSIP_MS * 4, Happening::Gossip);
+                self.push(GOSSIP_MS * 4, SimEvent::Gossip);
             }
-            Happening::Groups { node, boot, event } => {
+            SimEvent::Groups { node, boot, event } => {
                 if self.runs(node, boot) {
-                    self.tell_groups(node, *event);
+                    self.step_groups(node, *event);
                 }
             }
-            Happening::GroupsDue { node, boot } => {
+            SimEvent::GroupsDue { node, boot } => {
                 if self.runs(node, boot) {
                     self.groups_are_due(node);
                 }
             }
-            Happening::DiskFails => self.trouble_disk(),
-            Happening::DiskWorks { node } => self.mend_disk(node),
-            Happening::Start { node } => self.start(node),
-            Happening::Resume { node } => self.resume(node),
-            Happening::OwnKey { node, number } => self.own_key(node, number),
-            Happening::PutBack { node } => self.put_back(node),
-            Happening::Client => self.client(),
-            Happening::Collection => self.use_collection(),
-            Happening::Counter => self.use_counter(),
-            Happening::Sibling => self.use_siblings(),
-            Happening::Command => self.command(),
-            Happening::Scan => self.use_scans(),
-            Happening::Sample => self.sample_service(),
-            Happening::ClientsIdle => self.traffic = outages::Traffic::Idle,
-            Happening::OutageBegins => self.begin_outage(),
-            Happening::Jobs { node } => self.push_jobs(node),
-            Happening::OutageEnds => self.end_outage(),
-            Happening::Nemesis => self.nemesis(),
-            Happening::Rumour => self.rumour(),
-            Happening::Operator => self.operate(),
+            SimEvent::DiskFails => self.inject_disk_fault(),
+            SimEvent::DiskWorks { node } => self.restore_disk(node),
+            SimEvent::Start { node } => self.start(node),
+            SimEvent::Resume { node } => self.resume(node),
+            SimEvent::OwnKey { node, number } => self.own_key(node, number),
+            SimEvent::RestoreBackup { node } => self.put_back(node),
+            SimEvent::Client => self.client(),
+            SimEvent::Collection => self.use_collection(),
+            SimEvent::Counter => self.use_counter(),
+            SimEvent::Sibling => self.use_siblings(),
+            SimEvent::Command => self.command(),
+            SimEvent::Scan => self.use_scans(),
+            SimEvent::Sample => self.sample_service(),
+            SimEvent::ClientsIdle => self.traffic = outages::Traffic::Idle,
+            SimEvent::OutageBegins => self.begin_outage(),
+            SimEvent::Jobs { node } => self.push_jobs(node),
+            SimEvent::OutageEnds => self.end_outage(),
+            SimEvent::Nemesis => self.nemesis(),
+            SimEvent::Storm => self.storm(),
+            SimEvent::Operator => self.operate(),
         }
     }
 

@@ -1,4 +1,5 @@
-//! Simulated runs keep the promises, and the checks notice every known fault.
+//! Verifies that simulated runs satisfy the invariants, and that the checks catch every known
+//! fault.
 
 use std::fs;
 use std::path::Path;
@@ -7,17 +8,17 @@ use rkv_raft::Fault as GroupFault;
 use rkv_sim::{FAULTS, OUTAGE_FAULTS, Options, Outcome, RARE_FAULTS, STRONG_FAULTS, World};
 use rkv_vnode::Fault;
 
-/// Lives of every kind; more are lived by `rkv-sim`.
+/// Enough seeds to cover every kind of run. The `rkv-sim` binary runs more.
 const SEEDS: u64 = 100;
-/// Within how many seeds each known fault must be caught.
+/// The number of seeds within which each known fault must be caught.
 const CAUGHT_WITHIN: u64 = 2_000;
 
 fn live(seed: u64) -> Outcome {
     World::new(Options::of_seed(seed)).live()
 }
 
-/// Lives `seeds` and panics with all that were broken, each with its seed.
-fn keep_their_promises(seeds: impl IntoIterator<Item = u64>) {
+/// Runs `seeds` and panics with all violations, each with its seed.
+fn assert_invariants_hold(seeds: impl IntoIterator<Item = u64>) {
     let broken = seeds.into_iter().filter_map(|seed| {
         let violation = live(seed).violation?;
         Some(format!("seed {seed}: {violation}"))
@@ -26,48 +27,46 @@ fn keep_their_promises(seeds: impl IntoIterator<Item = u64>) {
     assert!(broken.is_empty(), "{}", broken.join("\n"));
 }
 
-/// Lost without it: a change to any machine could break a promise, and nobody would know before a user does.
 #[test]
-fn even_lives_keep_their_promises() {
-    keep_their_promises((0..SEEDS).step_by(2));
+fn even_seeds_satisfy_the_invariants() {
+    assert_invariants_hold((0..SEEDS).step_by(2));
 }
 
-/// Lost without it: as above; two halves, for two cores.
+/// The seeds are split between two tests to use two cores.
 #[test]
-fn odd_lives_keep_their_promises() {
-    keep_their_promises((1..SEEDS).step_by(2));
+fn odd_seeds_satisfy_the_invariants() {
+    assert_invariants_hold((1..SEEDS).step_by(2));
 }
 
-/// Lost without it: what was mended once would break again unseen.
 #[test]
 fn seeds_that_once_failed_pass() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds");
     let mut seeds = Vec::new();
-    for file in fs::read_dir(&folder).expect("the folder of seeds is there") {
-        let path = file.expect("it can be listed").path();
+    for file in fs::read_dir(&directory).expect("failed to open the seeds directory") {
+        let path = file.expect("failed to list the seeds directory").path();
         if path.extension().is_some_and(|extension| extension == "txt") {
-            let text = fs::read_to_string(&path).expect("a file of seeds can be read");
+            let text = fs::read_to_string(&path).expect("failed to read a seed file");
             let lines = text
                 .lines()
                 .map(|line| line.split('#').next().unwrap_or("").trim());
             let numbers = lines.filter(|line| !line.is_empty());
-            seeds.extend(numbers.map(|n| n.parse::<u64>().expect("a seed is a number")));
+            seeds.extend(numbers.map(|n| n.parse::<u64>().expect("invalid seed")));
         }
     }
-    assert!(!seeds.is_empty(), "no seeds in {}", folder.display());
+    assert!(!seeds.is_empty(), "no seeds in {}", directory.display());
     // The two tests above run the lower seeds.
-    keep_their_promises(seeds.into_iter().filter(|seed| *seed >= SEEDS));
+    assert_invariants_hold(seeds.into_iter().filter(|seed| *seed >= SEEDS));
 }
 
-/// Lost without it: a violation could not be lived again to be understood.
+/// Verifies that a seed fully determines a run, so that failures can be reproduced.
 #[test]
-fn the_same_seed_lives_the_same_life() {
+fn simulation_is_deterministic() {
     for seed in 0..6 {
         assert_eq!(live(seed), live(seed), "seed {seed}");
     }
 }
 
-/// Where a fault showed when it was looked for last. It is lived first, since the way there is long.
+/// Returns the seed that last exposed a fault. It is tried first, because the search is slow.
 fn last_seen(fault: Fault) -> u64 {
     match fault {
         Fault::OverwriteInsteadOfMerge => 2,
@@ -93,21 +92,20 @@ fn last_seen(fault: Fault) -> u64 {
     }
 }
 
-/// A seed whose life shows `fault`.
+/// Returns a seed that exposes `fault`, with the violation.
 fn caught(fault: Fault) -> Option<(u64, String)> {
     let seeds = std::iter::once(last_seen(fault)).chain(0..CAUGHT_WITHIN);
     let seeds = seeds.map(Options::of_seed);
-    // Lives in which it cannot show would be lived in vain.
-    let telling = seeds.filter(|life| life.may_show(fault));
-    let mut violations = telling.filter_map(|life| {
-        let seed = life.seed;
-        let violation = World::new(Options { fault, ..life }).live().violation?;
+    let runs = seeds.filter(|run| run.may_show(fault));
+    let mut violations = runs.filter_map(|run| {
+        let seed = run.seed;
+        let violation = World::new(Options { fault, ..run }).live().violation?;
         Some((seed, violation))
     });
     violations.next()
 }
 
-fn are_caught(faults: impl IntoIterator<Item = Fault>) {
+fn assert_caught(faults: impl IntoIterator<Item = Fault>) {
     for fault in faults {
         let caught = caught(fault);
         println!("{fault:?}: {caught:?}");
@@ -115,16 +113,16 @@ fn are_caught(faults: impl IntoIterator<Item = Fault>) {
     }
 }
 
-/// Lost without it: the checks could be blind, and every life pass for that.
+/// Verifies that the checks can fail, so that a passing run is meaningful.
 #[test]
 fn every_known_fault_is_caught() {
-    are_caught(FAULTS);
+    assert_caught(FAULTS);
 }
 
-/// Lost without it: as above, of the strong keyspace; by itself, for the other core.
+/// A separate test, so that it runs on another core.
 #[test]
 fn every_known_fault_of_strong_groups_is_caught() {
-    are_caught(STRONG_FAULTS);
+    assert_caught(STRONG_FAULTS);
 }
 
 #[test]
@@ -151,28 +149,26 @@ fn every_known_fault_of_outages_is_caught() {
     }
 }
 
-/// Lost without it: as above, of what shows in few lives.
 #[test]
 #[ignore = "minutes of one core"]
 fn every_rare_fault_is_caught() {
-    are_caught(RARE_FAULTS);
+    assert_caught(RARE_FAULTS);
 }
 
-/// Within how long many nodes that join at once have settled, in simulated milliseconds.
+/// The time within which a mass join must converge, in virtual milliseconds.
 const SETTLED_WITHIN_MS: u64 = 60_000;
 
-/// Lost without it: a plan in which many nodes come is carried out one by one, or never comes to rest.
+/// Verifies that a plan with many joining nodes is executed concurrently and converges.
 #[test]
-fn thirty_nodes_join_at_once() {
+fn thirty_nodes_join_concurrently() {
     let world = World::new(Options::crowd(1, 30, 64));
     let settled = world.join_at_once(SETTLED_WITHIN_MS);
     assert!(settled.is_ok(), "{settled:?}");
 }
 
-/// The same of a hundred.
 #[test]
 #[ignore = "takes minutes"]
-fn a_hundred_nodes_join_at_once() {
+fn hundred_nodes_join_concurrently() {
     let world = World::new(Options::crowd(1, 100, 64));
     let settled = world.join_at_once(SETTLED_WITHIN_MS);
     println!("settled after {settled:?} simulated milliseconds");

@@ -1,9 +1,10 @@
-//! Promise 11: a get is answered, and soon, while as many owners of its key as it needs are healthy, whatever the others
-//! are: down, paused, slow, or cut off, and perhaps not suspected yet.
+//! Invariant 11: a get succeeds promptly while R owners of its key are healthy, even if the others
+//! are down, paused, slow or cut off, and not yet suspected.
 //!
-//! An owner is healthy for a get when, from the get's beginning on, it runs, uses the ring that the get was routed by, has
-//! a copy that answers reads at once, is not suspected by the coordinator, and loses or delays no message between the two.
-//! The coordinator runs and keeps to that ring. Other gets are not judged here.
+//! An owner is healthy for a get if, from the start of the get, it runs, uses the ring that routed
+//! the get, has a replica that serves reads immediately, is not suspected by the coordinator, and
+//! no message between the two is lost or delayed. The coordinator must also keep running with that
+//! ring. Other gets are not checked here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,22 +17,22 @@ use rkv_vnode::View;
 use crate::history::{Got, History, R};
 use crate::node::SimNode;
 
-/// So soon: a hedge's time, the tick that finds it over, an ask and its answer; and some more.
+/// The time limit: the hedge delay, the tick that detects its end, one round trip and a margin.
 const WITHIN_MS: u64 = HEDGE_MS + 75;
 
-/// A get that must be answered.
+/// A get that must succeed.
 struct Awaited {
     number: usize,
     /// Its coordinator.
     by: usize,
     ring: RingId,
     partition: Partition,
-    /// Owners that were healthy until now, each with how many places it has.
+    /// The owners that have been healthy so far, each with its number of replica positions.
     healthy: BTreeMap<usize, usize>,
     until_ms: u64,
 }
 
-/// Which gets must be answered, and by when.
+/// Tracks the gets that must succeed, and their deadlines.
 #[derive(Default)]
 pub struct Answered {
     awaited: Vec<Awaited>,
@@ -39,7 +40,8 @@ pub struct Answered {
 }
 
 impl Answered {
-    /// Get `number` is about to begin at node `by`; `linked`: who is not paused and to be reached from there, in both directions.
+    /// Starts tracking get `number` at node `by`. `linked` lists the nodes that are not paused and
+    /// are connected to `by` in both directions.
     pub fn begins(
         &mut self,
         nodes: &[SimNode],
@@ -70,7 +72,7 @@ impl Answered {
         });
     }
 
-    /// Something that one node sends to another does not arrive, or late.
+    /// Records that a message between two nodes was lost or delayed.
     pub fn hindered(&mut self, from: usize, to: usize) {
         for get in &mut self.awaited {
             if get.by == from {
@@ -81,7 +83,7 @@ impl Answered {
         }
     }
 
-    /// A node stands still.
+    /// Records that a node was paused.
     pub fn paused(&mut self, node: usize) {
         self.awaited.retain(|get| get.by != node);
         for get in &mut self.awaited {
@@ -89,12 +91,12 @@ impl Answered {
         }
     }
 
-    /// How many gets were answered only after those that they had spared were asked too.
+    /// Returns the number of gets that completed only after a hedged request.
     pub fn hedged(&self) -> u64 {
         self.hedged
     }
 
-    /// Looks at all gets that must be answered.
+    /// Fails if a tracked get has failed or is overdue.
     pub fn step(
         &mut self,
         nodes: &[SimNode],
@@ -108,7 +110,7 @@ impl Answered {
             let record = &history.gets[get.number];
             match &record.end {
                 None if now_ms < get.until_ms => self.awaited.push(get),
-                None => return Err(get.unanswered(nodes, history, "is not answered")),
+                None => return Err(get.unanswered(nodes, history, "is overdue")),
                 Some((_, Got::Failed)) => return Err(get.unanswered(nodes, history, "failed")),
                 Some((at, _)) => self.hedged += u64::from(*at >= record.began_ms + HEDGE_MS),
             }
@@ -118,7 +120,7 @@ impl Answered {
 }
 
 impl Awaited {
-    /// Whether enough owners are healthy still.
+    /// Removes the owners that are no longer healthy, and returns whether enough remain.
     fn must_be_answered(&mut self, nodes: &[SimNode]) -> bool {
         let Some(by) = view(&nodes[self.by]).filter(|by| by.id() == self.ring) else {
             return false;
@@ -136,7 +138,7 @@ impl Awaited {
         let healthy = self.healthy.keys().map(|at| nodes[*at].name.to_string());
         let healthy: Vec<String> = healthy.collect();
         format!(
-            "get {} of {} begun by {} at {} ms {what}, and its owners {} are healthy",
+            "get {} of {} begun by {} at {} ms {what}, although its owners {} are healthy",
             self.number,
             get.key,
             nodes[self.by].name,
@@ -146,13 +148,13 @@ impl Awaited {
     }
 }
 
-/// What a node routes by, if it is there and coordinates.
+/// Returns a node's view, if it runs and serves clients.
 fn view(node: &SimNode) -> Option<Arc<View>> {
     let running = node.running.as_ref()?;
     Some(running.engine.view()).filter(|view| view.serves())
 }
 
-/// Whether an owner answers a read by `ring` in the step that takes it.
+/// Returns whether an owner replies to a read under `ring` in the step that receives it.
 fn answers(owner: &SimNode, ring: RingId, partition: Partition) -> bool {
     let Some(running) = &owner.running else {
         return false;

@@ -1,5 +1,6 @@
-//! Promise 13: what a read shows lives, and what it does not show has ended, also at a node whose clock is off, by true time and
-//! within what drift explains. It holds while all other clocks are right and have been heard.
+//! Invariant 13: a read returns a key if and only if it has not expired in true time, within the
+//! tolerated drift, even at a node whose clock is wrong. This holds while all other clocks are
+//! correct and the node has received their readings.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,33 +10,34 @@ use rkv_ring::{NodeName, Ring, Status};
 use crate::history::History;
 use crate::node::{SimNode, WALL_START_MS};
 
-/// So much may the clocks that are right differ from true time and each other, with the drift that hybrid time follows and the
-/// time that a late message was under way.
+/// The tolerated error: the offsets of correct clocks, the drift that the hybrid clock follows, and
+/// the delay of a late message.
 const TOLERATED_MS: u64 = 2_000;
-/// A clock is right if it is off by no more.
-const RIGHT_MS: u64 = 500;
-/// So long ago must the last clock have been set, and the node have started: by then it has heard the others.
+/// The maximum offset of a correct clock.
+const MAX_CORRECT_OFFSET_MS: u64 = 500;
+/// The time after a clock change or a node start within which a node receives its peers' readings.
 const HEARD_AFTER_MS: u64 = 1_000;
 
-/// Which reads are judged.
+/// Tracks the reads to which the invariant applies.
 #[derive(Default)]
 pub struct Clocks {
-    /// When something last happened after which clocks are to be heard anew.
+    /// The time of the last event after which nodes must exchange clock readings again.
     unheard_ms: u64,
-    /// Reads under way.
+    /// The tracked reads in flight.
     reads: BTreeSet<usize>,
-    /// The members that each node knows and that tell it their time: those that are joining do not.
+    /// The members that each node knows and that send it clock readings, which joining members do
+    /// not.
     members: BTreeMap<NodeName, BTreeSet<NodeName>>,
 }
 
 impl Clocks {
-    /// A clock was set, a node started, or a link is not as it was.
+    /// Records that a clock was set, a node started or a link changed.
     pub fn disturbed(&mut self, now_ms: u64) {
         self.unheard_ms = now_ms;
         self.reads.clear();
     }
 
-    /// A node adopted a ring: members that are new to it have not told it their time.
+    /// Records that a node adopted a ring. It has no clock readings from new members yet.
     pub fn adopted(&mut self, node: &NodeName, ring: &Ring, now_ms: u64) {
         let members = ring.members.iter();
         let members = members.filter(|(_, member)| member.status != Status::Joining);
@@ -46,7 +48,7 @@ impl Clocks {
         }
     }
 
-    /// Get `number` is about to begin at node `by`, which reaches `linked`.
+    /// Starts tracking get `number` at node `by`, which reaches `linked`, if the invariant applies.
     pub fn begins(
         &mut self,
         nodes: &[SimNode],
@@ -54,7 +56,7 @@ impl Clocks {
         number: usize,
         now_ms: u64,
     ) {
-        let is_right = |at: usize| nodes[at].offset_ms().unsigned_abs() <= RIGHT_MS;
+        let is_right = |at: usize| nodes[at].offset_ms().unsigned_abs() <= MAX_CORRECT_OFFSET_MS;
         let known = self.members.get(&nodes[by].name);
         let is_known = |at: usize| known.is_some_and(|known| known.contains(&nodes[at].name));
         let is_there =
@@ -67,7 +69,7 @@ impl Clocks {
         }
     }
 
-    /// Looks at the reads that have ended.
+    /// Checks the tracked reads that have completed.
     pub fn step(&mut self, history: &History, now_ms: u64) -> Result<(), String> {
         let mut wrong = None;
         self.reads.retain(|number| {
@@ -83,8 +85,12 @@ impl Clocks {
             if let Some(ends_ms) = ends_ms.filter(|_| is_value) {
                 let true_ms = WALL_START_MS + at;
                 let what = match saw.live {
-                    true if true_ms > ends_ms + TOLERATED_MS => "shows what has ended for",
-                    false if true_ms + TOLERATED_MS < ends_ms => "does not show what lives for",
+                    true if true_ms > ends_ms + TOLERATED_MS => {
+                        "returns a value that has been expired for"
+                    }
+                    false if true_ms + TOLERATED_MS < ends_ms => {
+                        "misses a value with a remaining TTL of"
+                    }
                     _ => return false,
                 };
                 let by_ms = true_ms.abs_diff(ends_ms);

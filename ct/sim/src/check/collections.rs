@@ -1,25 +1,28 @@
-//! Promise 18: what is read of a hash is what was written to it. No field is seen that was overwritten or deleted, by itself or with
-//! its key, before it was looked for, and an acknowledged field is missing only where something may have taken it. So after a
-//! DEL there is never a hash of which a rest lives on.
+//! Invariant 18: a read of a hash reflects the writes to it. It returns no field that was
+//! overwritten or deleted, alone or with its key, before the read began. It misses an acknowledged
+//! field only if some operation may have removed it. So no part of a hash survives a DEL.
 //!
-//! Where a fallback voted, quorums need not meet: then only what was never written may not be seen.
+//! If a fallback voted, quorums need not intersect. The check then only rejects values that were
+//! never written.
 
 use std::collections::BTreeMap;
 
 use crate::collections::{Change, Collections, Deed, Fate, Look};
 use crate::history::FlushRecord;
 
-/// How long a write that nobody answered may still be stamped: the time of its read and its own, and that of what is on its way.
+/// How long a write without a reply may still take effect: the timeouts of its read and its write,
+/// plus message delays.
 const OPEN_MS: u64 = 10_000;
 
-/// Looks at what was seen since the last time.
+/// Checks each completed read of a hash once.
 #[derive(Debug, Default)]
 pub struct Fields {
     judged: usize,
 }
 
 impl Fields {
-    /// Judges the looks that have ended; `excused`: more was lost than promises speak of.
+    /// Checks the reads that have completed since the last call. `excused` is set if the run lost
+    /// more disks than the guarantees tolerate.
     pub fn step(
         &mut self,
         all: &Collections,
@@ -48,10 +51,10 @@ fn judge(
         let written = all.changes.get(*number as usize);
         let is_it = |it: &&Change| it.key == look.key && it.deed == Deed::Set(*field);
         let Some(written) = written.filter(is_it) else {
-            return Err(format!("{look:?}: nobody wrote {number} to {field}"));
+            return Err(format!("{look:?}: {number} was never written to {field}"));
         };
         if written.began_ms > ended_ms {
-            return Err(format!("{look:?} sees {written:?}, which was to come"));
+            return Err(format!("{look:?} sees {written:?}, which began later"));
         }
     }
     let has_fallback = of_key().any(|it| it.fate == Fate::Done { fallback: true });
@@ -69,14 +72,14 @@ fn judge(
             is_done && it.began_ms > last_ms && touches(it.deed, *field)
         };
         if let Some(later) = of_key().find(replaces) {
-            return Err(format!("{look:?} sees {written:?} behind {later:?}"));
+            return Err(format!("{look:?} sees {written:?} despite {later:?}"));
         }
         let is_flushed = |flush: &&FlushRecord| {
             let done = flush.acknowledged.is_some_and(|(at, _)| at < look.began_ms);
             done && flush.began_ms > last_ms
         };
         if let Some(flush) = flushes.iter().find(is_flushed) {
-            return Err(format!("{look:?} sees {written:?} behind {flush:?}"));
+            return Err(format!("{look:?} sees {written:?} despite {flush:?}"));
         }
     }
     let done = of_key().filter(|it| matches!(it.fate, Fate::Done { .. }));
@@ -87,7 +90,7 @@ fn judge(
         if saw.contains_key(&field) {
             continue;
         }
-        // Whatever may have taken effect since it began.
+        // Find a delete that may have taken effect after the HSET began.
         let takes = |it: &&Change| {
             let may = it.fate != Fate::Nothing && it.began_ms <= ended_ms;
             let open_ms = match it.fate {
@@ -108,7 +111,7 @@ fn judge(
     Ok(())
 }
 
-/// Whether a change is about this field.
+/// Returns whether an operation affects `field`.
 fn touches(deed: Deed, field: u8) -> bool {
     match deed {
         Deed::Set(of) | Deed::Remove(of) => of == field,
@@ -120,7 +123,7 @@ fn touches(deed: Deed, field: u8) -> bool {
 mod tests {
     use super::*;
 
-    /// Each change with its beginning and its end, and what is seen at 100.
+    /// Checks a read at 100 s against writes, each given with its start and end time.
     fn seen(told: &[(Deed, u64, u64)], saw: &[(u8, u64)]) -> Result<(), String> {
         let mut all = Collections::default();
         for (deed, began_ms, ended_ms) in told {
@@ -134,9 +137,8 @@ mod tests {
         Fields::default().step(&all, &[], false)
     }
 
-    /// Lost without it: the check lets a field pass that came back, or one that was lost.
     #[test]
-    fn fields_are_as_they_were_written() {
+    fn lost_and_resurrected_fields_are_caught() {
         use Deed::{Delete, Remove, Set};
         let one = (Set(1), 1, 2);
         assert!(seen(&[one], &[(1, 0)]).is_ok());
@@ -145,7 +147,10 @@ mod tests {
             seen(&[one, (Set(1), 3, 4)], &[(1, 0)]).is_err(),
             "overwritten"
         );
-        assert!(seen(&[one, (Set(1), 2, 4)], &[(1, 0)]).is_ok(), "at once");
+        assert!(
+            seen(&[one, (Set(1), 2, 4)], &[(1, 0)]).is_ok(),
+            "concurrent"
+        );
         assert!(seen(&[one, (Remove(1), 3, 4)], &[(1, 0)]).is_err());
         assert!(seen(&[one, (Remove(2), 3, 4)], &[]).is_err());
         assert!(seen(&[one, (Delete, 3, 4), (Set(2), 5, 6)], &[(1, 0), (2, 2)]).is_err());

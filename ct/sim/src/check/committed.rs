@@ -1,5 +1,5 @@
-//! Promise 16: a committed entry is never lost or changed, each command is in one of them, and replicas are equal where they
-//! have applied equally much.
+//! Invariant 16: a committed entry is never lost or changed, no command is committed twice, and
+//! replicas have equal states at equal applied indexes.
 
 use std::collections::BTreeMap;
 
@@ -10,29 +10,29 @@ use rkv_raft::{CommandId, Content, Entry, GroupId, Message, Position, Proposal, 
 use rkv_ring::NodeName;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-/// One group, by all of its replicas.
+/// The committed log of one group, merged from all its replicas.
 #[derive(Default)]
 struct Log {
     /// The digest and the term of each committed entry.
     entries: BTreeMap<u64, (u64, u64)>,
-    /// Where each command stands, by its node, boot and number.
+    /// The index of each command, by its node, boot ID and number.
     commands: BTreeMap<(NodeName, u64, u64), u64>,
-    /// The digest of the state behind each entry at which somebody was seen.
+    /// The digest of the state at each applied index at which a replica was observed.
     states: BTreeMap<u64, u64>,
 }
 
-/// What is known of one replica.
+/// The observed progress of one replica.
 #[derive(Default)]
 struct Known {
-    /// What it has as committed, up to here, was looked at.
-    looked_upto: u64,
-    /// The same of its state.
+    /// The index up to which its committed entries have been checked.
+    checked_index: u64,
+    /// The applied index at which its state was last checked.
     shown: u64,
-    /// It has answered for its log up to here.
-    answered_for: Position,
+    /// The highest log position that it has acknowledged.
+    acknowledged: Position,
 }
 
-/// All that was ever committed.
+/// Tracks all entries that were ever committed.
 #[derive(Default)]
 pub struct Committed {
     logs: BTreeMap<GroupId, Log>,
@@ -40,24 +40,24 @@ pub struct Committed {
 }
 
 impl Committed {
-    /// How many entries were committed.
+    /// Returns the number of committed entries.
     pub fn count(&self) -> usize {
         self.logs.values().map(|log| log.entries.len()).sum()
     }
 
-    /// A replica after a step.
+    /// Checks a replica's newly committed entries and its state after a step.
     pub fn seen(&mut self, groups: &Groups, glance: &Glance) -> Result<(), String> {
         let (group, id) = (glance.group, &glance.id);
         let log = self.logs.entry(group).or_default();
         let known = self.known.entry((group, id.clone())).or_default();
         let commit = glance.status.commit;
-        for index in known.looked_upto + 1..=commit {
-            // What it was given as a state is not in its log.
+        for index in known.checked_index + 1..=commit {
+            // Entries that it received in a snapshot are not in its log.
             if let Some(bytes) = groups.entry(group, index).map_err(|why| why.to_string())? {
                 log.commits(id, index, &bytes)?;
             }
         }
-        known.looked_upto = known.looked_upto.max(commit);
+        known.checked_index = known.checked_index.max(commit);
         if glance.shown != known.shown {
             known.shown = glance.shown;
             let (index, rows) = groups.content(group).map_err(|why| why.to_string())?;
@@ -66,24 +66,26 @@ impl Committed {
         Ok(())
     }
 
-    /// A replica was opened again.
+    /// Fails if a reopened replica has lost a committed entry that it had acknowledged.
     pub fn opened(&mut self, glance: &Glance) -> Result<(), String> {
         let known = self.known.get(&(glance.group, glance.id.clone()));
         let log = self.logs.get(&glance.group);
         let (Some(known), Some(log)) = (known, log) else {
             return Ok(());
         };
-        let said = known.answered_for;
+        let said = known.acknowledged;
         let committed = log.entries.get(&said.index);
         if committed.is_some_and(|(_, term)| *term == said.term) && glance.status.last < said.index
         {
             let (id, last) = (&glance.id, glance.status.last);
-            return Err(format!("{id} answered for {said:?}, and has up to {last}"));
+            return Err(format!(
+                "{id} acknowledged {said:?}, but its log ends at {last}"
+            ));
         }
         Ok(())
     }
 
-    /// A node says something about groups.
+    /// Records the acknowledgements in an outgoing message.
     pub fn sends(&mut self, message: &GroupMessage) {
         let GroupMessage::Letters(letters) = message else {
             return;
@@ -92,12 +94,12 @@ impl Committed {
             if let Message::Appended { last, .. } = letter.message {
                 let known = self.known.entry((letter.group, letter.from.clone()));
                 let known = known.or_default();
-                known.answered_for = known.answered_for.max(last);
+                known.acknowledged = known.acknowledged.max(last);
             }
         }
     }
 
-    /// An older state of a node's disk was put back.
+    /// Forgets the progress of a node's replicas after its disk was restored from a backup.
     pub fn put_back(&mut self, node: &NodeName) {
         self.known.retain(|(_, id), _| id.site.node != *node);
     }
@@ -111,7 +113,7 @@ impl Log {
             return match before == seen {
                 true => Ok(()),
                 false => Err(format!(
-                    "{by} has {entry:?} as committed entry {index}, which was another one of term {}",
+                    "{by} has {entry:?} as committed entry {index}, but it was another entry of term {}",
                     before.1
                 )),
             };
@@ -126,7 +128,7 @@ impl Log {
         match first {
             None => Ok(()),
             Some(first) => Err(format!(
-                "a command is carried out by entry {first} and by entry {index}"
+                "a command is committed twice, in entries {first} and {index}"
             )),
         }
     }
@@ -142,7 +144,7 @@ impl Log {
         let digest = digest.digest();
         match *self.states.entry(index).or_insert(digest) == digest {
             true => Ok(()),
-            false => Err(format!("the state of {id} behind entry {index} differs")),
+            false => Err(format!("the state of {id} after entry {index} differs")),
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Promise 10: after the last fault, within a bound: equal copies across each row, no hints, moves, leftovers or copies
-//! that catch up.
+//! Invariant 10: within a time limit after the last fault, the replicas of each partition are
+//! equal, and no hints, handoffs, leftover replicas or replicas that are catching up remain.
 
 use std::collections::BTreeMap;
 
@@ -11,34 +11,31 @@ use rkv_storage::{Space, StoreKey};
 use crate::check::versions;
 use crate::node::SimNode;
 
-/// Whether everything has come to rest.
+/// Fails with the reason unless the cluster has converged.
 pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
     let mut ring = None;
-    // The others may all have left it.
+    // All other nodes may have left.
     let alone = nodes.iter().filter(|node| !node.left).count() == 1;
     for node in nodes.iter().filter(|node| !node.left) {
         let running = node
             .running
             .as_ref()
-            .ok_or_else(|| format!("{} does not run", node.name))?;
+            .ok_or_else(|| format!("{} is not running", node.name))?;
         let view = running.engine.view();
         if (view.ring().members.len() < 2 && !alone)
             || !view.ring().members.contains_key(&node.name)
         {
-            return Err(format!("{} is in no cluster with others", node.name));
+            return Err(format!("{} has not joined the cluster", node.name));
         }
         if !view.ring().moves.is_empty() || !view.ring().next.is_empty() {
-            return Err(format!("{} knows of moves", node.name));
+            return Err(format!("{} has pending handoffs", node.name));
         }
         if view.ring().shrinks_to.is_some() {
-            return Err(format!("{} waits for fewer partitions", node.name));
+            return Err(format!("{} has a pending resize", node.name));
         }
         let mut members = view.ring().members.values();
         if members.any(|member| member.status == Status::Exiting) {
-            return Err(format!(
-                "{} knows of a member that has not gone yet",
-                node.name
-            ));
+            return Err(format!("{} still lists an exiting member", node.name));
         }
         match &ring {
             None => ring = Some(view.ring().clone()),
@@ -60,7 +57,7 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
             return Err(format!("{} holds hints", node.name));
         }
         if running.engine.in_flight() > 0 {
-            return Err(format!("{} has requests under way", node.name));
+            return Err(format!("{} has requests in flight", node.name));
         }
     }
     let Some(ring) = ring else {

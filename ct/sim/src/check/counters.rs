@@ -1,36 +1,37 @@
-//! Promise 19: a number that several nodes count loses no count that was acknowledged, and has none twice. Once all has settled it lies between
-//! the acknowledged ones and these with those of which nobody knows.
+//! Invariant 19: a CRDT counter loses no acknowledged increment and applies none twice. After
+//! convergence its value is at least the sum of the acknowledged increments, and at most that sum
+//! plus the increments with an unknown outcome.
 
 use crate::collections::Fate;
 use crate::history::FlushRecord;
 
-/// How long a deletion that nobody answered may still take effect.
+/// How long a delete without a reply may still take effect.
 const OPEN_MS: u64 = 10_000;
 
-/// What was done to a number.
+/// An operation on a counter.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deed {
     key: u32,
-    /// What was added; none: it was deleted.
+    /// The increment, or `None` for a delete.
     more: Option<u8>,
     began_ms: u64,
     fate: Fate,
-    /// Whether nobody waits for its answer any more.
+    /// The completion time, or `None` while in flight.
     ended_ms: Option<u64>,
 }
 
-/// All that clients did with numbers.
+/// All client operations on counters.
 #[derive(Debug, Default)]
 pub struct Counts {
     deeds: Vec<Deed>,
-    /// Reads that have begun and not ended.
+    /// The number of reads in flight.
     pub reads: usize,
-    /// What was read at the end: of which key, where, and the number.
+    /// The results of the final reads: key, node and value.
     pub read: Vec<(u32, String, i64)>,
 }
 
 impl Counts {
-    /// Something is done to a number: its place among all deeds.
+    /// Records the start of an increment, or of a delete if `more` is `None`. Returns its index.
     pub fn begins(&mut self, key: u32, more: Option<u8>, began_ms: u64) -> usize {
         self.deeds.push(Deed {
             key,
@@ -42,20 +43,20 @@ impl Counts {
         self.deeds.len() - 1
     }
 
-    /// It ended.
+    /// Records the outcome of an operation.
     pub fn ends(&mut self, number: usize, now_ms: u64, fate: Fate) {
         let deed = &mut self.deeds[number];
         (deed.fate, deed.ended_ms) = (fate, Some(now_ms));
     }
 
-    /// The least and the most that a number can be in the end.
+    /// Returns the minimum and maximum final value of a counter.
     fn bounds(&self, key: u32, flushes: &[FlushRecord]) -> (i64, i64) {
         let deeds = || self.deeds.iter().filter(move |deed| deed.key == key);
-        // What began later than this is surely not deleted.
+        // The time after which a new increment is certainly not removed by this delete.
         let open_ms = |deed: &Deed| match deed.fate {
             Fate::Nothing => 0,
             Fate::Done { fallback: false } => deed.ended_ms.unwrap_or(u64::MAX),
-            // Whoever counts may miss it.
+            // A node that increments later may miss this delete.
             Fate::Done { fallback: true } => u64::MAX,
             Fate::Unknown => deed.began_ms + OPEN_MS,
         };
@@ -71,13 +72,14 @@ impl Counts {
         (least, sum(&|deed| deed.fate != Fate::Nothing))
     }
 
-    /// Judges what was read at the end; `excused`: more was lost than promises speak of.
+    /// Checks the final reads. Lost increments are allowed if `excused` is set, because the run
+    /// lost more disks than the guarantees tolerate.
     pub fn judge(&self, flushes: &[FlushRecord], excused: bool) -> Result<(), String> {
         for (key, node, number) in &self.read {
             let (least, most) = self.bounds(*key, flushes);
             if *number > most || (*number < least && !excused) {
                 return Err(format!(
-                    "{node} reads c{key} as {number}, and it is {least} to {most}"
+                    "{node} reads c{key} as {number}, expected {least} to {most}"
                 ));
             }
         }
@@ -89,9 +91,8 @@ impl Counts {
 mod tests {
     use super::*;
 
-    /// Lost without it: the check lets a number pass that has lost a count, or has one twice.
     #[test]
-    fn a_number_lies_between_what_was_and_what_may_have_been_counted() {
+    fn lost_and_duplicated_increments_are_caught() {
         let done = Fate::Done { fallback: false };
         let judged = |deeds: &[(Option<u8>, Fate)], number| {
             let mut counts = Counts::default();

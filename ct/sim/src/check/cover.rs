@@ -1,4 +1,5 @@
-//! Promise 4: whenever a copy that left the row is dropped, the synced state of an owner covers it, entry by entry.
+//! Invariant 4: when a former owner drops its replica, every entry of it is covered by the synced
+//! state of a current owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +12,17 @@ use rkv_vnode::Phase;
 use crate::check::flushed::Flushed;
 use crate::node::SimNode;
 
-/// Remembers which copies were more than a beginning.
+/// Tracks which replicas were complete, as opposed to absent or still receiving a handoff.
 #[derive(Default)]
 pub struct Cover {
     whole: BTreeMap<(usize, Partition), bool>,
-    /// By how many partitions each node goes.
+    /// The number of partitions in each node's ring.
     partitions: BTreeMap<usize, PartitionCount>,
 }
 
 impl Cover {
-    /// A step was taken, by these nodes. A copy that received is no concern of this promise: its source still has everything.
+    /// Checks the replicas that the nodes in `acted` have dropped. A replica that was still
+    /// receiving is exempt, because its source has all data.
     pub fn step(
         &mut self,
         nodes: &[SimNode],
@@ -60,8 +62,9 @@ impl Cover {
     }
 }
 
-/// The drop has been wished for and waits for the disk: what it will take is still to be seen there, and must be synced
-/// elsewhere, but for what lies below the highest floor: an owner may have let that go already.
+/// Fails unless an owner has synced each entry of a dropped replica. The drop is still queued, so
+/// the entries are visible on disk. Entries below the highest flush watermark are exempt, because
+/// an owner may have purged them.
 fn covered(
     nodes: &[SimNode],
     node: &SimNode,

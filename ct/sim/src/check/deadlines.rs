@@ -1,5 +1,6 @@
-//! Promise 9, for deadlines: an EXPIRE never undoes a SET; a value ends only by a deadline that somebody gave it; of two
-//! deadlines the later one holds; and an expired value never comes back, however its space is freed.
+//! Invariant 9, for expiry: an EXPIRE never undoes a SET; a value expires only at a time that a
+//! client set; of two expiry updates the later one wins; and an expired value never returns,
+//! however its space is freed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,26 +14,28 @@ use crate::check::versions;
 use crate::history::{Expire, GetRecord, History, Put, PutRecord};
 use crate::node::{SimNode, WALL_START_MS};
 
-/// How far clocks are off at most once all has healed, twice, and the time that a copy waits before it lets go.
+/// Twice the maximum clock offset after healing, plus the delay before a replica drops an expired
+/// value.
 const CLOCKS_MS: u64 = 2_000;
-/// Within how long after the last deadline all copies have let go of what ended.
-const LET_GO_WITHIN_MS: u64 = 40_000;
+/// The time after the last expiry within which all replicas must have dropped the expired values.
+const DROPPED_WITHIN_MS: u64 = 40_000;
 
-/// Compares what is read with what was written.
+/// Checks reads against the expiry times that were written.
 #[derive(Default)]
 pub struct Deadlines {
     gets_seen: BTreeSet<usize>,
     open_get: usize,
     expires_seen: BTreeSet<usize>,
     open_expire: usize,
-    /// Comparisons that found something to mend when all had settled, and the ring of that time.
+    /// The number of anti-entropy exchanges that had found differences by convergence, and the
+    /// epoch at that time.
     repairs: Option<(u64, Epoch)>,
-    /// Keys that nobody could read once all had settled.
+    /// The keys that had no live value at convergence.
     dead: BTreeSet<String>,
 }
 
 impl Deadlines {
-    /// Looks at the requests that have ended since.
+    /// Checks the requests that have completed since the last call.
     pub fn step(
         &mut self,
         history: &History,
@@ -60,15 +63,15 @@ impl Deadlines {
         Ok(())
     }
 
-    /// Once settled, and before everything is read: every owner holds every deadline that was acknowledged, unless a
-    /// newer one or a newer value came.
+    /// Fails unless every owner has every acknowledged expiry update, or a newer update or value.
+    /// Called after convergence and before the final read.
     pub fn everywhere(
         &mut self,
         nodes: &[SimNode],
         history: &History,
         is_excused: impl Fn(&str, Stamp) -> bool,
     ) -> Result<(), String> {
-        self.repairs = (!has_trace_ahead(nodes)).then(|| repairs(nodes));
+        self.repairs = (!has_future_marker(nodes)).then(|| repairs(nodes));
         for (key, of, stamp) in acknowledged_anywhere(history) {
             for (owner, held) in owners_of(nodes, key) {
                 let lacks = held.is_none_or(|held| {
@@ -77,7 +80,7 @@ impl Deadlines {
                 });
                 if lacks && !is_excused(key, of) {
                     return Err(format!(
-                        "{owner} settled with {key} at {held:?}, its deadline {stamp} was acknowledged"
+                        "{owner} settled with {key} at {held:?}, but the expiry update {stamp} was acknowledged"
                     ));
                 }
             }
@@ -85,14 +88,14 @@ impl Deadlines {
         Ok(())
     }
 
-    /// Everything was read once settled: what was dead then stays dead.
+    /// Records the keys that the first final read found dead. They must stay dead.
     pub fn first_read(&mut self, history: &History, from: usize) {
         let dead = history.gets[from..].iter().filter(|get| is_dead(get));
         self.dead = dead.map(|get| get.key.clone()).collect();
     }
 
-    /// Whether every deadline has passed at every node, and no copy holds the body of what ended; what is wrong if that
-    /// never happens.
+    /// Returns whether all expiry times have passed at every node and no replica still stores an
+    /// expired value. Fails if that takes too long.
     pub fn let_go(
         &self,
         nodes: &[SimNode],
@@ -111,12 +114,12 @@ impl Deadlines {
             for (owner, held) in owners_of(nodes, key) {
                 let ended = held.is_some_and(|held| held.ends_ms().is_some());
                 let lies = held.is_some_and(|held| held.kind() == Some(Kind::Value));
-                if ended && lies && wall_ms < passed_ms + LET_GO_WITHIN_MS {
+                if ended && lies && wall_ms < passed_ms + DROPPED_WITHIN_MS {
                     return Ok(false);
                 }
                 if ended && lies {
                     return Err(format!(
-                        "{owner} still holds the body of {key}, which ended: {held:?}"
+                        "{owner} still stores the expired value of {key}: {held:?}"
                     ));
                 }
             }
@@ -124,7 +127,8 @@ impl Deadlines {
         Ok(true)
     }
 
-    /// Everything was read once more, after that.
+    /// Checks the second final read: no dead or expired key is returned, and dropping expired
+    /// values has caused no repair.
     pub fn second_read(
         &self,
         nodes: &[SimNode],
@@ -145,7 +149,7 @@ impl Deadlines {
         match self.repairs {
             Some((before, epoch)) => match repairs(nodes) {
                 (now, at) if at == epoch && now > before => Err(format!(
-                    "letting go of what ended made copies mend each other: {before} comparisons, then {now}"
+                    "dropping expired values caused repairs: {before} exchanges, then {now}"
                 )),
                 _ => Ok(()),
             },
@@ -154,7 +158,7 @@ impl Deadlines {
     }
 }
 
-/// A get that sees the value of an earlier SET than one acknowledged before it began.
+/// Fails if a get returned a value that an acknowledged write had already replaced.
 fn undone(history: &History, get: &GetRecord) -> Result<(), String> {
     let Some(saw) = get.saw.as_ref().filter(|saw| !saw.fallback) else {
         return Ok(());
@@ -176,13 +180,13 @@ fn undone(history: &History, get: &GetRecord) -> Result<(), String> {
     }
 }
 
-/// A get that finds a value dead of a deadline that nobody gave it.
+/// Fails if a get found a value expired at a time that no client set.
 fn unexplained(history: &History, get: &GetRecord) -> Result<(), String> {
     let Some(saw) = get.saw.as_ref().filter(|saw| !saw.live) else {
         return Ok(());
     };
     let set = history.puts.iter().find(|put| {
-        let stamp = by_anybody(put).map(|(_, stamp)| stamp);
+        let stamp = by_any_replicas(put).map(|(_, stamp)| stamp);
         put.key == get.key && !put.delete && stamp.is_some() && stamp == saw.version.stamp()
     });
     let Some(set) = set else {
@@ -197,12 +201,12 @@ fn unexplained(history: &History, get: &GetRecord) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "a get of {} found put {} dead, under {:?}, of no deadline that it was given",
+        "a get of {} found put {} expired, under {:?}, at a time that no client set",
         get.key, set.number, saw.version
     ))
 }
 
-/// A get that sees a value, and not the deadline that was acknowledged for it before.
+/// Fails if a get returned a value without an expiry update that was acknowledged earlier.
 fn missed(history: &History, get: &GetRecord) -> Result<(), String> {
     let Some(saw) = get.saw.as_ref().filter(|saw| !saw.fallback) else {
         return Ok(());
@@ -211,7 +215,7 @@ fn missed(history: &History, get: &GetRecord) -> Result<(), String> {
         let held = saw.version.deadline().filter(|held| held.of == of);
         if saw.version.stamp() == Some(of) && held.is_none_or(|held| held.stamp < stamp) {
             return Err(format!(
-                "a get of {} begun at {} ms saw {held:?}, the deadline {stamp} was acknowledged before",
+                "a get of {} begun at {} ms saw {held:?}, but the expiry update {stamp} was acknowledged before",
                 get.key, get.began_ms
             ));
         }
@@ -219,7 +223,7 @@ fn missed(history: &History, get: &GetRecord) -> Result<(), String> {
     Ok(())
 }
 
-/// A deadline that ended below one acknowledged before it began.
+/// Fails unless an expiry update has a higher timestamp than those acknowledged before it began.
 fn later_is_higher(
     expire: &Expire,
     earlier: impl IntoIterator<Item = (Stamp, Stamp)>,
@@ -231,7 +235,7 @@ fn later_is_higher(
     match higher {
         None => Ok(()),
         Some((_, before)) => Err(format!(
-            "a deadline of {} ended at {stamp}, below {before} that was acknowledged before it began",
+            "an expiry update of {} has timestamp {stamp}, below {before} that was acknowledged before it began",
             expire.key
         )),
     }
@@ -241,7 +245,7 @@ fn is_dead(get: &GetRecord) -> bool {
     get.saw.as_ref().is_some_and(|saw| !saw.live)
 }
 
-/// When a put was acknowledged, and its stamp, if only owners voted.
+/// Returns the time and the timestamp of a put's acknowledgement, if only owners voted.
 fn by_owners(put: &PutRecord) -> Option<(u64, Stamp)> {
     match &put.end {
         Some((
@@ -255,14 +259,15 @@ fn by_owners(put: &PutRecord) -> Option<(u64, Stamp)> {
     }
 }
 
-fn by_anybody(put: &PutRecord) -> Option<(u64, Stamp)> {
+fn by_any_replicas(put: &PutRecord) -> Option<(u64, Stamp)> {
     match &put.end {
         Some((at, Put::Acknowledged { stamp, .. })) => Some((*at, *stamp)),
         _ => None,
     }
 }
 
-/// The deadlines of `key` that owners alone acknowledged before: the value each is for, and its stamp.
+/// Returns the expiry updates of `key` that owners alone acknowledged before `before_ms`, as the
+/// timestamps of the value and of the update.
 fn acknowledged<'h>(
     history: &'h History,
     key: &'h str,
@@ -275,7 +280,7 @@ fn acknowledged<'h>(
     })
 }
 
-/// The newest deadline that was acknowledged for each value, whoever voted.
+/// Returns the newest acknowledged expiry update of each value, even if a fallback voted.
 fn acknowledged_anywhere(history: &History) -> impl Iterator<Item = (&str, Stamp, Stamp)> {
     let mut newest: BTreeMap<(&str, Stamp), Stamp> = BTreeMap::new();
     for expire in &history.expires {
@@ -289,7 +294,7 @@ fn acknowledged_anywhere(history: &History) -> impl Iterator<Item = (&str, Stamp
         .map(|((key, of), stamp)| (key, of, stamp))
 }
 
-/// What each owner of `key` holds of it.
+/// Returns the version of `key` at each owner.
 fn owners_of<'n>(
     nodes: &'n [SimNode],
     key: &str,
@@ -310,9 +315,10 @@ fn owners_of<'n>(
     })
 }
 
-/// Whether a copy holds the trace of a dead part as of a time to come, as a wrong clock has dated it. Copies that found out earlier let go of
-/// it first, and then get it from that one, once.
-fn has_trace_ahead(nodes: &[SimNode]) -> bool {
+/// Returns whether a replica has an expired-value marker that a wrong clock dated in the future.
+/// Replicas with an earlier date reap theirs first and then receive this one, which causes one
+/// legitimate repair.
+fn has_future_marker(nodes: &[SimNode]) -> bool {
     nodes.iter().any(|node| {
         let wall_ms = node.running.as_ref().map(|it| it.engine.wall_ms());
         let latest_ms = wall_ms.unwrap_or(u64::MAX).saturating_add(CLOCKS_MS);

@@ -1,5 +1,6 @@
-//! Promise 9, for flushes: what was acknowledged before a flush began is deleted wherever it turns up, what is acknowledged
-//! after it is never lost to it, and its floor never falls, as long as no fallback voted.
+//! Invariant 9, for flushes: a write acknowledged before a flush began is deleted everywhere, a
+//! write begun after it completed survives it, and the flush watermark never decreases. Writes in
+//! which a fallback voted are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,37 +17,38 @@ use crate::check::versions;
 use crate::history::{Got, History, Put};
 use crate::node::SimNode;
 
-/// How often all copies are looked at: it costs.
+/// The interval between scans of all replicas, which are expensive.
 const EVERY_MS: u64 = 200;
-/// More than are created in any life.
+/// An upper bound on the number of keyspaces that a run creates.
 const KEYSPACES: u32 = 200;
 
-/// Compares what was put and got with the flushes between.
+/// Checks puts and gets against the flushes between them.
 #[derive(Debug, Default)]
 pub struct Flushed {
-    /// The highest floor of `default` in any ring that was adopted.
+    /// The highest flush watermark of `default` in any adopted ring.
     floor: u64,
-    /// The keyspaces that any such ring has dropped.
+    /// The keyspaces that any adopted ring has dropped.
     dropped: BTreeSet<u32>,
-    /// The rings that were adopted, by lineage and epoch, and the floor of each: it only rises.
+    /// The watermark of each adopted ring, by cluster ID and epoch.
     floors: BTreeMap<(u128, u64), u64>,
-    /// The floor of the first ring that each node was a full member of: what it brought along is lifted above.
+    /// The watermark of the first ring in which each node was a full member. The data that the node
+    /// had before is restamped above it.
     joined: BTreeMap<NodeName, u64>,
-    /// Flushes, puts and gets looked at already.
+    /// The flushes, puts and gets that have been checked.
     flushes: usize,
-    puts: Looked,
-    gets: Looked,
-    looked_ms: u64,
+    puts: Checked,
+    gets: Checked,
+    checked_ms: u64,
 }
 
-/// Which of many that end in any order were looked at.
+/// The checked subset of requests that complete in any order.
 #[derive(Debug, Default)]
-struct Looked {
+struct Checked {
     open: usize,
     ended: BTreeSet<usize>,
 }
 
-impl Looked {
+impl Checked {
     fn is_new(&self, number: usize) -> bool {
         number >= self.open && !self.ended.contains(&number)
     }
@@ -60,7 +62,8 @@ impl Looked {
 }
 
 impl Flushed {
-    /// What lies there or below under this store key is dead by some ring that a node has.
+    /// Returns the highest watermark for a store key in any node's ring. Entries at or below it are
+    /// deleted.
     pub fn floor_of(&self, store_key: &[u8]) -> u64 {
         match StoreKey::keyspace_of(store_key).unwrap_or(DEFAULT_KEYSPACE) {
             DEFAULT_KEYSPACE => self.floor,
@@ -69,7 +72,7 @@ impl Flushed {
         }
     }
 
-    /// Whether a write of `key` at `stamp` may be gone because a flush killed it, or will.
+    /// Returns whether a flush has deleted, or will delete, a write of `key` at `stamp`.
     pub fn may_be_dead(&self, key: &str, stamp: Stamp) -> bool {
         let keyspace = keyspace_of(key);
         if keyspace != DEFAULT_KEYSPACE {
@@ -84,7 +87,7 @@ impl Flushed {
         }
     }
 
-    /// A ring is on a node's disk as the one that it routes by.
+    /// Records a ring that a node has persisted or adopted. Fails if it lowers the watermark.
     pub fn adopted(&mut self, ring: &Ring) -> Result<(), String> {
         let floor = ring.keyspaces.floors().of(0);
         let floors = ring.keyspaces.floors();
@@ -95,7 +98,7 @@ impl Flushed {
         let mut earlier = self.floors.range((cluster, 0)..(cluster, epoch));
         if let Some((_, before)) = earlier.next_back().filter(|(_, before)| **before > floor) {
             return Err(format!(
-                "epoch {epoch} lowers the floor from {before} to {floor}"
+                "epoch {epoch} lowers the flush watermark from {before} to {floor}"
             ));
         }
         self.floor = self.floor.max(floor);
@@ -108,12 +111,12 @@ impl Flushed {
         Ok(())
     }
 
-    /// Looks at what every copy shows, when it is time: also one that is not swept yet shows nothing dead.
+    /// Periodically checks that no replica exposes a flushed entry, even before it is purged.
     pub fn shown(&mut self, nodes: &[SimNode], now_ms: u64) -> Result<(), String> {
-        if now_ms < self.looked_ms + EVERY_MS {
+        if now_ms < self.checked_ms + EVERY_MS {
             return Ok(());
         }
-        self.looked_ms = now_ms;
+        self.checked_ms = now_ms;
         for node in nodes {
             let Some(running) = &node.running else {
                 continue;
@@ -130,7 +133,9 @@ impl Flushed {
                     let version = Version::peek(&entry).map_err(|e| e.to_string())?;
                     if version.newest() <= floor {
                         let name = &node.name;
-                        return Err(format!("{name} shows {version}, which is dead by {floor}"));
+                        return Err(format!(
+                            "{name} exposes {version} despite the flush watermark {floor}"
+                        ));
                     }
                 }
             }
@@ -138,14 +143,14 @@ impl Flushed {
         Ok(())
     }
 
-    /// Looks at what has ended since.
+    /// Checks the requests that have completed since the last call.
     pub fn step(&mut self, history: &History) -> Result<(), String> {
         let acknowledged = history.flushes.iter().filter(|f| f.acknowledged.is_some());
         let count = acknowledged.count();
         if count > self.flushes {
             self.flushes = count;
-            // Also what was looked at before this one.
-            self.puts = Looked::default();
+            // Recheck the earlier puts against the new flush.
+            self.puts = Checked::default();
         }
         let flushes = flushes(history);
         for (number, put) in history.puts.iter().enumerate().skip(self.puts.open) {
@@ -180,7 +185,8 @@ impl Flushed {
     }
 }
 
-/// When each flush began and ended, and the floor then. A flush that finds nothing, by a clock that is behind, leaves the one before.
+/// Returns the start time, end time and resulting watermark of each acknowledged flush. A flush by
+/// a lagging clock leaves the previous watermark in place.
 fn flushes(history: &History) -> Vec<(u64, u64, u64)> {
     let flushes = history.flushes.iter();
     let ended = flushes.filter_map(|flush| Some((flush.began_ms, flush.acknowledged?)));
@@ -196,7 +202,7 @@ fn flushes(history: &History) -> Vec<(u64, u64, u64)> {
     ended
 }
 
-/// The floor of what lies under `key`, by a node's own ring.
+/// Returns the watermark for `key` in a node's own ring.
 fn floor_in(view: &View, key: &[u8]) -> u64 {
     let keyspace = StoreKey::keyspace_of(key).unwrap_or(DEFAULT_KEYSPACE);
     view.floors().of(keyspace)
@@ -215,13 +221,13 @@ fn put_keeps(
         if ended_ms < flush_began_ms && stamp.time > floor {
             return Err(format!(
                 "a put of {key} at {stamp} ended at {ended_ms} ms, before the flush that began at {flush_began_ms} ms, \
-                 and outlives its floor {floor}"
+                 and survives its watermark {floor}"
             ));
         }
         if began_ms > flushed_ms && stamp.time <= floor {
             return Err(format!(
                 "a put of {key} at {stamp} began at {began_ms} ms, after the flush that ended at {flushed_ms} ms, and is \
-                 lost to its floor {floor}"
+                 deleted by its watermark {floor}"
             ));
         }
     }
@@ -240,20 +246,20 @@ fn get_keeps(
     for &(_, flushed_ms, floor) in flushes {
         if began_ms > flushed_ms && read.time <= floor {
             return Err(format!(
-                "a get of {key} begun at {began_ms} ms read {read}, which the flush that ended at {flushed_ms} ms killed"
+                "a get of {key} begun at {began_ms} ms read {read}, which the flush that ended at {flushed_ms} ms deleted"
             ));
         }
     }
     Ok(())
 }
 
-/// Who brought `key` along into the cluster that the others join.
+/// Returns the joining node to which `key` was written before it joined, if any.
 fn brought_by(key: &str) -> Option<NodeName> {
     let (node, _) = key.split_once('-')?;
     (node != "n1").then(|| NodeName::from(node))
 }
 
-/// Once settled nothing dead is on any disk.
+/// Fails if any disk still has a flushed entry. Called after convergence.
 pub fn swept(nodes: &[SimNode]) -> Result<(), String> {
     for node in nodes.iter().filter(|node| !node.left) {
         let Some(running) = &node.running else {
@@ -263,7 +269,7 @@ pub fn swept(nodes: &[SimNode]) -> Result<(), String> {
         for (key, version) in versions(node) {
             let floor = floor_in(&view, &key);
             if version.newest() <= floor {
-                return Err(format!("{} keeps {version}, which is dead", node.name));
+                return Err(format!("{} keeps {version}, which was flushed", node.name));
             }
         }
     }

@@ -1,5 +1,6 @@
-//! Promise 3: each acknowledged write that is not superseded is in some copy, hint or undropped source, as long as
-//! fewer than w of its holders lost their disks; and once settled, in all of them.
+//! Invariant 3: every acknowledged write that is not superseded is stored in some replica, hint or
+//! undropped handoff source, as long as fewer than W of its holders have lost their disks. After
+//! convergence, every owner stores it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,30 +20,31 @@ use crate::disk::Crash;
 use crate::history::History;
 use crate::node::SimNode;
 
-/// How often all disks are read: it costs.
+/// The interval between scans of all disks, which are expensive.
 const EVERY_MS: u64 = 200;
-/// What was written so shortly before a power cut may not be synced: the interval, and a disk's delay.
+/// How long a write may remain unsynced: the sync interval plus the disk's latency.
 const UNSYNCED_MS: u64 = 150;
-/// A disk that forgot everything is refilled, and what hints it held are made up for among the owners, within this; or later,
-/// where what it held lies on one other disk alone still.
-const REFILLED_MS: u64 = 6_000;
+/// The minimum time for a lost disk to be rebuilt, and for the owners to repair the writes whose
+/// hints it held. It takes longer while one of those writes is on only one disk.
+const REBUILT_MS: u64 = 6_000;
 
-/// Looks for acknowledged writes on all disks.
+/// Checks that acknowledged writes exist on some disk.
 #[derive(Default)]
 pub struct Held {
-    looked_ms: u64,
+    checked_ms: u64,
     now_ms: u64,
-    /// The last power cut of each machine.
+    /// The time of each host's last power cut.
     cut: BTreeMap<NodeName, u64>,
-    /// Disks that forgot everything and may not be refilled yet, and since when.
+    /// The time of loss of each disk that may not be rebuilt yet.
     forgot: BTreeMap<NodeName, u64>,
     excused: bool,
     excused_keys: BTreeSet<String>,
 }
 
 impl Held {
-    /// A node crashed; only what loses writes matters here. More than the promises speak of is excused: for the whole
-    /// life when w replicas were lost at once, for a key when the only node that ever had it lost it.
+    /// Records a crash that may lose writes. Losses beyond the guarantees are excused: for the
+    /// whole run if W replicas were lost at once, and for one key if the only node that had it lost
+    /// it.
     pub fn crashed(&mut self, nodes: &[SimNode], at: usize, how: Crash, history: &History) {
         let node = &nodes[at];
         let (name, now_ms) = (node.name.clone(), self.now_ms);
@@ -66,7 +68,8 @@ impl Held {
                 .as_ref()
                 .is_some_and(|(at, _)| at + UNSYNCED_MS > now_ms);
             let key = store_key(&put.key);
-            // One replica acknowledged it. Who is about to drop a copy may have seen already that who lost it held it.
+            // Only one replica acknowledged it. A replica that is about to be dropped does not
+            // count: it may already have confirmed that the crashed node had the key.
             let keeps =
                 |other: &SimNode| other.disk.entry(&key).is_some() && !is_leaving(other, &key);
             let elsewhere = nodes.iter().any(keeps);
@@ -76,8 +79,9 @@ impl Held {
         }
     }
 
-    /// A node ends that was removed by force so long ago that nobody takes anything from it: what it alone acknowledged before
-    /// it joined was given up by whoever removed it.
+    /// Records the exit of a node that was force-removed so long ago that its peers no longer
+    /// accept its data. The writes that only it acknowledged before joining are excused, because
+    /// the operator gave them up.
     pub fn given_up(&mut self, nodes: &[SimNode], at: usize, history: &History) {
         let node = &nodes[at];
         let own = format!("{}-", node.name);
@@ -92,34 +96,34 @@ impl Held {
         }
     }
 
-    /// Whether more disks were lost at once than the promises speak of.
+    /// Returns whether more disks were lost at once than the guarantees tolerate.
     pub fn is_excused(&self) -> bool {
         self.excused
     }
 
-    /// Whether all disks are looked at in the step of `now_ms`.
+    /// Returns whether the step at `now_ms` scans all disks.
     pub fn is_due(&self, now_ms: u64) -> bool {
-        now_ms >= self.looked_ms + EVERY_MS
+        now_ms >= self.checked_ms + EVERY_MS
     }
 
-    /// Whether every disk that forgot is refilled, so that one may forget again.
+    /// Returns whether every lost disk has been rebuilt, so that another may be lost.
     pub fn is_whole(&self) -> bool {
         self.forgot.is_empty()
     }
 
-    /// Whether the only node that ever had `key` lost it.
+    /// Returns whether the only node that ever had `key` lost it.
     pub fn excuses(&self, key: &str) -> bool {
         self.excused_keys.contains(key)
     }
 
-    /// The newest version of each key that was acknowledged and may not be lost.
+    /// Returns the newest acknowledged version of each key whose loss is not excused.
     pub fn newest<'h>(&self, history: &'h History, flushed: &Flushed) -> BTreeMap<&'h str, Stamp> {
         let mut newest = history.newest_acknowledged();
         newest.retain(|key, stamp| !self.excuses(key) && !flushed.may_be_dead(key, *stamp));
         newest
     }
 
-    /// The same without what was deleted and let go of.
+    /// Like [`Held::newest`], but without the versions whose tombstones were reaped.
     pub fn newest_kept<'h>(
         &self,
         history: &'h History,
@@ -130,16 +134,17 @@ impl Held {
         newest
     }
 
-    /// A disk that forgot counts again when none of its copies catches up any more, and nothing is left that it and one other held.
-    fn note_refilled(&mut self, nodes: &[SimNode], lies_on_one: bool) {
-        if lies_on_one {
+    /// Marks a lost disk as rebuilt once none of its replicas is catching up and no write is left
+    /// on a single disk.
+    fn note_rebuilt(&mut self, nodes: &[SimNode], is_on_one_disk: bool) {
+        if is_on_one_disk {
             return;
         }
         let now_ms = self.now_ms;
-        let is_refilled = |name: &NodeName| {
+        let is_rebuilt = |name: &NodeName| {
             let node = nodes.iter().find(|node| node.name == *name);
             let running = node.and_then(|node| node.running.as_ref());
-            // A folder that was lost is refilled only when its node is a member again.
+            // A lost data directory is rebuilt only after its node has rejoined.
             let member = running.filter(|it| it.engine.view().ring().members.len() > 1);
             let report = member.map(|running| running.engine.host().report());
             report.is_some_and(|report| {
@@ -148,10 +153,10 @@ impl Held {
             })
         };
         self.forgot
-            .retain(|name, since| *since + REFILLED_MS > now_ms || !is_refilled(name));
+            .retain(|name, since| *since + REBUILT_MS > now_ms || !is_rebuilt(name));
     }
 
-    /// Looks, when it is time.
+    /// Periodically scans all disks. Fails if an acknowledged write is on none.
     pub fn step(
         &mut self,
         nodes: &[SimNode],
@@ -163,7 +168,7 @@ impl Held {
         if self.excused || !self.is_due(now_ms) {
             return Ok(());
         }
-        self.looked_ms = now_ms;
+        self.checked_ms = now_ms;
         let newest = self.newest_kept(history, gone);
         let mut found: BTreeMap<Bytes, BTreeMap<&NodeName, Stamp>> = BTreeMap::new();
         for node in nodes.iter().filter(|node| !node.left) {
@@ -190,7 +195,7 @@ impl Held {
                 }
             });
         }
-        let mut lies_on_one = false;
+        let mut is_on_one_disk = false;
         for (key, stamp) in newest {
             let held = found.get(&store_key(key)).into_iter().flatten();
             let mut holders = held.filter(|(_, held)| **held >= stamp);
@@ -200,17 +205,18 @@ impl Held {
                         "{key} at {stamp} was acknowledged and is on no disk"
                     ));
                 }
-                // What a node acknowledged alone, and still has alone, is looked at when it crashes.
-                (Some((only, _)), None) => lies_on_one |= !key.starts_with(&format!("{only}-")),
+                // A write that only one node acknowledged, and only it stores, is handled when that
+                // node crashes.
+                (Some((only, _)), None) => is_on_one_disk |= !key.starts_with(&format!("{only}-")),
                 _ => {}
             }
         }
-        self.note_refilled(nodes, lies_on_one);
+        self.note_rebuilt(nodes, is_on_one_disk);
         Ok(())
     }
 }
 
-/// Whether its copy of the key's partition is one that it is about to drop.
+/// Returns whether the node is about to drop its replica of the key's partition.
 fn is_leaving(node: &SimNode, key: &[u8]) -> bool {
     let (Some(running), [_, _, high, low, ..]) = (&node.running, key) else {
         return false;
@@ -225,14 +231,16 @@ fn is_leaving(node: &SimNode, key: &[u8]) -> bool {
     host.inspect(copy, |phase, _| is_draining(phase)) == Some(true)
 }
 
-/// Whether the node stands in w places of a row: then its loss is that of w replicas.
+/// Returns whether the node fills W positions of a replica set, so that its loss is that of W
+/// replicas.
 fn is_quorum_alone(node: &SimNode) -> bool {
     let stored = node.ring_file.lock();
     let mut rows = stored.iter().flat_map(|stored| &stored.ring.rows);
     rows.any(|row| row.iter().filter(|owner| **owner == node.name).count() > row.len() / 2)
 }
 
-/// Once settled: every owner holds the newest acknowledged version of every key.
+/// Fails unless every owner has the newest acknowledged version of every key. Called after
+/// convergence.
 pub fn everywhere(nodes: &[SimNode], newest: &BTreeMap<&str, Stamp>) -> Result<(), String> {
     let Some(running) = nodes[0].running.as_ref() else {
         return Ok(());
@@ -254,13 +262,13 @@ pub fn everywhere(nodes: &[SimNode], newest: &BTreeMap<&str, Stamp>) -> Result<(
     Ok(())
 }
 
-/// The number of the keyspace in which `key` lies: it ends with it where that is not `default`, as `k3@2` does.
+/// Returns the keyspace ID of `key`. Keys outside `default` have it as a suffix, as in `k3@2`.
 pub fn keyspace_of(key: &str) -> u32 {
     let number = key.split_once('@').and_then(|(_, it)| it.parse().ok());
     number.unwrap_or(DEFAULT_KEYSPACE)
 }
 
-/// Where a key lies.
+/// Returns the storage key of `key`.
 pub fn store_key(key: &str) -> Bytes {
     let slot = Slot::of(key.as_bytes());
     StoreKey::entry(Space::Data, 1, slot.0, keyspace_of(key), key.as_bytes())

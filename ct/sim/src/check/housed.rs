@@ -1,4 +1,5 @@
-//! Promise 17: after the last fault each group comes to rest where the ring wants it, with equal states, and nowhere else.
+//! Invariant 17: after the last fault, each Raft group converges on exactly the nodes that the ring
+//! specifies, with equal states.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use rkv_ring::NodeName;
 
 use crate::node::SimNode;
 
-/// Whether all groups have.
+/// Fails with the reason unless all groups have converged.
 pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
     let there = nodes.iter().filter(|node| !node.left);
     let there: Vec<&SimNode> = there.collect();
@@ -21,7 +22,7 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
     }
     for group in &listed {
         if group.is_expected || group.wish.is_some() {
-            return Err(format!("a wish is not carried out: {group:?}"));
+            return Err(format!("a split or merge is pending: {group:?}"));
         }
         let of = |node: &&SimNode| -> Option<(Glance, Vec<_>)> {
             let groups = &node.running.as_ref()?.strong.as_ref()?.groups;
@@ -37,7 +38,7 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
         let housed: BTreeSet<&NodeName> = replicas.iter().map(|(node, ..)| *node).collect();
         if wanted != housed {
             return Err(format!(
-                "a group is wanted on {wanted:?} and is on {housed:?}"
+                "a group should be on {wanted:?} but is on {housed:?}"
             ));
         }
         let voters: BTreeSet<_> = replicas.iter().map(|(_, it, _)| it.id.clone()).collect();
@@ -45,11 +46,11 @@ pub fn settled(nodes: &[SimNode]) -> Result<(), String> {
         for (node, glance, rows) in &replicas {
             let status = &glance.status;
             if status.members.is_joint() || status.members.voters != voters {
-                return Err(format!("{node} knows of other voters: {status:?}"));
+                return Err(format!("{node} has different voters: {status:?}"));
             }
             let is_done = status.commit == status.last && glance.shown == status.last;
             if !is_done || status.last != first.status.last {
-                return Err(format!("{node} has not applied all: {glance:?}"));
+                return Err(format!("{node} has unapplied entries: {glance:?}"));
             }
             if rows != state {
                 return Err(format!("the state of {node} differs"));

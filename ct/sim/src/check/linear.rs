@@ -1,8 +1,9 @@
-//! Promise 14: every command on a strong keyspace takes effect once, at one moment between its request and its reply.
+//! Invariant 14: the strong keyspace is linearizable. Every command takes effect once, at one
+//! moment between its request and its reply.
 //!
-//! So of each key there is one order of all commands in which each reply is right, and which no clock contradicts. Numbers
-//! are written once, which makes that order easy to look for. A command that nobody answered may take effect at any time
-//! after its beginning, or never.
+//! So each key must have a total order of its commands that explains every reply and respects real
+//! time. Written values are unique, which makes that order easy to find. A command without a reply
+//! may take effect at any time after its start, or never.
 //!
 //! Counters, append-only lists and registers are checked here; `queue`, `stream` and `lease` check
 //! blocking pops, streams and TTLs.
@@ -15,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::commands::{Command, Commands, Deed, Fate};
 
-/// Whether there is such an order for each key.
+/// Fails if a reply was unexpected or the history of any key is not linearizable.
 pub fn all(commands: &Commands) -> Result<(), String> {
     if let Some(odd) = commands.odd() {
         return Err(odd.clone());
@@ -62,14 +63,14 @@ fn empty_after(of: &[&Command], empty: &Command) -> u64 {
     earlier.fold(empty.began, |last, (_, moment)| last.max(moment))
 }
 
-/// A command with its place in the order: behind so many writes, its own included.
+/// A command with its position in the order: the number of writes up to and including it.
 struct Placed<'a> {
     command: &'a Command,
     place: u64,
     writes: bool,
 }
 
-/// Whether nobody who began after another had ended has a place before it.
+/// Fails if a command is ordered before one that completed before it began.
 fn in_order(mut all: Vec<Placed<'_>>) -> Result<(), String> {
     all.sort_by_key(|placed| placed.command.began);
     let mut ended: Vec<&Placed<'_>> = all.iter().collect();
@@ -114,7 +115,7 @@ fn counter(of: &[&Command]) -> Result<(), String> {
             return Err(format!("{command:?} gets the reply of {other:?}"));
         }
         if place > begun(command.ended) {
-            return Err(format!("{command:?} counts more than was asked for"));
+            return Err(format!("{command:?} exceeds the number of increments"));
         }
         placed.push(Placed {
             command,
@@ -134,11 +135,11 @@ fn list(of: &[&Command]) -> Result<(), String> {
     let longest: &[u64] = longest.map_or(&[], |(_, reply)| reply);
     let places: BTreeMap<u64, u64> = longest.iter().copied().zip(1..).collect();
     if places.len() < longest.len() {
-        return Err(format!("something was pushed twice: {longest:?}"));
+        return Err(format!("an element was pushed twice: {longest:?}"));
     }
     for (command, reply) in seen {
         if !longest.starts_with(reply) {
-            return Err(format!("{command:?} is no beginning of {longest:?}"));
+            return Err(format!("{command:?} is not a prefix of {longest:?}"));
         }
     }
     let mut placed = Vec::new();
@@ -154,7 +155,9 @@ fn list(of: &[&Command]) -> Result<(), String> {
                 };
                 let is_behind = at.is_none() && said > Some(longest.len() as u64);
                 if said.is_some() && said != at && !is_behind {
-                    return Err(format!("{command:?} is not where it was put: {longest:?}"));
+                    return Err(format!(
+                        "{command:?} is at the wrong position in: {longest:?}"
+                    ));
                 }
                 let Some(place) = said.or(at) else {
                     continue;
@@ -171,13 +174,14 @@ fn list(of: &[&Command]) -> Result<(), String> {
         });
     }
     if !unasked.is_empty() {
-        return Err(format!("nobody asked to push {unasked:?}"));
+        return Err(format!("no client pushed {unasked:?}"));
     }
     in_order(placed)
 }
 
-/// A write and all that read it: from its first end to its last beginning it was the value, or it was at some moment between
-/// its last beginning and its first end.
+/// The interval of a write and all reads of its value. In a forward zone, the register held the
+/// value from the first completion to the last start. In a backward zone, it held the value at some
+/// moment between the last start and the first completion.
 struct Zone {
     value: Option<u64>,
     first_end: u64,
@@ -195,8 +199,9 @@ impl Zone {
     }
 }
 
-/// Gibbons and Korach, Testing Shared Memories, 1997: with values that are written once there is an order if and only if no two
-/// forward zones overlap, and none holds a whole backward zone.
+/// Checks a register by Gibbons and Korach, Testing Shared Memories, 1997: with unique values, a
+/// history is linearizable if and only if no two forward zones overlap and none contains a backward
+/// zone.
 fn register(of: &[&Command]) -> Result<(), String> {
     let nothing = Zone {
         value: None,
@@ -233,7 +238,7 @@ fn register(of: &[&Command]) -> Result<(), String> {
         if let Some(number) = value {
             let write = written.get(&number);
             let Some(write) = write.filter(|write| write.began < command.ended) else {
-                return Err(format!("{command:?} reads what nobody had written"));
+                return Err(format!("{command:?} reads a value that was not written"));
             };
             zone.takes_in(write);
         }
@@ -244,7 +249,7 @@ fn register(of: &[&Command]) -> Result<(), String> {
     for pair in forward.windows(2) {
         if pair[1].first_end < pair[0].last_beginning {
             let (one, other) = (pair[0].value, pair[1].value);
-            return Err(format!("{one:?} and {other:?} take turns"));
+            return Err(format!("{one:?} and {other:?} are read alternately"));
         }
     }
     for zone in &backward {
@@ -268,9 +273,8 @@ mod tests {
         all(&history(steps))
     }
 
-    /// Lost without it: the check lets a lost increment pass, or one that was made twice.
     #[test]
-    fn counters_have_one_order() {
+    fn nonlinearizable_counter_is_caught() {
         use Deed::{Count, Increment};
         let first = (Increment, 1, 2, &[1][..]);
         assert!(judge(&[first, (Increment, 3, 4, &[2]), (Count, 5, 6, &[2])]).is_ok());
@@ -281,9 +285,8 @@ mod tests {
         assert!(judge(&[(Increment, 1, 4, &[2]), (Increment, 2, 3, &[1])]).is_ok());
     }
 
-    /// Lost without it: the check lets a lost element pass, or one that moved.
     #[test]
-    fn lists_have_one_order() {
+    fn lost_and_reordered_list_elements_are_caught() {
         use Deed::{List, Push};
         let (seven, eight) = ((Push(7), 1, 2, &[1][..]), (Push(8), 3, 4, &[2][..]));
         assert!(judge(&[seven, eight, (List, 5, 6, &[7, 8])]).is_ok());
@@ -296,9 +299,8 @@ mod tests {
         assert!(judge(&[seven, eight, late, (List, 8, 10, &[7, 9, 8])]).is_err());
     }
 
-    /// Lost without it: the check lets a read pass that shows what was overwritten.
     #[test]
-    fn registers_have_one_order() {
+    fn stale_register_read_is_caught() {
         use Deed::{Get, Set};
         let (one, two) = ((Set(1), 1, 2, &[][..]), (Set(2), 3, 4, &[][..]));
         assert!(judge(&[(Get, 0, 1, &[]), one, two, (Get, 5, 6, &[2])]).is_ok());

@@ -1,30 +1,30 @@
-//! The promises that the simulator checks at every step, one a file.
+//! The invariants that the simulator checks, one per file.
 //!
-//! | file | promise |
+//! | file | invariant |
 //! |---|---|
-//! | [`one_ring`] | 1: one chosen ring an epoch, its parent the one before |
-//! | [`one_answerer`] | 2: once a new owner has answered, the old one does not |
-//! | [`held`] | 3: an acknowledged write is in some copy, hint or undropped source |
-//! | [`cover`] | 4: what is dropped is synced at an owner |
-//! | [`quorum_meets`] | 5: a later get sees an acknowledged put |
-//! | [`votes`] | 6: only copies that count vote; "not applied" is on no disk |
-//! | [`order`] | 7: a later put ends higher |
-//! | [`reaped`] | 8: what is let go of cannot be contradicted any more |
-//! | [`deadlines`] | 9: an EXPIRE never undoes a SET, and what has ended never comes back |
-//! | [`flushed`] | 9: what was flushed is dead, what came later is not |
-//! | [`converges`] | 10: in the end all copies are equal and nothing is under way |
-//! | [`answered`] | 11: a get is answered while as many owners as it needs are healthy |
-//! | [`tried`] | 12: a fallback stands in only for an owner that was tried |
-//! | [`clocks`] | 13: what a read shows lives by true time, whatever its node's clock says |
-//! | [`linear`] | 14: a command on a strong keyspace takes effect once, between its request and its reply |
-//! | [`one_leader`] | 15: a group has one leader a term, and nobody forgets a vote |
-//! | [`committed`] | 16: a committed entry is never lost or changed, and replicas are equal where they are equally far |
-//! | [`housed`] | 17: in the end each group is where the ring wants it |
-//! | [`collections`] | 18: of a hash is read what was written, and never a rest of what was deleted |
-//! | [`counters`] | 19: no count is lost, and none is there twice |
-//! | [`siblings`] | 20: no value is lost that its successor has not seen |
+//! | [`one_ring`] | 1: one ring is chosen per epoch, and its parent is the previous one |
+//! | [`one_answerer`] | 2: once a new owner has served a request, the old one serves none |
+//! | [`held`] | 3: an acknowledged write is in some replica, hint or handoff source |
+//! | [`cover`] | 4: the entries of a dropped replica are synced at an owner |
+//! | [`quorum_meets`] | 5: a get sees every put acknowledged before it began |
+//! | [`votes`] | 6: only valid replicas vote; a write reported as not applied is on no disk |
+//! | [`order`] | 7: a later put has a higher timestamp |
+//! | [`reaped`] | 8: a tombstone is reaped only when no older value can return |
+//! | [`deadlines`] | 9: an EXPIRE never undoes a SET, and an expired value never returns |
+//! | [`flushed`] | 9: a flush deletes all earlier writes and no later ones |
+//! | [`converges`] | 10: all replicas become equal and all transfers complete |
+//! | [`answered`] | 11: a get succeeds while R owners are healthy |
+//! | [`tried`] | 12: a fallback replaces only an owner that is suspected or has failed |
+//! | [`clocks`] | 13: keys expire by true time, even at a node with a wrong clock |
+//! | [`linear`] | 14: the strong keyspace is linearizable |
+//! | [`one_leader`] | 15: a group has one leader per term, and no replica forgets its vote |
+//! | [`committed`] | 16: committed entries never change, and replicas apply them identically |
+//! | [`housed`] | 17: each group converges on the nodes that the ring specifies |
+//! | [`collections`] | 18: a hash returns the written fields, and none survives a delete |
+//! | [`counters`] | 19: no increment is lost or applied twice |
+//! | [`siblings`] | 20: a sibling is replaced only by a write that has seen it |
 //! | [`scans`] | 21: a scan returns every key that exists throughout |
-//! | [`available`] | 22: a node that is ready, or reaches a majority, serves what the majority can serve |
+//! | [`available`] | 22: a node that is ready, or reaches a majority, serves requests |
 //! | [`unblocked`] | 23: a request does not stay blocked while its key has an element for it |
 //! | [`full`] | 24: full stores reject the commands that add data, and no others |
 
@@ -69,7 +69,7 @@ pub mod tried;
 pub mod unblocked;
 pub mod votes;
 
-/// Looks at a life from outside.
+/// Passes the events of a run to all checks and keeps the first violation.
 #[derive(Default)]
 pub struct Observer {
     one_ring: one_ring::OneRing,
@@ -87,15 +87,15 @@ pub struct Observer {
     clocks: clocks::Clocks,
     one_leader: one_leader::OneLeader,
     committed: committed::Committed,
-    /// How much of what clients did had ended at the last step.
+    /// The number of client requests that had completed at the last step.
     ended: u64,
-    /// Whether a group lost more stores at once than it can bear.
+    /// Whether a group lost more stores at once than it tolerates.
     has_lost_group: bool,
     broken: Option<String>,
 }
 
 impl Observer {
-    /// A node adopted a ring.
+    /// Records and checks a ring that a node adopted.
     pub fn adopted(&mut self, node: &NodeName, ring: &Arc<Ring>, now_ms: u64) {
         self.clocks.adopted(node, ring, now_ms);
         let adopted = self.one_ring.adopted(node, ring);
@@ -104,42 +104,43 @@ impl Observer {
         self.keep("9 dead stays dead", rises.err());
     }
 
-    /// A node saved a ring state.
+    /// Records and checks a ring state that a node persisted.
     pub fn saved(&mut self, node: &NodeName, stored: &Stored) {
         let saved = self.one_ring.saved(node, stored);
         self.keep("1 one ring", saved.err());
-        // A node that dies before it adopts this ring starts with it.
+        // A node that crashes before it adopts this ring restarts with it.
         let rises = self.flushed.adopted(&stored.ring);
         self.keep("9 dead stays dead", rises.err());
     }
 
-    /// A clock was set, or nodes that did not hear each other do again: until they have, nobody knows who is off.
+    /// Records that a clock was set or connectivity changed. Nodes cannot detect a wrong clock
+    /// until they have exchanged readings again.
     pub fn clocks_disturbed(&mut self, now_ms: u64) {
         self.clocks.disturbed(now_ms);
     }
 
-    /// A node starts: it knows nobody.
+    /// Records that a node started, with no knowledge of its peers' liveness.
     pub fn started(&mut self, node: usize) {
         self.tried.started(node);
     }
 
-    /// A node is told that another is gone.
+    /// Records that `node` suspects `of`.
     pub fn suspects(&mut self, node: usize, of: &NodeName) {
         self.tried.gone(node, of);
     }
 
-    /// A write of a node's disk failed.
+    /// Records that a write to a node's disk failed.
     pub fn disk_failed(&mut self, nodes: &[SimNode], node: usize) {
         self.tried.failed(nodes, node);
     }
 
-    /// A node sends a message.
+    /// Checks a message that a node sends.
     pub fn sends(&mut self, nodes: &[SimNode], from: usize, message: &Message) {
         let sent = self.tried.sends(nodes, from, message);
         self.keep("12 tried", sent.err());
     }
 
-    /// A message is about to be taken.
+    /// Checks a message that is about to be delivered.
     pub fn message(
         &mut self,
         nodes: &[SimNode],
@@ -154,7 +155,8 @@ impl Observer {
         self.keep("6 votes", voted.err());
     }
 
-    /// Get `number` is about to begin at node `by`; `linked`: who is not paused and to be reached from there, in both directions.
+    /// Records the start of get `number` at node `by`. `linked` lists the nodes that are not paused
+    /// and are connected to `by` in both directions.
     pub fn get_begins(
         &mut self,
         nodes: &[SimNode],
@@ -168,34 +170,35 @@ impl Observer {
         self.answered.begins(nodes, (by, linked), number, history);
     }
 
-    /// Something that one node sends to another does not arrive, or late.
+    /// Records that a message between two nodes was lost or delayed.
     pub fn hindered(&mut self, from: usize, to: usize) {
         self.answered.hindered(from, to);
     }
 
-    /// A node stands still.
+    /// Records that a node was paused.
     pub fn paused(&mut self, node: usize) {
         self.answered.paused(node);
     }
 
-    /// A node crashed.
+    /// Records that a node crashed.
     pub fn crashed(&mut self, nodes: &[SimNode], at: usize, how: Crash, history: &History) {
         self.held.crashed(nodes, at, how, history);
     }
 
-    /// A node ends that was removed by force so long ago that nobody takes anything from it.
+    /// Records the exit of a node that was force-removed so long ago that its peers no longer
+    /// accept its data.
     pub fn given_up(&mut self, nodes: &[SimNode], at: usize, history: &History) {
         self.held.given_up(nodes, at, history);
     }
 
-    /// An older state of a node's disk was put back.
+    /// Records that a node's disk was restored from a backup.
     pub fn put_back(&mut self, nodes: &[SimNode], at: usize) {
         self.one_ring.put_back(&nodes[at].name);
         self.one_leader.put_back(&nodes[at].name);
         self.committed.put_back(&nodes[at].name);
     }
 
-    /// These replicas were opened again.
+    /// Checks the Raft replicas that a node has reopened.
     pub fn groups_opened(&mut self, replicas: &[Glance]) {
         for glance in replicas {
             let kept = self.one_leader.opened(glance);
@@ -205,7 +208,7 @@ impl Observer {
         }
     }
 
-    /// The groups of a node have taken a step.
+    /// Checks the Raft groups of a node after a step.
     pub fn groups_seen(&mut self, groups: &Groups) {
         for glance in groups.glances() {
             let leads = self.one_leader.seen(&glance);
@@ -215,7 +218,7 @@ impl Observer {
         }
     }
 
-    /// The groups of a node say something.
+    /// Checks a message that the Raft groups of a node send.
     pub fn groups_say(&mut self, message: &GroupMessage) {
         self.committed.sends(message);
         let said = self.one_leader.sends(message);
@@ -237,42 +240,43 @@ impl Observer {
         self.keep("21 scans", checked.err());
     }
 
-    /// How many entries groups have committed.
+    /// Returns the number of entries that all groups have committed.
     pub fn committed(&self) -> usize {
         self.committed.count()
     }
 
-    /// A group lost more stores at once than it can bear: what it acknowledged may be gone.
+    /// Records that a group lost more stores at once than it tolerates, so that acknowledged writes
+    /// may be lost.
     pub fn excuse_groups(&mut self) {
         self.has_lost_group = true;
     }
 
-    /// Whether one has.
+    /// Returns whether a group lost more stores at once than it tolerates.
     pub fn groups_are_excused(&self) -> bool {
         self.has_lost_group
     }
 
-    /// Whether more disks were lost at once than the promises about data speak of.
+    /// Returns whether more disks were lost at once than the durability guarantees tolerate.
     pub fn is_excused(&self) -> bool {
         self.held.is_excused()
     }
 
-    /// How many traces of what was deleted were let go of.
+    /// Returns the number of reaped tombstones.
     pub fn reaped(&self) -> u64 {
         self.reaped.count()
     }
 
-    /// How many gets were answered only after those that they had spared were asked too.
+    /// Returns the number of gets that completed only after a hedged request.
     pub fn hedged(&self) -> u64 {
         self.answered.hedged()
     }
 
-    /// Whether the promises allow that a disk forgets everything now.
+    /// Returns whether the guarantees tolerate the loss of a disk now.
     pub fn may_forget(&self) -> bool {
         self.held.is_whole()
     }
 
-    /// A step was taken, in which these nodes did something; the first promise that it broke.
+    /// Runs the checks after a step of the nodes in `acted`. Returns the first violation.
     pub fn step(
         &mut self,
         nodes: &[SimNode],
@@ -293,7 +297,7 @@ impl Observer {
         self.keep("4 cover", covered.err());
         let shown = self.flushed.shown(nodes, now_ms);
         self.keep("9 dead stays dead", shown.err());
-        // What has ended is judged once, in the step in which it did.
+        // Each request is checked once, in the step in which it completes.
         let has_ended = std::mem::replace(&mut self.ended, history.ended) != history.ended;
         if has_ended && !self.is_excused() {
             let excused = |key: &str, stamp, read: Option<Stamp>| {
@@ -322,12 +326,13 @@ impl Observer {
         self.broken()
     }
 
-    /// The first promise that was broken since the last time.
+    /// Takes the first violation since the last call.
     pub fn broken(&mut self) -> Option<String> {
         self.broken.take()
     }
 
-    /// After the last fault: whether everything has come to rest, and as it should.
+    /// Fails unless the cluster has converged. If it has, checks the final state and keeps any
+    /// violation for [`Observer::broken`].
     pub fn settled(&mut self, nodes: &[SimNode], history: &History) -> Result<(), String> {
         converges::settled(nodes)?;
         flushed::swept(nodes)?;
@@ -348,8 +353,9 @@ impl Observer {
         Ok(())
     }
 
-    /// Once settled everything was read again, by the gets from number `from` on: whether they have all ended. `last`: the
-    /// deadlines had all passed.
+    /// Checks the final read, which consists of the gets from number `from` on, and returns whether
+    /// all have completed. `last` selects the second final read, after all expiry times have
+    /// passed.
     pub fn read_back(
         &mut self,
         nodes: &[SimNode],
@@ -373,7 +379,8 @@ impl Observer {
         Ok(read)
     }
 
-    /// Whether all deadlines have passed, and the bodies of what ended are gone.
+    /// Returns whether all expiry times have passed and the expired values are dropped. Fails if
+    /// that takes too long.
     pub fn let_go(
         &self,
         nodes: &[SimNode],
@@ -387,21 +394,22 @@ impl Observer {
         gone.map_err(|why| format!("9 deadlines: {why}"))
     }
 
-    /// Whether everything has come to rest again: a member may have been let go meanwhile.
+    /// Fails unless the cluster has converged again. A member may have left in the meantime.
     pub fn settled_again(&self, nodes: &[SimNode]) -> Result<(), String> {
         converges::settled(nodes)
     }
 
-    fn keep(&mut self, promise: &str, broken: Option<String>) {
+    fn keep(&mut self, invariant: &str, broken: Option<String>) {
         if let (None, Some(why)) = (&self.broken, broken) {
-            self.broken = Some(format!("{promise}: {why}"));
+            self.broken = Some(format!("{invariant}: {why}"));
         }
     }
 }
 
 const EVENTUAL_PREFIX: [u8; 2] = [rkv_storage::Space::Data as u8, 1];
 
-/// Whether a store key is that of an entry of the eventual keyspaces: those of strong ones have another form.
+/// Returns whether a store key is an entry of a quorum keyspace. Strong keyspaces use another
+/// layout.
 fn is_eventual(key: &[u8]) -> bool {
     key.starts_with(&EVENTUAL_PREFIX)
 }
@@ -412,7 +420,7 @@ fn eventual(entries: &BTreeMap<Bytes, Bytes>) -> impl Iterator<Item = (&Bytes, &
     from_first.take_while(|(key, _)| is_eventual(key))
 }
 
-/// The KV entries that a node can read now, by store key, with the version of each.
+/// Returns the version of each entry of the quorum keyspaces on a node's disk, by store key.
 pub fn versions(node: &SimNode) -> BTreeMap<Bytes, rkv_quorum::Version> {
     node.disk.look(|entries| {
         let data = eventual(entries);

@@ -1,6 +1,8 @@
-//! Promise 2: once B has answered as owner of a place, nobody else does so for that place under that or an older
-//! ring; except a mover that hands everything on to B. Order inside a row changes without moving data: who stands in the
-//! later row too is an owner all along, and who was removed by force may not have heard of it.
+//! Invariant 2: once a new owner has served a partition, no former owner serves it under an older
+//! ring, except a handoff source that forwards everything to the new owner.
+//!
+//! Two cases are exempt. A node that is also in the later replica set is still an owner, because
+//! positions in a set change without moving data. A force-removed node may not know of its removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -11,30 +13,29 @@ use rkv_vnode::Phase;
 
 use crate::node::SimNode;
 
-struct Asked {
+struct OwnerRequest {
     places: [Place; 2],
     copy: CopyId,
     epoch: Epoch,
     row: Row,
-    /// Who was removed by force before.
+    /// The nodes that the ring lists as force-removed.
     removed: BTreeSet<NodeName>,
 }
 
-/// The last answer for a place.
+/// The last request served for a partition or slot.
 struct Answered {
-    asked: Asked,
+    asked: OwnerRequest,
     by: NodeName,
 }
 
-/// Who has answered for which place, under which epoch.
+/// Tracks which node last served each partition, and under which epoch.
 #[derive(Default)]
 pub struct OneAnswerer {
-    asked: BTreeMap<(usize, RequestId), Asked>,
-    /// By place.
+    asked: BTreeMap<(usize, RequestId), OwnerRequest>,
     last: BTreeMap<Place, Rc<Answered>>,
 }
 
-/// A partition of so many, or a slot: that stays the same when the number of partitions changes.
+/// A partition with the partition count of its ring, or a slot, which is stable across resizes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     Partition(u16, Partition),
@@ -42,7 +43,7 @@ enum Place {
 }
 
 impl OneAnswerer {
-    /// A message is about to be taken.
+    /// Checks a message that is about to be delivered.
     pub fn message(
         &mut self,
         nodes: &[SimNode],
@@ -69,7 +70,7 @@ impl OneAnswerer {
                 }
                 let partition = view.ring().partition_of(*slot);
                 let partitions = view.ring().partitions.get();
-                let asked = Asked {
+                let asked = OwnerRequest {
                     places: [Place::Partition(partitions, partition), Place::Slot(*slot)],
                     copy: CopyId {
                         service: ServiceId(1),
@@ -89,7 +90,7 @@ impl OneAnswerer {
         }
     }
 
-    /// A node that takes a command under a ring will answer it under that ring: it must not be superseded.
+    /// Fails if a node serves a command under a ring in which it has been superseded as an owner.
     fn answers_in_time(
         &mut self,
         nodes: &[SimNode],
@@ -121,7 +122,7 @@ impl OneAnswerer {
                 return Ok(());
             }
             return Err(format!(
-                "{node} answers for partition {partition} under epoch {} after {} did under {}",
+                "{node} serves partition {partition} under epoch {} after {} did under {}",
                 asked.epoch, last.by, last.asked.epoch
             ));
         }

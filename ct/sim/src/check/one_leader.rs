@@ -1,4 +1,5 @@
-//! Promise 15: a group has one leader a term, and a replica votes once in it: what it has said outlives its crashes.
+//! Invariant 15: a group has one leader per term, and a replica votes once per term. Its term and
+//! its vote survive crashes.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +8,17 @@ use rkv_messages::groups::{GroupMessage, Letter};
 use rkv_raft::{GroupId, Message, ReplicaId};
 use rkv_ring::NodeName;
 
-/// Who leads, who has voted for whom, and which term each has spoken of.
+/// Tracks the leaders, votes and terms of all groups.
 #[derive(Default)]
 pub struct OneLeader {
     leaders: BTreeMap<(GroupId, u64), ReplicaId>,
     votes: BTreeMap<(GroupId, ReplicaId, u64), ReplicaId>,
-    /// The latest that each has spoken of.
+    /// The highest term that each replica has sent.
     terms: BTreeMap<(GroupId, ReplicaId), u64>,
 }
 
 impl OneLeader {
-    /// What a replica is after a step.
+    /// Checks a replica after a step. Fails if it is the second leader of its term.
     pub fn seen(&mut self, glance: &Glance) -> Result<(), String> {
         if !glance.status.is_leader {
             return Ok(());
@@ -31,17 +32,19 @@ impl OneLeader {
         }
     }
 
-    /// A replica was opened again.
+    /// Fails if a reopened replica has a lower term than one that it has sent.
     pub fn opened(&self, glance: &Glance) -> Result<(), String> {
         let said = self.terms.get(&(glance.group, glance.id.clone()));
         let (id, term) = (&glance.id, glance.status.term);
         match said.filter(|said| **said > term) {
-            Some(said) => Err(format!("{id} spoke of term {said}, and has forgotten it")),
+            Some(said) => Err(format!(
+                "{id} sent term {said} and restarted with a lower one"
+            )),
             None => Ok(()),
         }
     }
 
-    /// A node says something about groups.
+    /// Checks an outgoing message. Fails if it is a vote for a second candidate in one term.
     pub fn sends(&mut self, message: &GroupMessage) -> Result<(), String> {
         match message {
             GroupMessage::Letters(letters) => letters.iter().try_for_each(|it| self.says(it)),
@@ -70,7 +73,8 @@ impl OneLeader {
         let Some(to) = letter.to.as_ref().filter(|_| is_vote) else {
             return Ok(());
         };
-        // Who hears from the term's leader takes that for its vote, and says so when a late request comes.
+        // A follower records the term's leader as its vote, and grants that leader's late vote
+        // request.
         if self.leaders.get(&(group, term)) == Some(to) {
             return Ok(());
         }
@@ -84,7 +88,7 @@ impl OneLeader {
         }
     }
 
-    /// An older state of a node's disk was put back: it has forgotten what it said.
+    /// Forgets the terms and votes of a node after its disk was restored from a backup.
     pub fn put_back(&mut self, node: &NodeName) {
         self.terms.retain(|(_, id), _| id.site.node != *node);
         self.votes.retain(|(_, id, _), _| id.site.node != *node);

@@ -1,4 +1,5 @@
-//! Promise 1: one chosen ring per (lineage, epoch), its parent the one before; nobody goes back.
+//! Invariant 1: one ring is chosen per lineage and epoch, its parent is the ring of the previous
+//! epoch, and no node returns to an older ring.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,7 +8,8 @@ use rkv_ring::claimant::{Ballot, is_majority};
 use rkv_ring::cluster::Stored;
 use rkv_ring::{ClusterId, NodeName, Ring, RingDigest, RingId};
 
-/// Every ring that was ever chosen: saved by a majority at one ballot, whoever knows of it, or adopted.
+/// Tracks every chosen ring. A ring is chosen once a node adopts it, or once a majority has
+/// persisted it at one ballot, even if no node knows that yet.
 #[derive(Default)]
 pub struct OneRing {
     votes: BTreeMap<(RingDigest, Ballot, RingDigest), BTreeSet<NodeName>>,
@@ -16,7 +18,7 @@ pub struct OneRing {
 }
 
 impl OneRing {
-    /// A node adopted a ring.
+    /// Records and checks a ring that a node adopted.
     pub fn adopted(&mut self, node: &NodeName, ring: &Arc<Ring>) -> Result<(), String> {
         let id = ring.id();
         if let Some(before) = self.routes_by.insert(node.clone(), id)
@@ -29,12 +31,13 @@ impl OneRing {
         self.chosen(ring)
     }
 
-    /// An older state of its disk was put back: what it routed by since is forgotten.
+    /// Forgets the current ring of a node after its disk was restored from a backup.
     pub fn put_back(&mut self, node: &NodeName) {
         self.routes_by.remove(node);
     }
 
-    /// A node has a proposal on disk: its vote.
+    /// Counts a persisted proposal as the node's vote, and checks the ring if that completes a
+    /// majority.
     pub fn saved(&mut self, node: &NodeName, stored: &Stored) -> Result<(), String> {
         let Some(accepted) = &stored.acceptor.accepted else {
             return Ok(());
@@ -63,7 +66,7 @@ impl OneRing {
         let parent = (id.cluster, id.lineage, id.epoch.0 - 1);
         match self.chosen.get(&parent) {
             Some((parent, _)) if *parent != ring.parent => Err(format!(
-                "the parent of epoch {} is not the one before",
+                "the parent of epoch {} is not the ring of the previous epoch",
                 id.epoch
             )),
             _ => Ok(()),

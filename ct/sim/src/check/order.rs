@@ -1,5 +1,5 @@
-//! Promise 7: stamps are unique, and a put begun after another was acknowledged ends higher, under any clocks, as long as
-//! no fallback voted.
+//! Invariant 7: timestamps are unique, and a put that begins after another was acknowledged gets a
+//! higher timestamp, regardless of the clocks, unless a fallback voted.
 
 use std::collections::BTreeMap;
 
@@ -7,22 +7,22 @@ use rkv_quorum::clock::Stamp;
 
 use crate::history::{History, Put};
 
-/// What was acknowledged, by key.
+/// Tracks the timestamps of acknowledged puts.
 #[derive(Default)]
 pub struct Order {
     seen: BTreeMap<Stamp, u64>,
-    looked_at: BTreeMap<u64, ()>,
+    checked: BTreeMap<u64, ()>,
     open: u64,
 }
 
 impl Order {
-    /// Looks at the puts that have ended since.
+    /// Checks the puts that have completed since the last call.
     pub fn step(&mut self, history: &History) -> Result<(), String> {
         for put in history.puts.iter().skip(self.open as usize) {
             let Some((_, how)) = &put.end else {
                 continue;
             };
-            if self.looked_at.insert(put.number, ()).is_some() {
+            if self.checked.insert(put.number, ()).is_some() {
                 continue;
             }
             let Put::Acknowledged { stamp, fallback } = how else {
@@ -30,7 +30,7 @@ impl Order {
             };
             if let Some(other) = self.seen.insert(*stamp, put.number) {
                 return Err(format!(
-                    "puts {other} and {} share the stamp {stamp}",
+                    "puts {other} and {} share the timestamp {stamp}",
                     put.number
                 ));
             }
@@ -50,13 +50,13 @@ impl Order {
                     && before >= stamp
                 {
                     return Err(format!(
-                        "put {} of {} ended at {stamp}, below put {} at {before} that was acknowledged before it began",
+                        "put {} of {} has timestamp {stamp}, below put {} at {before} that was acknowledged before it began",
                         put.number, put.key, earlier.number
                     ));
                 }
             }
         }
-        while self.looked_at.remove(&self.open).is_some() {
+        while self.checked.remove(&self.open).is_some() {
             self.open += 1;
         }
         Ok(())

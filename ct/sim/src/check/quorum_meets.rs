@@ -1,5 +1,6 @@
-//! Promise 5: a get (r + w > n) begun after an acknowledgement returns that version or a newer one, unless a fallback
-//! voted in either; and once everything has settled, every node reads the newest version of every key.
+//! Invariant 5: quorums intersect. With R + W > N, a get that begins after an acknowledgement
+//! returns that version or a newer one, unless a fallback voted in either. After convergence, every
+//! node reads the newest version of every key.
 
 use std::collections::BTreeMap;
 
@@ -7,15 +8,15 @@ use rkv_quorum::clock::Stamp;
 
 use crate::history::{Got, History, Put};
 
-/// Compares each get with what was acknowledged before it began.
+/// Checks each get against the writes acknowledged before it began.
 #[derive(Default)]
 pub struct QuorumMeets {
-    looked_at: BTreeMap<usize, ()>,
+    checked: BTreeMap<usize, ()>,
     open: usize,
 }
 
 impl QuorumMeets {
-    /// Looks at the gets that have ended since.
+    /// Checks the gets that have completed since the last call.
     pub fn step(
         &mut self,
         history: &History,
@@ -26,7 +27,7 @@ impl QuorumMeets {
             let Some((_, got)) = &get.end else {
                 continue;
             };
-            if self.looked_at.insert(number, ()).is_some() {
+            if self.checked.insert(number, ()).is_some() {
                 continue;
             }
             if let Got::Version(read) = got {
@@ -40,14 +41,15 @@ impl QuorumMeets {
                 }
             }
         }
-        while self.looked_at.remove(&self.open).is_some() {
+        while self.checked.remove(&self.open).is_some() {
             self.open += 1;
         }
         Ok(())
     }
 }
 
-/// The gets from number `from` on were begun after everything had settled: whether all have ended, with what they should.
+/// Returns whether the final gets, from number `from` on, have all completed. Fails if one has
+/// failed or returned a stale version.
 pub fn read_back(
     history: &History,
     from: usize,
@@ -64,7 +66,7 @@ pub fn read_back(
                 if expected.is_some_and(|stamp| may_be_gone(&get.key, stamp)) => {}
             Some((_, got)) => {
                 return Err(format!(
-                    "once settled, a get of {} came to {got:?}, and {expected:?} was acknowledged",
+                    "after convergence, a get of {} returned {got:?}, but {expected:?} was acknowledged",
                     get.key
                 ));
             }
@@ -73,7 +75,7 @@ pub fn read_back(
     Ok(all)
 }
 
-/// The newest version of `key` acknowledged before `began_ms` by owners alone.
+/// Returns the newest version of `key` that owners alone acknowledged before `began_ms`.
 fn floor(history: &History, key: &str, began_ms: u64) -> Option<Stamp> {
     let of_key = history.puts.iter().filter(|put| put.key == key);
     of_key

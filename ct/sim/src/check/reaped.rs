@@ -1,5 +1,5 @@
-//! Promise 8: when a tombstone is removed, nothing that may still come back holds an older version of its key: no copy and
-//! no hint, on any disk.
+//! Invariant 8: when a tombstone is reaped, no replica or hint on any node that may still return
+//! has an older value of its key.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,40 +19,40 @@ use crate::check::flushed::Flushed;
 use crate::check::held::store_key;
 use crate::node::SimNode;
 
-/// The traces on a disk.
-type Traces = BTreeMap<Bytes, Version>;
+/// The tombstones and expired-value markers on a disk.
+type Tombstones = BTreeMap<Bytes, Version>;
 
-/// Remembers what each node held a trace of.
+/// Tracks the tombstones of each node to detect when they are reaped.
 #[derive(Default)]
 pub struct Reaped {
     gets_ended: u64,
-    /// By node: its boot, and what was on its disk.
-    traces: BTreeMap<NodeName, (u64, Traces)>,
-    /// The highest stamp dropped of each key.
+    /// The boot count and the tombstones of each node at the last scan.
+    tombstones: BTreeMap<NodeName, (u64, Tombstones)>,
+    /// The highest reaped timestamp of each key.
     dropped: BTreeMap<Bytes, Stamp>,
     count: u64,
 }
 
 impl Reaped {
-    /// Looks for traces that are gone, when it is time, or when a get has ended since.
+    /// Checks the tombstones that have disappeared, if a scan is due or a get has completed.
     pub fn step(
         &mut self,
         nodes: &[SimNode],
         (is_due, gets_ended): (bool, u64),
         flushed: &Flushed,
     ) -> Result<(), String> {
-        // What a get did not find may have been let go of just before.
+        // A get may have found nothing because the tombstone was reaped just before.
         let has_read = std::mem::replace(&mut self.gets_ended, gets_ended) != gets_ended;
         if !has_read && !is_due {
             return Ok(());
         }
         for node in nodes {
-            let now = traces(node);
-            let before = self.traces.remove(&node.name);
+            let now = tombstones(node);
+            let before = self.tombstones.remove(&node.name);
             let before = before.filter(|(boot, _)| *boot == node.boot);
-            for (key, version) in before.into_iter().flat_map(|(_, traces)| traces) {
+            for (key, version) in before.into_iter().flat_map(|(_, tombstones)| tombstones) {
                 let is_gone = !now.contains_key(&key) && node.disk.entry(&key).is_none();
-                // What a flush killed is swept.
+                // Flushed entries are purged, not reaped.
                 let is_flushed = version.above(flushed.floor_of(&key)).is_none();
                 if is_gone && !is_flushed && serves(node, &key) {
                     self.is_safe(nodes, node, (&key, &version), flushed)?;
@@ -61,23 +61,23 @@ impl Reaped {
                     *dropped = (*dropped).max(version.stamp().unwrap_or_default());
                 }
             }
-            self.traces.insert(node.name.clone(), (node.boot, now));
+            self.tombstones.insert(node.name.clone(), (node.boot, now));
         }
         Ok(())
     }
 
-    /// Whether a trace of `key` at `stamp` may be gone.
+    /// Returns whether a tombstone of `key` at `stamp` may have been reaped.
     pub fn may_be_gone(&self, key: &str, stamp: Stamp) -> bool {
         let dropped = self.dropped.get(&store_key(key));
         dropped.is_some_and(|dropped| stamp <= *dropped)
     }
 
-    /// Whether a node shows nothing of `key` any more while a trace at `stamp` or above is on its disk still: the dropping of it
-    /// is on its way there.
+    /// Returns whether a tombstone of `key` at or above `stamp` is being reaped: a node no longer
+    /// exposes it, but it is still on disk.
     pub fn is_going(&self, nodes: &[SimNode], key: &str, stamp: Stamp) -> bool {
         let key = store_key(key);
         nodes.iter().any(|node| {
-            let of_key = traces(node).remove(&key);
+            let of_key = tombstones(node).remove(&key);
             let Some(version) = of_key else {
                 return false;
             };
@@ -86,7 +86,7 @@ impl Reaped {
         })
     }
 
-    /// How many traces were dropped.
+    /// Returns the number of reaped tombstones.
     pub fn count(&self) -> u64 {
         self.count
     }
@@ -108,9 +108,11 @@ impl Reaped {
                 let older = older.filter(|older| older.above(flushed.floor_of(key)).is_some());
                 let older = older.filter(|older| older.stamp() < dropped.stamp());
                 let older = older.filter(|older| older.kind() == Some(Kind::Value));
-                if let Some(older) = older.filter(|older| !is_buried(nodes, key, older)) {
+                if let Some(older) =
+                    older.filter(|older| !is_deleted_with_collection(nodes, key, older))
+                {
                     return Err(format!(
-                        "{} let go of a trace at {:?} while {} holds a value of that key at {:?}",
+                        "{} reaped a tombstone at {:?} while {} holds a value of that key at {:?}",
                         by.name,
                         dropped.stamp(),
                         node.name,
@@ -123,8 +125,9 @@ impl Reaped {
     }
 }
 
-/// Whether a part is dead by what some disk holds of its whole: it is never shown again, whatever becomes of its own trace.
-fn is_buried(nodes: &[SimNode], key: &Bytes, part: &Version) -> bool {
+/// Returns whether the collection's metadata on some disk marks an element as deleted. Such an
+/// element is never returned again, even without its own tombstone.
+fn is_deleted_with_collection(nodes: &[SimNode], key: &Bytes, part: &Version) -> bool {
     let Some((whole, ..)) = StoreKey::split_part(key) else {
         return false;
     };
@@ -138,8 +141,8 @@ fn is_buried(nodes: &[SimNode], key: &Bytes, part: &Version) -> bool {
     nodes.iter().any(|node| buries(node).is_some())
 }
 
-/// Whether `node` was removed by force by the ring of `by`: that waits for the grace of who was, and then nobody takes
-/// anything from that one.
+/// Returns whether the ring of `by` lists `node` as force-removed. Reaping waits for the grace
+/// period of such a node, after which its data is no longer accepted.
 fn is_removed(by: &SimNode, node: &SimNode) -> bool {
     let Some(running) = &by.running else {
         return false;
@@ -149,21 +152,21 @@ fn is_removed(by: &SimNode, node: &SimNode) -> bool {
     !ring.members.contains_key(name) && ring.removed.iter().any(|it| it.node == *name)
 }
 
-/// Traces on a disk.
-fn traces(node: &SimNode) -> Traces {
+/// Returns the tombstones of a node, or none if it is down.
+fn tombstones(node: &SimNode) -> Tombstones {
     if node.running.is_none() {
         return BTreeMap::new();
     }
     let trace = |(key, entry): (&Bytes, &Bytes)| {
         let version = Version::peek(entry).ok()?;
-        let is_trace = matches!(version.kind(), Some(Kind::Tombstone | Kind::Stub { .. }));
-        is_trace.then(|| (key.clone(), version))
+        let is_tombstone = matches!(version.kind(), Some(Kind::Tombstone | Kind::Stub { .. }));
+        is_tombstone.then(|| (key.clone(), version))
     };
     node.disk
         .look(|entries| eventual(entries).filter_map(trace).collect())
 }
 
-/// The copy in which `key` lies, as the node numbers it.
+/// Returns the replica of `key` in the node's ring, and its vnode host.
 fn copy_of(node: &SimNode, key: &Bytes) -> Option<(CopyId, Arc<Host>)> {
     let engine = &node.running.as_ref()?.engine;
     let slot = Slot(StoreKey::slot_of(key)?);
@@ -174,16 +177,17 @@ fn copy_of(node: &SimNode, key: &Bytes) -> Option<(CopyId, Arc<Host>)> {
     Some((copy, engine.host().clone()))
 }
 
-/// Whether the node's copy shows an entry under `key`.
+/// Returns whether the node's replica exposes an entry for `key`.
 fn shows(node: &SimNode, key: &Bytes) -> bool {
     let shown = copy_of(node, key).and_then(|(copy, host)| host.shown(copy).ok());
     shown.is_some_and(|entries| entries.iter().any(|(of, _)| of == key))
 }
 
-/// Whether the node's copy is an owner's that answers: then nothing but reaping drops what it holds.
+/// Returns whether the node's replica serves as an owner, in which case only reaping removes
+/// entries.
 fn serves(node: &SimNode, key: &Bytes) -> bool {
     let phase =
         copy_of(node, key).and_then(|(copy, host)| host.inspect(copy, |phase, _| phase.clone()));
-    // A handoff may have begun between the reaping and this look.
+    // A handoff may have begun between the reaping and this check.
     matches!(phase, Some(Phase::Serving | Phase::Forwarding { .. }))
 }

@@ -1,29 +1,29 @@
-//! Promise 20: of a key that keeps siblings no value is lost that was acknowledged, unless somebody who had seen it wrote another in its
-//! place.
+//! Invariant 20: in a keyspace with siblings, an acknowledged value is lost only if a client that
+//! had read it overwrote it.
 
 use crate::collections::Fate;
 
-/// One write of a value, which is the number of the write.
+/// One write. Its value is its index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Put {
     key: u32,
-    /// The values that it was to replace, once they were read.
+    /// The values that it replaces, known once its read has completed.
     over: Vec<usize>,
     fate: Fate,
 }
 
-/// All that clients did with siblings.
+/// All client operations on siblings.
 #[derive(Debug, Default)]
 pub struct Carts {
     puts: Vec<Put>,
-    /// Reads that have begun and not ended.
+    /// The number of reads in flight.
     pub reads: usize,
-    /// What was read at the end: of which key, where, and the values.
+    /// The results of the final reads: key, node and values.
     pub read: Vec<(u32, String, Vec<usize>)>,
 }
 
 impl Carts {
-    /// A write begins: its number.
+    /// Records the start of a write and returns its index.
     pub fn begins(&mut self, key: u32) -> usize {
         self.puts.push(Put {
             key,
@@ -33,17 +33,18 @@ impl Carts {
         self.puts.len() - 1
     }
 
-    /// It is to take the place of these.
+    /// Records the values that a write replaces.
     pub fn is_over(&mut self, number: usize, over: Vec<usize>) {
         self.puts[number].over = over;
     }
 
-    /// It ended.
+    /// Records the outcome of a write.
     pub fn ends(&mut self, number: usize, fate: Fate) {
         self.puts[number].fate = fate;
     }
 
-    /// Judges what was read at the end; `excused`: more was lost than promises speak of.
+    /// Checks the final reads. Lost values are allowed if `excused` is set, because the run lost
+    /// more disks than the guarantees tolerate.
     pub fn judge(&self, excused: bool) -> Result<(), String> {
         for (key, node, values) in &self.read {
             let told = |number: usize| format!("{node} reads s{key} as {values:?}: {number}");
@@ -77,9 +78,8 @@ impl Carts {
 mod tests {
     use super::*;
 
-    /// Lost without it: the check lets a value pass that nobody has seen and that is gone.
     #[test]
-    fn a_value_goes_when_it_was_seen() {
+    fn sibling_lost_without_being_read_is_caught() {
         let done = Fate::Done { fallback: false };
         let judged = |fates: [Fate; 3], values: &[usize]| {
             let mut carts = Carts::default();

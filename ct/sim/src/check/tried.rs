@@ -1,6 +1,9 @@
-//! Promise 12: a fallback is asked to store a write only where an owner was told to be gone, or has failed. A coordinator that
-//! has just started, or has just learnt of a member, knows nothing of it, and must not take it for dead: a fallback's vote would
-//! hide the write from quorum reads though all owners are there.
+//! Invariant 12: a write goes to a fallback only in place of an owner that is suspected or has
+//! failed.
+//!
+//! A coordinator that has just started, or has just learned of a member, knows nothing about that
+//! member's liveness and must not assume that it is down. A fallback's vote would hide the write
+//! from quorum reads although all owners are up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,27 +13,27 @@ use rkv_storage::StoreKey;
 
 use crate::node::SimNode;
 
-/// Whom each node has had a reason to replace since its start.
+/// The owners that each node has had a reason to replace since it started.
 #[derive(Default)]
 pub struct Tried(BTreeMap<usize, BTreeSet<NodeName>>);
 
 impl Tried {
-    /// A node starts.
+    /// Clears the suspicions of a node that starts.
     pub fn started(&mut self, node: usize) {
         self.0.remove(&node);
     }
 
-    /// A disk fails: its own node's copy may be replaced.
+    /// Records a disk failure, after which the node may replace its own replica.
     pub fn failed(&mut self, nodes: &[SimNode], node: usize) {
         self.gone(node, &nodes[node].name);
     }
 
-    /// A node hears that another is gone.
+    /// Records that `node` suspects `of`.
     pub fn gone(&mut self, node: usize, of: &NodeName) {
         self.0.entry(node).or_default().insert(of.clone());
     }
 
-    /// A message is about to be taken: an owner that could not store what it was sent may be replaced.
+    /// Inspects a message before delivery. An owner that reports a failed write may be replaced.
     pub fn message(&mut self, nodes: &[SimNode], from: usize, to: usize, message: &Message) {
         if let Message::Answer {
             answer: Answer::Failed { .. },
@@ -41,7 +44,7 @@ impl Tried {
         }
     }
 
-    /// A node sends a message.
+    /// Fails if a node sends a write to a fallback without a reason to replace the owner.
     pub fn sends(
         &mut self,
         nodes: &[SimNode],
@@ -61,7 +64,7 @@ impl Tried {
             return Ok(());
         };
         let (view, me) = (running.engine.view(), &nodes[from].name);
-        // An owner has refused this one because its keyspace was dropped: the fallback will, too.
+        // An owner rejected this write because its keyspace was dropped, and so will the fallback.
         if StoreKey::keyspace_of(key).is_some_and(|number| view.floors().is_dropped(number)) {
             return Ok(());
         }
@@ -71,7 +74,7 @@ impl Tried {
         match hint_for.iter().any(is_tried) {
             true => Ok(()),
             false => Err(format!(
-                "{me} has a fallback store a write of partition {partition}, and was never told that an owner is gone"
+                "{me} sends a write of partition {partition} to a fallback without suspecting an owner"
             )),
         }
     }

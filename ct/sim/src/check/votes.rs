@@ -1,5 +1,6 @@
-//! Promise 6: no answer of a copy that receives, catches up, is no owner's, or is an older state of itself counts for r; and a
-//! write that was said not to be applied is on no disk.
+//! Invariant 6: a reply does not count towards R if its replica is receiving a handoff, is catching
+//! up, is not an owner's or was restored from a backup. A write reported as not applied is on no
+//! disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,20 +12,21 @@ use rkv_vnode::Phase;
 use crate::history::{Got, History, Put};
 use crate::node::SimNode;
 
-/// Remembers what was asked, to judge who answers.
+/// Tracks requests to check which replicas vote on them.
 #[derive(Default)]
 pub struct Votes {
     gets_ended: u64,
-    /// In which life and start each was heard of last, by whom in which of its starts.
+    /// The sender's last incarnation and boot ID, by sender, receiver and the receiver's boot.
     heard: BTreeMap<(usize, usize, u64), (Incarnation, u64)>,
     asked: BTreeMap<(usize, usize, RequestId), CopyId>,
-    /// Of these an earlier copy of the message found a copy that counts, so that answer may be on its way, however late.
+    /// The requests of which an earlier duplicate reached a valid replica, whose reply may still
+    /// arrive at any time.
     answerable: BTreeSet<(usize, usize, RequestId)>,
 }
 
 impl Votes {
-    /// Whether `to`, in its present start, takes from `from` what it says in the start `speaks_as`: not if it has heard from
-    /// a later one.
+    /// Records the sender's boot `speaks_as`. Returns whether `to`, in its current boot, has
+    /// already received a message from a later boot of `from`.
     fn is_outdated(&mut self, nodes: &[SimNode], from: usize, to: usize, speaks_as: Facts) -> bool {
         let heard = self.heard.entry((from, to, nodes[to].boot));
         let start = (speaks_as.incarnation, speaks_as.boot);
@@ -36,8 +38,9 @@ impl Votes {
         is_outdated
     }
 
-    /// When gets have ended since: none by the votes of too few, as when a fallback's absence counts. What a fallback had of
-    /// something that was flushed is not told to who reads, so a life with a flush shows nothing here.
+    /// Fails if a get succeeded with too few valid votes, as when a fallback's "not found" counts.
+    /// Runs with a flush are not checked, because the outcome of a get omits a fallback's flushed
+    /// entry.
     pub fn step(&mut self, history: &History) -> Result<(), String> {
         if !history.flushes.is_empty() {
             return Ok(());
@@ -52,13 +55,13 @@ impl Votes {
         });
         match too_few {
             Some((number, key, votes)) => Err(format!(
-                "get {number} of {key} was answered by {votes} votes that count"
+                "get {number} of {key} succeeded with only {votes} valid votes"
             )),
             None => Ok(()),
         }
     }
 
-    /// A message is about to be taken.
+    /// Checks a message that is about to be delivered.
     pub fn message(
         &mut self,
         nodes: &[SimNode],
@@ -106,13 +109,13 @@ impl Votes {
                 let asked = self.asked.remove(&(to, from, *id));
                 if is_outdated && matches!(answer, Answer::Found | Answer::NotFound) {
                     return Err(format!(
-                        "{} voted on an older state of its disk: {} has heard of a later start",
+                        "{} voted from a restored disk: {} has seen a later boot",
                         nodes[from].name, nodes[to].name
                     ));
                 }
                 match (asked, answer) {
                     (Some(copy), Answer::Found | Answer::NotFound) => Err(format!(
-                        "{} voted in a read of partition {} with a copy that does not count",
+                        "{} voted in a read of partition {} with a replica that must not vote",
                         nodes[from].name, copy.partition
                     )),
                     _ => Ok(()),
@@ -123,7 +126,7 @@ impl Votes {
     }
 }
 
-/// Looks for values on disk whose put was said not to be applied.
+/// Fails if a disk has the value of a put that was reported as not applied.
 pub fn not_applied(nodes: &[SimNode], history: &History) -> Result<(), String> {
     for put in &history.puts {
         if !matches!(put.end, Some((_, Put::NotApplied))) {
@@ -134,7 +137,7 @@ pub fn not_applied(nodes: &[SimNode], history: &History) -> Result<(), String> {
             let is_value = |entry: &bytes::Bytes| contains(entry, value.as_bytes());
             if node.disk.look(|entries| entries.values().any(is_value)) {
                 return Err(format!(
-                    "put {} of {} was said not to be applied and is on {}",
+                    "put {} of {} was reported as not applied but is on {}",
                     put.number, put.key, node.name
                 ));
             }

@@ -75,7 +75,7 @@ impl World {
             25..31 => (lease, Deed::Holder),
             _ => return self.disconnect_client(),
         };
-        self.ask_groups(node, &key, deed);
+        self.send_command(node, &key, deed);
     }
 
     /// Returns the position of the last acknowledged entry of a stream.
@@ -103,7 +103,7 @@ impl World {
         let timeout_ms = if times_out { 1_500 } else { 0 };
         let pop = Pop::Blpop;
         let queue = self.workers.queue(node);
-        let pop = self.ask_groups(node, &queue, Deed::Dequeue { pop, timeout_ms });
+        let pop = self.send_command(node, &queue, Deed::Dequeue { pop, timeout_ms });
         self.workers.0.entry(node).or_default().pop = pop;
     }
 
@@ -114,7 +114,7 @@ impl World {
         }
         for worker in 0..self.nodes.len() {
             let job = Deed::Enqueue(self.commands.all.len() as u64);
-            self.ask_groups(node, &self.workers.queue(worker), job);
+            self.send_command(node, &self.workers.queue(worker), job);
         }
     }
 
@@ -129,10 +129,10 @@ impl World {
             return;
         }
         let (number, node) = blocked[self.rng.random_range(0..blocked.len())];
-        self.tell(|| format!("the client of command {number} disconnects"));
+        self.log(|| format!("the client of command {number} disconnects"));
         self.count("blocked client disconnected");
         self.pending.remove(&number);
-        self.tell_groups(node, Event::Forget(AskId(number as u64)));
+        self.step_groups(node, Event::Forget(AskId(number as u64)));
     }
 
     /// Reads each queue and stream once more.
@@ -146,7 +146,7 @@ impl World {
         let nodes = (0..self.nodes.len()).filter(|node| self.is_reachable(*node));
         let nodes: Vec<usize> = nodes.collect();
         for ((key, deed), node) in reads.into_iter().zip(nodes.into_iter().cycle()) {
-            self.ask_groups(node, &key, deed);
+            self.send_command(node, &key, deed);
         }
     }
 }

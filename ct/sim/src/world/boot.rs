@@ -19,15 +19,15 @@ use rkv_ring::{
 use rkv_vnode::ping::Ping;
 use rkv_vnode::{Beginning, Fault, Host, Service, Settings};
 
-use super::{Happening, TICK_MS, World};
+use super::{SimEvent, TICK_MS, World};
 use crate::disk::Crash;
 use crate::node::{Crashing, Mortal, NodeWorld, Running, SimRingFile, WALL_START_MS, Wish};
 use crate::occurrence::death_before;
 
 pub(super) const MAX_DRIFT_MS: u64 = 500;
-/// How soon a node is started again that could not open its folder.
+/// The delay before restarting a node that could not open its data directory.
 const START_AGAIN_MS: u64 = 200;
-/// Most nodes that crash are back by then.
+/// Most crashed nodes restart within this time.
 const EXIT_LOST_MS: u64 = 2_500;
 
 impl World {
@@ -36,8 +36,8 @@ impl World {
             return;
         }
         if self.nodes[node].disk.refusal().is_some() || self.stalled_for(node).is_some() {
-            // A node does not open a folder that it cannot write to: whoever watches it tries again.
-            return self.push(START_AGAIN_MS, Happening::Start { node });
+            // A node cannot start on an unwritable data directory; its supervisor retries.
+            return self.push(START_AGAIN_MS, SimEvent::Start { node });
         }
         self.nodes[node].boot += 1;
         self.disturb();
@@ -45,11 +45,11 @@ impl World {
         self.note_space(node);
         self.observer.clocks_disturbed(self.now());
         let sim = &mut self.nodes[node];
-        // As good as drawn: no two starts have the same.
+        // The boot count stands in for a random number: it differs for every boot.
         sim.folder_boot = boot::next(sim.folder_boot, sim.boot as u16);
         let boot = self.nodes[node].boot;
         self.note(4, node);
-        self.tell(|| format!("{} starts, boot {boot}", self.nodes[node].name));
+        self.log(|| format!("{} starts, boot {boot}", self.nodes[node].name));
         let identity = self.identity(node);
         let saved = self.nodes[node].ring_file.lock().clone();
         let beginning = match (&saved, self.options.volatile) {
@@ -58,7 +58,7 @@ impl World {
             (Some(saved), _) if self.nodes[node].comes_back(&saved.ring) => Beginning::Lossy,
             (Some(_), false) => self.nodes[node].beginning(),
         };
-        let stored = saved.unwrap_or_else(|| self.founded(&identity));
+        let stored = saved.unwrap_or_else(|| self.bootstrap(&identity));
         *self.nodes[node].ring_file.lock() = Some(stored.clone());
         let wishes: Arc<Mutex<Vec<Wish>>> = Arc::default();
         let holds_groups = Arc::new(AtomicBool::new(false));
@@ -85,7 +85,7 @@ impl World {
         self.with(node, |_| ());
         self.groups_start(node);
         let jitter = self.rng.random_range(0..TICK_MS);
-        self.push(jitter, Happening::Tick { node, boot });
+        self.push(jitter, SimEvent::Tick { node, boot });
         self.gossip_round(node);
     }
 
@@ -105,8 +105,8 @@ impl World {
         }
     }
 
-    /// A cluster of its own for a node that starts for the first time.
-    fn founded(&self, me: &Identity) -> Stored {
+    /// Bootstraps a single-node cluster for a node that starts for the first time.
+    fn bootstrap(&self, me: &Identity) -> Stored {
         let member = Member {
             incarnation: me.incarnation,
             status: Status::Valid,
@@ -158,7 +158,7 @@ impl World {
             settings,
             beginning,
         )
-        .expect("a simulated disk opens");
+        .expect("failed to open a simulated disk");
         Engine::start(
             host,
             world,
@@ -191,7 +191,7 @@ impl World {
         }
     }
 
-    /// Runs `act` on a node that runs, and draws what becomes of its wishes.
+    /// Calls `act` on a node, if it runs, and executes the resulting effects.
     pub(super) fn with(&mut self, node: usize, act: impl FnOnce(&Arc<Engine>)) {
         let Some(running) = &self.nodes[node].running else {
             return;
@@ -202,11 +202,11 @@ impl World {
         let boot = self.nodes[node].boot;
         let wished = std::mem::take(&mut *wishes.lock());
         for wish in wished {
-            self.grant(node, boot, &engine, wish);
+            self.execute_effect(node, boot, &engine, wish);
         }
     }
 
-    fn grant(&mut self, node: usize, boot: u64, engine: &Arc<Engine>, wish: Wish) {
+    fn execute_effect(&mut self, node: usize, boot: u64, engine: &Arc<Engine>, wish: Wish) {
         match wish {
             Wish::Send(to, message) => {
                 if let Some(to) = self.index(&to) {
@@ -225,21 +225,21 @@ impl World {
                     self.send(node, to, 0, Message::Cluster(Box::new(message)));
                 }
             }
-            Wish::Keeper(event) => self.push(0, Happening::Keeper { node, boot, event }),
+            Wish::Keeper(event) => self.push(0, SimEvent::Keeper { node, boot, event }),
             Wish::Publish(facts) => {
                 self.nodes[node].facts = Some(facts);
                 self.gossip_round(node);
             }
             Wish::DiskJob => self.queued(node, boot),
             Wish::Written(by, result) => {
-                self.tell_groups(node, rkv_groups::Event::Written { by, result });
+                self.step_groups(node, rkv_groups::Event::Written { by, result });
             }
             Wish::NotSaved => self.count("ring not saved"),
             Wish::Saved(stored) => self.observer.saved(&self.nodes[node].name, &stored),
             Wish::Adopted(ring) => {
                 self.note(5, node);
                 let name = &self.nodes[node].name;
-                self.tell(|| {
+                self.log(|| {
                     let (epoch, rows, moves) = (ring.epoch, &ring.rows, &ring.moves);
                     format!("{name} adopts {epoch}: {rows:?} moves {moves:?}")
                 });
@@ -255,7 +255,7 @@ impl World {
                 let now_ms = self.now();
                 self.observer.adopted(&self.nodes[node].name, &ring, now_ms);
             }
-            Wish::Superseded => self.come_back(node),
+            Wish::Superseded => self.rejoin(node),
             Wish::Left => {
                 self.count("left");
                 if self.is_removed_long_ago(node) {
@@ -265,11 +265,12 @@ impl World {
                 self.nodes[node].left = true;
                 self.crash(node, Crash::Kill);
             }
-            Wish::Warn(text) => self.tell(|| format!("{} warns: {text}", self.nodes[node].name)),
+            Wish::Warn(text) => self.log(|| format!("{} warns: {text}", self.nodes[node].name)),
         }
     }
 
-    /// Whether a node ends since it was removed by force so long ago that nobody takes anything from it any more.
+    /// Returns whether a node was force-removed so long ago that its peers no longer accept its
+    /// data.
     fn is_removed_long_ago(&self, node: usize) -> bool {
         let life = self.identity(node).incarnation;
         let wall_ms = WALL_START_MS + self.now();
@@ -279,14 +280,14 @@ impl World {
         removed.any(|it| it.incarnation == life && wall_ms >= it.at_ms + grace_ms)
     }
 
-    /// One event for a node's keeper, which may die between any two of its effects.
+    /// Passes an event to a node's ring driver, which may crash between any two of its effects.
     pub(super) fn step_keeper(&mut self, node: usize, event: Event) {
         let council = self.council();
         let Some(mut running) = self.nodes[node].running.take() else {
             return;
         };
         let mortal = running.mortal.clone();
-        if !(self.is_troubled() && self.may_crash()) {
+        if !(self.faults_are_active() && self.may_crash()) {
             mortal.leave(u64::MAX);
         } else if mortal.left() > council.dies_within {
             mortal.leave(self.rng.random_range(0..council.dies_within));
@@ -302,13 +303,13 @@ impl World {
             self.count(death_before(&what));
             self.crash(node, Crash::Kill);
             let after = self.rng.random_range(council.back_ms.0..council.back_ms.1);
-            self.push(after, Happening::Start { node });
+            self.push(after, SimEvent::Start { node });
         }
     }
 
     pub(super) fn crash(&mut self, node: usize, how: Crash) {
         self.note(6, node);
-        self.tell(|| format!("{} crashes: {how:?}", self.nodes[node].name));
+        self.log(|| format!("{} crashes: {how:?}", self.nodes[node].name));
         self.count(format!("crash {how:?}"));
         if self.nodes[node].running.is_none() {
             return;
@@ -316,19 +317,20 @@ impl World {
         if how == Crash::Wiped || self.options.volatile {
             self.groups_lose_a_disk();
         }
-        self.struck.strike(node);
+        self.fault_counts.record(node);
         self.count_steps(node);
         self.nodes[node].running = None;
-        // What waited for the process is lost with it; the disk goes on being synced.
+        // Events deferred by a pause are lost with the process, but the periodic disk sync
+        // continues.
         for waiting in self.paused.remove(&node).unwrap_or_default() {
-            if let Happening::DiskSync { .. } = waiting {
+            if let SimEvent::DiskSync { .. } = waiting {
                 self.push(0, waiting);
             }
         }
         self.nodes[node].facts = None;
         let disk = self.nodes[node].disk.clone();
         if disk.is_untold() {
-            self.count("died before telling what landed");
+            self.count("crashed before reporting a batch");
         }
         let rng = &mut self.rng;
         disk.crash(how, |n| rng.random_range(0..=n));
@@ -340,26 +342,26 @@ impl World {
         self.gossip_round(node);
     }
 
-    /// The process stands still: what happens to it waits.
+    /// Pauses a node's process. Its events are deferred until it resumes.
     pub(super) fn pause(&mut self, node: usize, for_ms: u64) {
-        self.tell(|| format!("{} pauses for {for_ms} ms", self.nodes[node].name));
-        self.struck.strike(node);
+        self.log(|| format!("{} pauses for {for_ms} ms", self.nodes[node].name));
+        self.fault_counts.record(node);
         self.paused.entry(node).or_default();
         self.observer.paused(node);
         self.disturb();
         self.gossip_round(node);
-        self.push(for_ms, Happening::Resume { node });
+        self.push(for_ms, SimEvent::Resume { node });
     }
 
     pub(super) fn resume(&mut self, node: usize) {
         let Some(waiting) = self.paused.remove(&node) else {
             return;
         };
-        self.tell(|| format!("{} goes on", self.nodes[node].name));
+        self.log(|| format!("{} resumes", self.nodes[node].name));
         self.disturb();
         self.observer.clocks_disturbed(self.now());
-        for happening in waiting {
-            self.push(0, happening);
+        for sim_event in waiting {
+            self.push(0, sim_event);
         }
         self.gossip_round(node);
     }
@@ -369,7 +371,7 @@ impl World {
     }
 }
 
-/// Unique among all boots of all nodes.
+/// Returns an ID that is unique among all boots of all nodes.
 fn boot_id(node: usize, boot: u64) -> u64 {
     (boot << 8) | (node as u64 + 1)
 }

@@ -10,21 +10,22 @@ use rkv_quorum::outcome::{FINISHED, GetOutcome, Replicas};
 use rkv_quorum::policy::{Defaults, GetOptions, PutOptions};
 
 use super::keyspaces::keyspace_with;
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::check::held::keyspace_of;
 use crate::history::{Expired, Got, Put, Saw};
 use crate::node::WALL_START_MS;
 
 pub(super) const TIMEOUT_MS: u64 = 1_000;
-/// After the last fault clients go on for so long, with more rest in between.
+/// How long clients continue after the last fault, at a lower rate.
 pub(super) const AFTERWARDS_MS: u64 = 3_000;
-/// Deadlines lie at most so far ahead, and some have passed when they are given.
-const LIVES_MS: u64 = 4_000;
+/// The range of expiry times. It begins `PASSED_MS` in the past, so some have already passed when
+/// they are set.
+const EXPIRY_RANGE_MS: u64 = 4_000;
 const PASSED_MS: u64 = 100;
 
 impl World {
-    /// A client asks one node: a put or delete of a key that only it writes now, a get, or for the key's deadline, which
-    /// anybody may at any time.
+    /// Sends one random request to a random node: a get, a put or delete (one writer per key at a
+    /// time), or an EXPIRE or PERSIST (at any time).
     pub(super) fn client(&mut self) {
         if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
             return;
@@ -34,11 +35,12 @@ impl World {
             false => 40,
         };
         let after = self.rng.random_range(1..rest);
-        self.push(after, Happening::Client);
+        self.push(after, SimEvent::Client);
         let node = self.rng.random_range(0..self.nodes.len());
-        // Before a node has joined, its keys are its own; these keys are those of the cluster of the first.
-        let is_founder = node == 0 && self.nodes[node].life == 0;
-        if !(is_founder || self.is_joined(node)) {
+        // A node has separate data until it joins; the shared keys belong to the first node's
+        // cluster.
+        let is_bootstrap_node = node == 0 && self.nodes[node].life == 0;
+        if !(is_bootstrap_node || self.is_joined(node)) {
             return;
         }
         let flush_one_in = self.options.flush_one_in;
@@ -54,40 +56,41 @@ impl World {
                 _ => {}
             }
         }
-        if let Some(since_ms) = self.forsakes(number) {
-            return self.forsake(node, &key, since_ms);
+        if let Some(since_ms) = self.abandoned_since(number) {
+            return self.use_abandoned_key(node, &key, since_ms);
         }
         match self.rng.random_range(0..20) {
             0..9 => self.get(node, &key),
             9 => self.put(node, &key, true, None),
             10 => {
-                let at_ms = self.draw_deadline();
+                let at_ms = self.random_expiry_ms();
                 self.put(node, &key, false, Some(at_ms));
             }
             11..17 => {
-                // What a wrong clock makes of deadlines shows only where there are many.
+                // The effect of a wrong clock on expiry shows only if many keys have a TTL.
                 let ends = self.options.lone_clock;
-                let at_ms = ends.then(|| self.draw_deadline());
+                let at_ms = ends.then(|| self.random_expiry_ms());
                 self.put(node, &key, false, at_ms);
             }
             17 => self.expire(node, &key, None),
             _ => {
-                let at_ms = self.draw_deadline();
+                let at_ms = self.random_expiry_ms();
                 self.expire(node, &key, Some(at_ms));
             }
         }
     }
 
-    /// While a node is away for long, some keys are given up: what is deleted and left alone is what may be let go of. Since when
-    /// that of `number` is.
-    fn forsakes(&self, number: u32) -> Option<u64> {
+    /// Returns the time since which key `number` has been abandoned, if it is. Some keys are
+    /// abandoned during a long absence, because only a tombstone that is not overwritten can be
+    /// reaped.
+    fn abandoned_since(&self, number: u32) -> Option<u64> {
         let (since_ms, until_ms) = self.absence?;
         let is_given_up = number < self.options.keys / 3;
         (is_given_up && self.now() < until_ms).then_some(since_ms)
     }
 
-    /// It is deleted, once, and only read from then on.
-    fn forsake(&mut self, node: usize, key: &str, since_ms: u64) {
+    /// Deletes an abandoned key once, and only reads it from then on.
+    fn use_abandoned_key(&mut self, node: usize, key: &str, since_ms: u64) {
         let is_deleted = self.history.lock().is_deleted_since(key, since_ms);
         if is_deleted {
             self.get(node, key);
@@ -96,12 +99,12 @@ impl World {
         }
     }
 
-    fn draw_deadline(&mut self) -> u64 {
+    fn random_expiry_ms(&mut self) -> u64 {
         let now = WALL_START_MS + self.now();
-        now - PASSED_MS + self.rng.random_range(0..LIVES_MS)
+        now - PASSED_MS + self.rng.random_range(0..EXPIRY_RANGE_MS)
     }
 
-    /// A node that runs alone is given a key that nobody else ever writes.
+    /// Writes a key that no other node ever writes to a node that has not joined yet.
     pub(super) fn own_key(&mut self, node: usize, number: u32) {
         if !self.is_joined(node) {
             let key = format!("{}-{number}", self.nodes[node].name);
@@ -109,7 +112,7 @@ impl World {
         }
     }
 
-    /// Everything is read once more, at every node.
+    /// Starts the final read of every key at every node.
     pub(super) fn read_back(&mut self) {
         self.reading_back = Some(self.history.lock().gets.len());
         let keys: Vec<String> = {
@@ -126,13 +129,13 @@ impl World {
         }
     }
 
-    /// Everything is flushed.
+    /// Flushes the default keyspace.
     fn flush(&mut self, node: usize) {
         if !self.is_reachable(node) {
             return;
         }
         let number = self.history.lock().flush_begins(self.now());
-        self.tell(|| format!("{} flushes, flush {number}", self.nodes[node].name));
+        self.log(|| format!("{} flushes, flush {number}", self.nodes[node].name));
         let (history, clock) = (self.history.clone(), self.now_ms.clone());
         let trace = self.options.trace;
         let done = Box::new(move |result: Result<u64, KvError>| {
@@ -157,7 +160,7 @@ impl World {
             return;
         }
         let number = self.history.lock().get_begins(key, self.now());
-        self.tell(|| format!("{} gets {key}, get {number}", self.nodes[node].name));
+        self.log(|| format!("{} gets {key}, get {number}", self.nodes[node].name));
         let linked = self.linked(node);
         self.observer
             .get_begins(&self.nodes, (node, &linked), number, &self.history.lock());
@@ -178,7 +181,7 @@ impl World {
             let wall_ms = judge.map_or(WALL_START_MS + at, |judge| judge.wall_ms());
             let saw = Saw::of(&result, wall_ms);
             let got = match Got::of(result) {
-                // What the votes were for is not told any more.
+                // The outcome for a dropped keyspace omits the votes.
                 Got::TooFew(_) if is_dropped => Got::Failed,
                 got => got,
             };
@@ -189,7 +192,7 @@ impl World {
             ..GetOptions::default()
         };
         let keyspace = keyspace_with(key);
-        // As a Redis connection asks.
+        // Try the fast path first, as a Redis connection does.
         self.with(node, |engine| {
             match engine.get_at_once(&keyspace, key.as_bytes(), None) {
                 Some(object) => done(Ok(GetOutcome {
@@ -202,15 +205,15 @@ impl World {
         });
     }
 
-    /// EXPIREAT, or PERSIST.
+    /// Sends EXPIREAT, or PERSIST if `at_ms` is `None`.
     fn expire(&mut self, node: usize, key: &str, at_ms: Option<u64>) {
         if !self.is_reachable(node) {
             return;
         }
         let number = self.history.lock().expire_begins(key, self.now(), at_ms);
-        self.tell(|| {
+        self.log(|| {
             format!(
-                "{} ends {key} at {at_ms:?}, end {number}",
+                "{} expires {key} at {at_ms:?}, expire {number}",
                 self.nodes[node].name
             )
         });
@@ -219,7 +222,7 @@ impl World {
         let done = Box::new(move |result: Result<Ended, KvError>| {
             let at = clock.load(Ordering::Relaxed);
             if trace {
-                println!("{at:>7} end {number} ends {result:?}");
+                println!("{at:>7} expire {number} ends {result:?}");
             }
             let how = Expired::of(result);
             history.lock().expire_ends(number, at, how);
@@ -249,10 +252,10 @@ impl World {
         let Some(number) = begins else {
             return;
         };
-        self.tell(|| format!("{} puts {number} to {key}", self.nodes[node].name));
+        self.log(|| format!("{} puts {number} to {key}", self.nodes[node].name));
         let (history, clock) = (self.history.clone(), self.now_ms.clone());
         let trace = self.options.trace;
-        let judged = self.judged(node, key);
+        let fault_overlap = self.fault_overlap(node, key);
         let done = Box::new(move |result: Result<_, KvError>| {
             let at = clock.load(Ordering::Relaxed);
             if trace {
@@ -260,7 +263,7 @@ impl World {
             }
             history
                 .lock()
-                .put_ends(number, at, Put::of(result), judged.wrong());
+                .put_ends(number, at, Put::of(result), fault_overlap.faults());
         });
         let write = if delete {
             Write::Delete

@@ -14,25 +14,25 @@ use rkv_quorum::tally::Role;
 
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
 use super::keyspaces::keyspace_with;
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::collections::{Deed, Fate};
 
-/// Few, so that they meet.
+/// Few keys and fields, so that operations conflict.
 const HASHES: u32 = 4;
 const FIELDS: u8 = 4;
 
 impl World {
-    /// A client sets or deletes a field, deletes a whole hash, or looks at one.
+    /// Sets or deletes a field, deletes a whole hash, or reads one.
     pub(super) fn use_collection(&mut self) {
         if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
             return;
         }
         let rest = if self.healed { 400 } else { 80 };
         let after = self.rng.random_range(1..rest);
-        self.push(after, Happening::Collection);
+        self.push(after, SimEvent::Collection);
         let node = self.rng.random_range(0..self.nodes.len());
-        let is_founder = node == 0 && self.nodes[node].life == 0;
-        if !(is_founder || self.is_joined(node)) || !self.is_reachable(node) {
+        let is_bootstrap_node = node == 0 && self.nodes[node].life == 0;
+        if !(is_bootstrap_node || self.is_joined(node)) || !self.is_reachable(node) {
             return;
         }
         let key = format!("h{}", self.rng.random_range(0..HASHES));
@@ -41,13 +41,13 @@ impl World {
             0..5 => self.change_collection(node, &key, Deed::Set(field)),
             5 => self.change_collection(node, &key, Deed::Remove(field)),
             6 => self.change_collection(node, &key, Deed::Delete),
-            _ => self.look_at_collection(node, &key),
+            _ => self.read_collection(node, &key),
         }
     }
 
     fn change_collection(&mut self, node: usize, key: &str, deed: Deed) {
         let number = self.collections.lock().begins(key, deed, self.now());
-        self.tell(|| {
+        self.log(|| {
             format!(
                 "{} {deed:?} of {key}, change {number}",
                 self.nodes[node].name
@@ -113,9 +113,9 @@ impl World {
         });
     }
 
-    fn look_at_collection(&mut self, node: usize, key: &str) {
+    fn read_collection(&mut self, node: usize, key: &str) {
         let number = self.collections.lock().looks_begin(key, self.now());
-        self.tell(|| format!("{} looks at {key}, look {number}", self.nodes[node].name));
+        self.log(|| format!("{} reads {key}, read {number}", self.nodes[node].name));
         let (all, clock) = (self.collections.clone(), self.now_ms.clone());
         let trace = self.options.trace;
         let done = Box::new(move |held: Result<Held, KvError>| {
@@ -129,7 +129,7 @@ impl World {
                 parts.filter_map(field).collect::<BTreeMap<u8, u64>>()
             });
             if trace {
-                println!("{at:>7} look {number} ends {saw:?}");
+                println!("{at:>7} read {number} ends {saw:?}");
             }
             all.lock().looks_end(number, at, saw.ok());
         });
@@ -139,33 +139,33 @@ impl World {
         });
     }
 
-    /// Everything is looked at once more, at every node.
+    /// Starts the final read of every hash at every node.
     pub(super) fn read_collections_back(&mut self) {
         if !self.options.collections {
             return;
         }
-        self.looks_before = self.collections.lock().looks.len();
+        self.hash_reads_before = self.collections.lock().looks.len();
         for node in 0..self.nodes.len() {
             for hash in 0..HASHES {
                 if self.is_reachable(node) && !self.nodes[node].left {
-                    self.look_at_collection(node, &format!("h{hash}"));
+                    self.read_collection(node, &format!("h{hash}"));
                 }
             }
         }
     }
 
-    /// Whether all that was looked at is as it was written.
-    pub(super) fn collections_are_right(&mut self) -> Result<(), String> {
+    /// Checks the completed reads of hashes against the writes.
+    pub(super) fn check_collections(&mut self) -> Result<(), String> {
         let excused = self.observer.is_excused();
         let (all, history) = (self.collections.lock(), self.history.lock());
         let judged = self.fields.step(&all, &history.flushes, excused);
         judged.map_err(|why| format!("18 collections: {why}"))
     }
 
-    /// Whether the last looks have ended.
+    /// Returns whether the final reads of hashes have completed.
     pub(super) fn collections_are_read(&self) -> bool {
         let all = self.collections.lock();
-        let last = self.looks_before..all.looks.len();
+        let last = self.hash_reads_before..all.looks.len();
         last.into_iter().all(|number| all.ended.contains(&number))
     }
 }

@@ -1,4 +1,4 @@
-//! Clients that count at all nodes at once, in the keyspace `default`.
+//! Clients that increment CRDT counters in the keyspace `default` concurrently at all nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,24 +15,24 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::Settings;
 
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::collections::Fate;
 
-/// Few, so that many count the same.
+/// Few counters, so that increments are concurrent.
 const COUNTERS: u32 = 3;
 
 impl World {
-    /// A client adds to a number, or deletes one now and then.
+    /// Increments a counter, or occasionally deletes one.
     pub(super) fn use_counter(&mut self) {
         if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
             return;
         }
         let rest = if self.healed { 400 } else { 60 };
         let after = self.rng.random_range(1..rest);
-        self.push(after, Happening::Counter);
+        self.push(after, SimEvent::Counter);
         let node = self.rng.random_range(0..self.nodes.len());
-        let is_founder = node == 0 && self.nodes[node].life == 0;
-        if !(is_founder || self.is_joined(node)) || !self.is_reachable(node) {
+        let is_bootstrap_node = node == 0 && self.nodes[node].life == 0;
+        if !(is_bootstrap_node || self.is_joined(node)) || !self.is_reachable(node) {
             return;
         }
         let Some(keyspace) = self.counted(node) else {
@@ -42,19 +42,19 @@ impl World {
             return self.with(node, |engine| engine.admin(request, Box::new(|_| ())));
         };
         let key = self.rng.random_range(0..COUNTERS);
-        // The first one is never deleted: of that it is known best what it must be.
+        // The first counter is never deleted, which gives the tightest bounds on its value.
         let is_deleted = key > 0 && self.rng.random_range(0..60) == 0;
         let more = (!is_deleted).then(|| self.rng.random_range(1..6));
         let number = self.counts.lock().begins(key, more, self.now());
-        self.tell(|| {
+        self.log(|| {
             let name = &self.nodes[node].name;
-            format!("{name} adds {more:?} to c{key}, deed {number}")
+            format!("{name} adds {more:?} to c{key}, operation {number}")
         });
         let (counts, clock, trace) = (self.counts.clone(), self.now_ms.clone(), self.options.trace);
         let ends = move |result: Result<bool, KvError>| {
             let at = clock.load(Ordering::Relaxed);
             if trace {
-                println!("{at:>7} deed {number} ends {result:?}");
+                println!("{at:>7} operation {number} ends {result:?}");
             }
             let fate = match result {
                 Ok(fallback) => Fate::Done { fallback },
@@ -68,7 +68,7 @@ impl World {
             Some(more) => {
                 let done = Box::new(move |added: Result<Added, KvError>| match added {
                     Ok(Added::Number(_)) => ends(Ok(false)),
-                    Ok(other) => panic!("a number is none: {other:?}"),
+                    Ok(other) => panic!("unexpected result of an increment: {other:?}"),
                     Err(error) => ends(Err(error)),
                 });
                 self.with(node, |engine| {
@@ -92,14 +92,14 @@ impl World {
         }
     }
 
-    /// The keyspace `default`, if the node knows that numbers merge there.
+    /// Returns the keyspace `default`, if the node knows that it has counters enabled.
     fn counted(&self, node: usize) -> Option<Arc<Keyspace>> {
         let running = self.nodes[node].running.as_ref()?;
         let keyspace = running.engine.keyspace(None).ok()?;
         (keyspace.strings == Strings::Counted).then_some(keyspace)
     }
 
-    /// Every number is read once more, at every node.
+    /// Starts the final read of every counter at every node.
     pub(super) fn read_counters_back(&mut self) {
         for node in 0..self.nodes.len() {
             let Some(keyspace) = self.counted(node).filter(|_| !self.nodes[node].left) else {
@@ -115,8 +115,8 @@ impl World {
                     let text = got.object.as_ref().map(|object| object.body().clone());
                     let text = text.filter(|text: &Bytes| !text.is_empty());
                     let number = text.map_or(0, |text| {
-                        let text = str::from_utf8(&text).expect("a number is text");
-                        text.parse().expect("and a number")
+                        let text = str::from_utf8(&text).expect("counter is not UTF-8");
+                        text.parse().expect("counter is not an integer")
                     });
                     counts.read.push((key, name, number));
                 });
@@ -128,8 +128,8 @@ impl World {
         }
     }
 
-    /// Whether all numbers were read; what is wrong with one.
-    pub(super) fn counters_are_right(&mut self) -> Result<bool, String> {
+    /// Returns whether the final reads of counters have completed. Fails if a value is wrong.
+    pub(super) fn check_counters(&mut self) -> Result<bool, String> {
         let excused = self.observer.is_excused();
         let (counts, history) = (self.counts.lock(), self.history.lock());
         let judged = counts.judge(&history.flushes, excused);

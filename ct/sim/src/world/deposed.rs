@@ -49,7 +49,7 @@ impl World {
             ),
         };
         self.deposed.reads.insert(number, (deposed, read));
-        self.ask_groups(node, &format!("fresh{number}"), write);
+        self.send_command(node, &format!("fresh{number}"), write);
     }
 
     /// Sends the read that was waiting for the reply to a command, if there is one.
@@ -57,7 +57,7 @@ impl World {
         if let Some((deposed, read)) = self.deposed.reads.remove(&number) {
             self.count("read at a deposed leader");
             let key = self.commands.all[number].key.clone();
-            self.ask_groups(deposed, &key, read);
+            self.send_command(deposed, &key, read);
         }
     }
 

@@ -1,50 +1,53 @@
-//! Makes disks fill, refuse and stall for seconds.
+//! Disk faults: disks that fill up, reject writes or stall for seconds.
 //!
-//! A full disk refuses every write before it is applied, those of the ring's files too, until there is space again. One that
-//! stalls answers nothing: what was begun lands when it goes on, and so long the keeper of the ring, which waits for its disk,
-//! does nothing else. A full store has a reserve, so only writes of values fail.
+//! A full disk rejects every write before applying it, including the ring's files, until it has
+//! space again. A stalled disk completes nothing until it resumes, and blocks the ring driver,
+//! which waits for its writes. A full store has a reserve, so only writes of values fail.
 
 use std::collections::BTreeMap;
 
 use rand::RngExt;
 use rkv_storage::Error;
 
-use super::{Happening, World};
+use super::{SimEvent, World};
 
-/// How soon after one trouble of a disk the next may come, at most.
-const PAUSE_MS: u64 = 3_000;
-/// How long one lasts at most.
-const LASTS_MS: u64 = 6_000;
+/// The maximum time between two disk faults.
+const MAX_INTERVAL_MS: u64 = 3_000;
+/// The maximum duration of a disk fault.
+const MAX_FAULT_MS: u64 = 6_000;
 
-/// Until when the disks stand still that do, by node.
+/// The end time of each disk stall, by node.
 #[derive(Default)]
 pub(super) struct Stalls(BTreeMap<usize, u64>);
 
 impl World {
-    /// A disk begins to fail, in lives where they do.
-    pub(super) fn trouble_disk(&mut self) {
+    /// Injects a disk fault at a random node and schedules the next one.
+    pub(super) fn inject_disk_fault(&mut self) {
         if self.healed {
             return;
         }
         let node = self.rng.random_range(0..self.nodes.len());
-        let lasts = self.rng.random_range(300..LASTS_MS);
+        let lasts = self.rng.random_range(300..MAX_FAULT_MS);
         let kind = self.rng.random_range(0..4);
-        let may_fail = self.is_troubled() && !self.nodes[node].left;
+        let may_fail = self.faults_are_active() && !self.nodes[node].left;
         if may_fail && kind == 3 {
             self.count("one store full");
             self.fill_store(node);
-            self.push(lasts, Happening::DiskWorks { node });
+            self.push(lasts, SimEvent::DiskWorks { node });
         } else if may_fail {
             self.disturb();
             let error = match kind {
                 0 => Some(("disk full", Error::Full)),
-                1 => Some(("disk refuses", Error::Broken("it refuses".to_owned()))),
+                1 => Some((
+                    "disk rejects writes",
+                    Error::Broken("simulated I/O error".to_owned()),
+                )),
                 _ => None,
             };
-            self.struck.strike(node);
+            self.fault_counts.record(node);
             let what = error.as_ref().map_or("disk stalls", |(what, _)| *what);
             self.count(what);
-            self.tell(|| format!("{}: {what} for {lasts} ms", self.nodes[node].name));
+            self.log(|| format!("{}: {what} for {lasts} ms", self.nodes[node].name));
             match error {
                 Some((_, error)) => self.nodes[node].disk.refuse(Some(error)),
                 None => {
@@ -52,16 +55,16 @@ impl World {
                 }
             }
             self.note_space(node);
-            self.push(lasts, Happening::DiskWorks { node });
+            self.push(lasts, SimEvent::DiskWorks { node });
         }
-        let after = self.rng.random_range(100..PAUSE_MS);
-        self.push(lasts + after, Happening::DiskFails);
+        let after = self.rng.random_range(100..MAX_INTERVAL_MS);
+        self.push(lasts + after, SimEvent::DiskFails);
     }
 
     /// Leaves the store of `node` with nothing but its reserve.
     pub(super) fn fill_store(&mut self, node: usize) {
-        self.tell(|| format!("the store of {} is full", self.nodes[node].name));
-        self.struck.strike(node);
+        self.log(|| format!("the store of {} is full", self.nodes[node].name));
+        self.fault_counts.record(node);
         self.nodes[node].disk.set_full(true);
         self.note_space(node);
     }
@@ -76,9 +79,9 @@ impl World {
         }
     }
 
-    /// The disk of `node` works again.
-    pub(super) fn mend_disk(&mut self, node: usize) {
-        self.tell(|| format!("the disk of {} works", self.nodes[node].name));
+    /// Ends all faults of the disk of `node`.
+    pub(super) fn restore_disk(&mut self, node: usize) {
+        self.log(|| format!("the disk of {} works", self.nodes[node].name));
         if self.stalls.0.remove(&node).is_some() || self.nodes[node].disk.refusal().is_some() {
             self.disturb();
         }
@@ -87,7 +90,7 @@ impl World {
         self.note_space(node);
     }
 
-    /// After how long something that needs the disk of `node` may happen, if that stands still.
+    /// Returns the remaining time of a node's disk stall, or `None` if the disk is not stalled.
     pub(super) fn stalled_for(&self, node: usize) -> Option<u64> {
         let until = self.stalls.0.get(&node)?;
         Some(until.saturating_sub(self.now()).max(1))

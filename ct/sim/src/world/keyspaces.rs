@@ -1,4 +1,4 @@
-//! A second keyspace, which clients use beside `default`, drop now and then, and create anew.
+//! A second keyspace that clients use in addition to `default`, and repeatedly drop and recreate.
 
 use rkv_kv::Keyspace;
 use rkv_quorum::policy::Defaults;
@@ -9,10 +9,10 @@ use rkv_ring::keyspace::Settings;
 use super::World;
 use crate::check::held::keyspace_of;
 
-/// Its name, whatever its number is at present.
+/// The keyspace's name. Its ID changes each time that it is recreated.
 const SECOND: &str = "second";
 
-/// The keyspace in which `key` lies.
+/// Returns the keyspace of `key`.
 pub(super) fn keyspace_with(key: &str) -> Keyspace {
     Keyspace {
         id: keyspace_of(key),
@@ -21,7 +21,8 @@ pub(super) fn keyspace_with(key: &str) -> Keyspace {
 }
 
 impl World {
-    /// `key` in the second keyspace, if the node knows of one.
+    /// Returns the name of `key` in the second keyspace, or `key` itself if the node knows no such
+    /// keyspace.
     pub(super) fn in_second(&self, node: usize, key: String) -> String {
         match self.second(node) {
             Some(number) => format!("{key}@{number}"),
@@ -35,7 +36,7 @@ impl World {
         Some(second.id)
     }
 
-    /// Whether the keyspace of `key` is still there, as the node sees it.
+    /// Returns whether the node runs and has not seen the keyspace of `key` dropped.
     pub(super) fn knows_keyspace(&self, node: usize, key: &str) -> bool {
         let running = self.nodes[node].running.as_ref();
         running.is_some_and(|it| !it.engine.view().floors().is_dropped(keyspace_of(key)))
@@ -54,7 +55,7 @@ impl World {
                 settings: Settings::default(),
             },
         };
-        self.tell(|| format!("{} is asked for {change:?}", self.nodes[node].name));
+        self.log(|| format!("{} receives {change:?}", self.nodes[node].name));
         let what = match change {
             KeyspaceChange::Drop { .. } => "asked to drop a keyspace",
             _ => "asked to create a keyspace",

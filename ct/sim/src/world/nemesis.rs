@@ -1,4 +1,4 @@
-//! Draws the faults of a simulated run.
+//! Injects the random faults of a simulated run.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -6,27 +6,28 @@ use std::sync::atomic::Ordering;
 use rand::RngExt;
 
 use super::boot::MAX_DRIFT_MS;
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::disk::Crash;
 use crate::links::Port;
 use crate::node::SimNode;
 
-/// How far a clock is off at most while its drift is within bounds, and after a jump.
+/// The maximum clock offset for tolerated drift, and for a clock jump.
 const DRIFT_MS: i64 = 400;
 const JUMP_MS: i64 = 3_000;
-/// The same in lives in which somebody sets a clock by a wrong time zone.
+/// The maximum clock jump in runs that simulate a wrong time zone.
 const HOUR_MS: i64 = 3_600_000;
-/// For how long a clock is off where nothing else goes wrong, and how long all are right after that.
+/// In runs with only clock faults: how long one clock is wrong, and how long all are correct
+/// afterwards.
 const OFF_FOR_MS: Range<u64> = 2_000..5_000;
 const RIGHT_FOR_MS: Range<u64> = 300..1_000;
-/// From when on, and for how long, a node is away where lives have a long absence.
+/// The earliest start and the duration of a long absence.
 const ABSENT_FROM_MS: u64 = 6_000;
 const ABSENT_MS: u64 = 18_000;
 /// The bandwidth of a throttled link: from less than the cluster needs to just enough.
 const THROTTLED_BYTES_PER_S: Range<u64> = 1_500..20_000;
 
 impl World {
-    /// Something new goes wrong, or something is mended.
+    /// Injects or heals one random fault, and schedules the next step.
     pub(super) fn nemesis(&mut self) {
         if self.healed {
             return;
@@ -36,17 +37,17 @@ impl World {
             return self.set_lone_clock(node);
         }
         if self.options.long_absence && self.absence.is_none() && self.now() >= ABSENT_FROM_MS {
-            self.leave_alone(node);
+            self.begin_long_absence(node);
         }
         let other = self.rng.random_range(0..self.nodes.len());
         match self.rng.random_range(0..12) {
             0..=3 => self.crash_one(node),
             4 | 5 if node != other => self.cut_link(node, other),
-            6 => self.mend_links(),
+            6 => self.restore_links(),
             7 => self.set_clock(node, DRIFT_MS),
             8 if self.options.wrong_hours => self.set_clock(node, HOUR_MS),
             8 => self.set_clock(node, JUMP_MS),
-            9 if node != other => self.slander(node, other, 800),
+            9 if node != other => self.suspect_falsely(node, other, 800),
             10 if self.all_run() => {
                 let for_ms = self.rng.random_range(1_000..3_000);
                 self.count("pause");
@@ -56,10 +57,10 @@ impl World {
             _ => {}
         }
         let after = self.rng.random_range(100..2_500);
-        self.push(after, Happening::Nemesis);
+        self.push(after, SimEvent::Nemesis);
     }
 
-    /// The clock that is off is set right; if none is, that of `node` goes wrong.
+    /// Corrects the wrong clock or, if there is none, skews the clock of `node`.
     fn set_lone_clock(&mut self, node: usize) {
         let is_off = |node: &SimNode| node.offset_ms().abs() > DRIFT_MS;
         let for_ms = match self.nodes.iter().position(is_off) {
@@ -73,47 +74,55 @@ impl World {
             }
         };
         let after = self.rng.random_range(for_ms);
-        self.push(after, Happening::Nemesis);
+        self.push(after, SimEvent::Nemesis);
     }
 
-    /// A node is away for so long that what is deleted meanwhile could be let go of.
-    fn leave_alone(&mut self, node: usize) {
+    /// Stops a node for so long that tombstones written meanwhile could be reaped.
+    fn begin_long_absence(&mut self, node: usize) {
         if self.all_run() && self.may_crash() {
             self.absence = Some((self.now(), self.now() + ABSENT_MS));
             self.count("long absence");
             self.crash(node, Crash::Kill);
-            self.push(ABSENT_MS, Happening::Start { node });
+            self.push(ABSENT_MS, SimEvent::Start { node });
         }
     }
 
-    /// In a storm somebody is taken for dead all the time, or goes deaf or dumb.
-    pub(super) fn rumour(&mut self) {
+    /// In a storm, continually injects false suspicions and one-way isolation of nodes.
+    pub(super) fn storm(&mut self) {
         let Some(every_ms) = self.options.council.rumour_ms.filter(|_| !self.healed) else {
             return;
         };
         let one = self.rng.random_range(0..self.nodes.len());
         let other = self.rng.random_range(0..self.nodes.len());
-        if self.is_troubled() {
+        if self.faults_are_active() {
             match self.rng.random_range(0..8) {
                 0 => self.isolate(one, true),
                 1 => self.isolate(one, false),
-                2 | 3 => self.mend_links(),
+                2 | 3 => self.restore_links(),
                 _ if one != other => {
                     let for_ms = self.rng.random_range(200..1_500);
-                    self.slander(one, other, for_ms);
+                    self.suspect_falsely(one, other, for_ms);
                 }
                 _ => {}
             }
         }
         let after = self.rng.random_range(every_ms / 10..every_ms);
-        self.push(after, Happening::Rumour);
+        self.push(after, SimEvent::Storm);
     }
 
-    /// A node hears nobody, or is heard by nobody.
-    fn isolate(&mut self, node: usize, deaf: bool) {
-        self.count(if deaf { "deaf" } else { "dumb" });
+    /// Cuts all inbound links of a node, or all outbound ones.
+    fn isolate(&mut self, node: usize, inbound: bool) {
+        self.count(if inbound {
+            "inbound links cut"
+        } else {
+            "outbound links cut"
+        });
         for other in (0..self.nodes.len()).filter(|other| *other != node) {
-            let (from, to) = if deaf { (other, node) } else { (node, other) };
+            let (from, to) = if inbound {
+                (other, node)
+            } else {
+                (node, other)
+            };
             self.cut_one_way(from, to, Port::ALL);
         }
     }
@@ -123,17 +132,18 @@ impl World {
         here.into_iter().all(|node| node.running.is_some()) && self.paused.is_empty()
     }
 
-    /// Disks that forget do so one after another: of a life that loses more nothing is promised, and nothing learned.
+    /// Returns whether a node may crash now. Volatile nodes crash one at a time, because a run that
+    /// loses more data has no guarantees left to check.
     pub(super) fn may_crash(&self) -> bool {
         !self.options.volatile || self.may_forget()
     }
 
-    /// Whether the promises allow that a disk is lost now.
+    /// Returns whether the guarantees tolerate the loss of a disk now.
     pub(super) fn may_forget(&self) -> bool {
         self.observer.may_forget() && self.groups_may_forget()
     }
 
-    /// One node at a time.
+    /// Crashes `node`, unless another node is down or paused.
     fn crash_one(&mut self, node: usize) {
         if !self.all_run() || self.nodes[node].left || !self.may_crash() {
             return;
@@ -144,7 +154,7 @@ impl World {
         };
         self.crash(node, how);
         let after = self.rng.random_range(300..4_000);
-        self.push(after, Happening::Start { node });
+        self.push(after, SimEvent::Start { node });
     }
 
     /// Cuts one port or both, in one direction or both.
@@ -165,12 +175,12 @@ impl World {
 
     pub(super) fn cut_one_way(&mut self, from: usize, to: usize, ports: &[Port]) {
         let names = (&self.nodes[from].name, &self.nodes[to].name);
-        self.tell(|| format!("{} to {} is cut: {ports:?}", names.0, names.1));
+        self.log(|| format!("{} to {} is cut: {ports:?}", names.0, names.1));
         for port in ports {
             self.links.cut((from, to), *port);
         }
-        self.struck.strike(from);
-        self.struck.strike(to);
+        self.fault_counts.record(from);
+        self.fault_counts.record(to);
         self.observer.hindered(from, to);
         self.disturb();
         self.observe(to, from);
@@ -180,13 +190,13 @@ impl World {
     pub(super) fn throttle_link(&mut self, from: usize, to: usize) {
         let bytes_per_s = self.rng.random_range(THROTTLED_BYTES_PER_S);
         let names = (&self.nodes[from].name, &self.nodes[to].name);
-        self.tell(|| format!("{} to {} carries {bytes_per_s} B/s", names.0, names.1));
+        self.log(|| format!("{} to {} carries {bytes_per_s} B/s", names.0, names.1));
         self.count("link throttled");
         self.links.throttle((from, to), bytes_per_s);
     }
 
-    pub(super) fn mend_links(&mut self) {
-        self.tell(|| "all links are mended".to_owned());
+    pub(super) fn restore_links(&mut self) {
+        self.log(|| "all links are restored".to_owned());
         self.observer.clocks_disturbed(self.now());
         for (from, to) in self.links.restore() {
             self.disturb();
@@ -202,14 +212,14 @@ impl World {
         self.commands.skew_ms = max_ms.abs_diff(min_ms);
     }
 
-    fn set_clock(&mut self, node: usize, most_ms: i64) {
-        let offset = self.rng.random_range(-most_ms..most_ms);
-        self.count(if most_ms > DRIFT_MS {
+    fn set_clock(&mut self, node: usize, max_ms: i64) {
+        let offset = self.rng.random_range(-max_ms..max_ms);
+        self.count(if max_ms > DRIFT_MS {
             "clock jump"
         } else {
             "clock drift"
         });
-        self.tell(|| {
+        self.log(|| {
             format!(
                 "the clock of {} is off by {offset} ms",
                 self.nodes[node].name
@@ -220,34 +230,34 @@ impl World {
         self.note_clock(offset);
         self.observer.clocks_disturbed(self.now());
         if offset.unsigned_abs() > MAX_DRIFT_MS {
-            self.struck.strike(node);
+            self.fault_counts.record(node);
         }
     }
 
-    /// `at` takes `of` for dead, though it lives.
-    fn slander(&mut self, at: usize, of: usize, for_ms: u64) {
+    /// Makes node `at` suspect node `of`, although it is alive.
+    fn suspect_falsely(&mut self, at: usize, of: usize, for_ms: u64) {
         let until = self.now() + for_ms;
-        self.struck.strike(of);
+        self.fault_counts.record(of);
         self.count("false suspicion");
         self.disturb();
-        self.rumours.insert((at, of), until);
-        self.push(0, Happening::Look { at, of });
-        self.push(for_ms, Happening::Look { at, of });
+        self.false_suspicions.insert((at, of), until);
+        self.push(0, SimEvent::GossipArrives { at, of });
+        self.push(for_ms, SimEvent::GossipArrives { at, of });
     }
 
-    /// The last fault is over: all links are whole, and whoever is down starts.
+    /// Ends all faults: restores links, disks and clocks, and starts the nodes that are down.
     pub(super) fn heal(&mut self) {
-        self.tell(|| "everything heals".to_owned());
+        self.log(|| "all faults are healed".to_owned());
         self.healed = true;
         self.loss_percent = 0;
-        self.rumours.clear();
+        self.false_suspicions.clear();
         self.disturb();
-        self.mend_links();
+        self.restore_links();
         for node in 0..self.nodes.len() {
             self.resume(node);
-            self.mend_disk(node);
+            self.restore_disk(node);
             self.set_clock(node, DRIFT_MS / 2);
-            self.push(1, Happening::Start { node });
+            self.push(1, SimEvent::Start { node });
             self.gossip_round(node);
         }
     }

@@ -1,7 +1,8 @@
 //! The simulated network and gossip.
 //!
-//! Messages are lost, repeated, late and out of order, and wait for the bandwidth of their link. Gossip is not carried but drawn: some time after a node changed,
-//! each other one notices; or it believes a rumour.
+//! Messages are lost, duplicated, delayed and reordered, and wait for the bandwidth of their link.
+//! Gossip is modelled without messages: each node notices a change of another after a random delay,
+//! unless it falsely suspects that node.
 
 use rand::RngExt;
 use rkv_groups::Event;
@@ -11,10 +12,10 @@ use rkv_messages::message::{Envelope, Message};
 use rkv_ring::NodeName;
 use rkv_ring::cluster::Facts;
 
-use super::{GOSSIP_MS, Happening, World};
+use super::{GOSSIP_MS, SimEvent, World};
 use crate::links::Port;
 
-/// One in how many messages arrives twice.
+/// One in this many messages is duplicated.
 const TWICE_ONE_IN: u32 = 60;
 const LATE_MS: u64 = 1_500;
 /// The size of a message without its body, which is not worth encoding to find out.
@@ -42,7 +43,8 @@ impl World {
             _ => self.options.late_one_in,
         };
         let envelope = Envelope { clock, message };
-        // Who was told that an attempt has come to nothing relies on it: links carry a message at most once.
+        // Forwarded Raft requests are never duplicated. Real links deliver at most once, and a
+        // caller relies on a reply that its attempt had no effect.
         let is_ask = match &envelope.message {
             Message::Raft { message, .. } => matches!(**message, GroupMessage::Ask { .. }),
             _ => false,
@@ -63,7 +65,7 @@ impl World {
             let after = self.rng.random_range(1..most).max(queued_ms);
             let envelope = envelope.clone();
             let speaks_as = self.nodes[from].facts;
-            let deliver = Happening::Deliver {
+            let deliver = SimEvent::Deliver {
                 from,
                 to,
                 speaks_as,
@@ -101,18 +103,18 @@ impl World {
                 Heard::Stranger => envelope.clock = 0,
                 Heard::Not => {
                     self.observer.hindered(from, to);
-                    return self.count("message not heard");
+                    return self.count("message rejected");
                 }
             }
         }
         self.note(1, to);
         match &envelope.message {
-            // They are many. What they say shows in what they bring.
+            // Raft messages are too many to format, and their bodies capture their effect.
             Message::Raft { body, .. } => self.trace.update(body),
             message => self.trace.update(format!("{message:?}").as_bytes()),
         }
         let names = (&self.nodes[from].name, &self.nodes[to].name);
-        self.tell(|| format!("{} -> {} {:?}", names.0, names.1, envelope.message));
+        self.log(|| format!("{} -> {} {:?}", names.0, names.1, envelope.message));
         self.observer
             .message(&self.nodes, (from, to), speaks_as, &envelope.message);
         let from = self.nodes[from].name.clone();
@@ -125,13 +127,14 @@ impl World {
                     message,
                     body,
                 };
-                self.tell_groups(to, heard);
+                self.step_groups(to, heard);
             }
             _ => self.with(to, |engine| engine.message(&from, envelope)),
         }
     }
 
-    /// What others hear of `of` from now on, and it of them: facts, and who seems to be alive.
+    /// Schedules gossip of facts and liveness between `of` and every other node, in both
+    /// directions.
     pub(super) fn gossip_round(&mut self, of: usize) {
         for at in 0..self.nodes.len() {
             if at != of {
@@ -141,7 +144,7 @@ impl World {
         }
     }
 
-    /// `at` will soon notice how `of` is.
+    /// Schedules the moment at which `at` notices the current state of `of`.
     pub(super) fn observe(&mut self, at: usize, of: usize) {
         let detection_ms = self.options.council.detection_ms;
         let after = if self.is_heard(at, of) {
@@ -149,24 +152,26 @@ impl World {
         } else {
             self.rng.random_range(detection_ms / 2..detection_ms * 2)
         };
-        self.push(after, Happening::Look { at, of });
+        self.push(after, SimEvent::GossipArrives { at, of });
     }
 
-    /// Who is not paused and to be reached from `at`, in both directions; itself too.
+    /// Returns the nodes that are not paused and are connected to `at` in both directions,
+    /// including `at` itself.
     pub(super) fn linked(&self, at: usize) -> Vec<usize> {
         let is_linked = |of: &usize| self.links.connect(at, *of) && !self.paused.contains_key(of);
         (0..self.nodes.len()).filter(is_linked).collect()
     }
 
     fn is_heard(&self, at: usize, of: usize) -> bool {
-        let slandered = self.rumours.get(&(at, of));
+        let suspected_until = self.false_suspicions.get(&(at, of));
         self.nodes[of].running.is_some()
             && !self.paused.contains_key(&of)
             && !self.links.is_cut((of, at), Port::Gossip)
-            && slandered.is_none_or(|until| *until <= self.now())
+            && suspected_until.is_none_or(|until| *until <= self.now())
     }
 
-    /// Whether `at` takes who speaks for `of`, and not for another life of it or an older start.
+    /// Returns whether `at` accepts `facts` as those of `of`, and not of another incarnation or an
+    /// older boot.
     fn is_itself(&self, at: usize, of: &NodeName, facts: Facts) -> bool {
         let running = self.nodes[at].running.as_ref();
         running.is_none_or(|it| it.engine.is_itself(of, facts.incarnation, facts.boot))
@@ -180,7 +185,7 @@ impl World {
         let running = self.nodes[at].running.as_ref();
         if running.is_some_and(|r| r.engine.view().is_up(&of) != alive) {
             let how = if alive { "up" } else { "down" };
-            self.tell(|| format!("{} thinks {of} is {how}", self.nodes[at].name));
+            self.log(|| format!("{} thinks {of} is {how}", self.nodes[at].name));
         }
         if !alive {
             self.observer.suspects(at, &of);

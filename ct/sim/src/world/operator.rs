@@ -8,19 +8,19 @@ use rkv_ring::cluster::{AdminReply, AdminRequest, Stored};
 use rkv_ring::plan::Refusal;
 use rkv_ring::{HandoffChange, PartitionCount};
 
-use super::upheaval::Stage;
-use super::{Happening, World};
+use super::membership_faults::Stage;
+use super::{SimEvent, World};
 use crate::node::{SimNode, WALL_START_MS};
 
-/// How often an operator does something; when staging and withdrawing all the time, how often then.
+/// The interval between operator requests: normally, and while staging and clearing continually.
 const EVERY_MS: u64 = 700;
 const UNREST_MS: u64 = 150;
-/// The same where moves are given up and made again all the time.
+/// The interval while handoffs are continually cancelled and restarted.
 const AGAIN_MS: u64 = 250;
-/// Whoever was asked may have died: after this the operator asks again.
-const PATIENCE_MS: u64 = 8_000;
+/// The time after which the operator stops waiting for a reply, because the node may have crashed.
+const REPLY_TIMEOUT_MS: u64 = 8_000;
 
-/// What the operator has done and still waits for.
+/// The operator's progress and pending request.
 #[derive(Default)]
 pub(super) struct Operator {
     step: usize,
@@ -30,19 +30,19 @@ pub(super) struct Operator {
 }
 
 impl World {
-    /// Joins the others to the first and commits; then in some lives the last one leaves again, in others changes are
-    /// staged and withdrawn.
+    /// Sends the operator's next request. The operator joins all nodes to the first and commits.
+    /// Then, depending on the run, the last node leaves, or changes are staged and cleared.
     pub(super) fn operate(&mut self) {
         let unrest = self.council().unrest;
-        let (every_ms, patience_ms) = if unrest {
+        let (every_ms, timeout_ms) = if unrest {
             (UNREST_MS, 4 * UNREST_MS)
-        } else if self.options.is_delayed() && self.is_troubled() {
+        } else if self.options.is_delayed() && self.faults_are_active() {
             (AGAIN_MS, 4 * AGAIN_MS)
         } else {
-            (EVERY_MS, PATIENCE_MS)
+            (EVERY_MS, REPLY_TIMEOUT_MS)
         };
-        self.push(every_ms, Happening::Operator);
-        let patient = self.now() < self.operator.asked_ms + patience_ms;
+        self.push(every_ms, SimEvent::Operator);
+        let patient = self.now() < self.operator.asked_ms + timeout_ms;
         if patient && self.operator.waiting.load(Ordering::Relaxed) {
             return;
         }
@@ -54,7 +54,7 @@ impl World {
         if self.nodes[at].running.is_none() || self.paused.contains_key(&at) {
             return;
         }
-        self.tell(|| format!("{} is asked for {request:?}", self.nodes[at].name));
+        self.log(|| format!("{} receives {request:?}", self.nodes[at].name));
         let asked = format!("{request:?}");
         let verb = asked.split([' ', '(']).next().unwrap_or_default();
         self.count(format!("asked {verb}"));
@@ -95,10 +95,10 @@ impl World {
             return step.is_multiple_of(2).then_some((1, self.commit()));
         }
         if self.options.upheaval.is_some() {
-            return self.next_upheaval(step);
+            return self.advance_membership_fault(step);
         }
         if !self.council().unrest {
-            return self.fidget(step);
+            return self.next_minor_change(step);
         }
         let at = self.rng.random_range(0..self.nodes.len());
         let node = self.nodes[self.rng.random_range(0..self.nodes.len())]
@@ -112,7 +112,7 @@ impl World {
         })
     }
 
-    /// Whatever is staged is carried out, now by the operator's clock.
+    /// Returns a request to commit the staged changes, with the operator's current time.
     pub(super) fn commit(&self) -> AdminRequest {
         AdminRequest::Commit {
             plan: None,
@@ -120,7 +120,8 @@ impl World {
         }
     }
 
-    /// Transfers are held and let go again while there is trouble; in the end nobody holds them.
+    /// Returns the next request that pauses, limits or resumes transfers. After the last fault, it
+    /// only resumes them.
     fn change_of_handoff(&self) -> Option<(usize, AdminRequest)> {
         if !self.options.pauses {
             return None;
@@ -144,7 +145,7 @@ impl World {
         Some((step % self.nodes.len(), AdminRequest::Handoff(change)))
     }
 
-    /// There are more partitions, and fewer again.
+    /// Returns the next request that grows or shrinks the number of partitions.
     fn change_of_partitions(&self) -> Option<(usize, AdminRequest)> {
         let step = self.operator.step;
         if !self.options.resizes || self.healed {
@@ -162,7 +163,7 @@ impl World {
         Some((step % self.nodes.len(), request))
     }
 
-    /// Whether `node` is, or was, in a cluster with others.
+    /// Returns whether `node` is, or was, in a cluster with other nodes.
     pub(super) fn is_joined(&self, node: usize) -> bool {
         let mut others = self.nodes.iter().enumerate().filter(|(at, _)| *at != node);
         if others.all(|(_, other)| other.left) {

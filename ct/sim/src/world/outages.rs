@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use rand::RngExt;
 
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::disk::Crash;
 use crate::links::Port;
 
@@ -38,9 +38,9 @@ impl World {
     /// Schedules an outage, sometimes after an idle period.
     pub(super) fn plan_outage(&mut self, after_ms: u64) {
         if self.rng.random_range(0..3) == 0 {
-            self.push(after_ms - IDLE_MS, Happening::ClientsIdle);
+            self.push(after_ms - IDLE_MS, SimEvent::ClientsIdle);
         }
-        self.push(after_ms, Happening::OutageBegins);
+        self.push(after_ms, SimEvent::OutageBegins);
     }
 
     /// Returns whether clients send new commands for the strong keyspace to a node.
@@ -54,7 +54,7 @@ impl World {
             return;
         }
         let lasts_ms = self.rng.random_range(OUTAGE_MS);
-        self.push(lasts_ms, Happening::OutageEnds);
+        self.push(lasts_ms, SimEvent::OutageEnds);
         let count = self.nodes.len();
         let leads = |node: &usize| !self.led_by(*node).is_empty();
         let leaders: Vec<usize> = (0..count).filter(leads).collect();
@@ -63,7 +63,7 @@ impl World {
             false => leaders[self.rng.random_range(0..leaders.len())],
         };
         let other = (node + self.rng.random_range(1..count)) % count;
-        self.push(JOBS_AFTER_MS, Happening::Jobs { node: other });
+        self.push(JOBS_AFTER_MS, SimEvent::Jobs { node: other });
         self.traffic = match self.rng.random_range(0..3) {
             0 => Traffic::OneNode(other),
             _ => Traffic::AllNodes,
@@ -80,7 +80,7 @@ impl World {
             }
             2 if self.all_run() && self.may_crash() => {
                 self.crash(node, Crash::Kill);
-                self.push(lasts_ms, Happening::Start { node });
+                self.push(lasts_ms, SimEvent::Start { node });
                 "long crash"
             }
             3..6 => {
@@ -115,8 +115,8 @@ impl World {
         if self.healed {
             return;
         }
-        self.mend_links();
-        (0..self.nodes.len()).for_each(|node| self.mend_disk(node));
+        self.restore_links();
+        (0..self.nodes.len()).for_each(|node| self.restore_disk(node));
         self.traffic = Traffic::AllNodes;
         let after_ms = self.rng.random_range(CALM_MS);
         self.plan_outage(after_ms);

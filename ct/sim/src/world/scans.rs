@@ -12,7 +12,7 @@ use rkv_kv::{Keyspace, KvError};
 use rkv_quorum::policy::Defaults;
 
 use super::client::AFTERWARDS_MS;
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::check::scans::{self, Scan};
 use crate::commands::{Deed, ITEM_PREFIX};
 
@@ -42,7 +42,7 @@ impl World {
             return;
         }
         let after = self.rng.random_range(1..STEP_MS);
-        self.push(after, Happening::Scan);
+        self.push(after, SimEvent::Scan);
         let node = self.rng.random_range(0..self.nodes.len());
         if !self.takes_commands(node) {
             return;
@@ -65,7 +65,7 @@ impl World {
                 0 => Deed::Delete,
                 _ => Deed::Create,
             };
-            self.ask_groups(node, &item, deed);
+            self.send_command(node, &item, deed);
         }
     }
 
@@ -82,7 +82,7 @@ impl World {
         let scan = self.scans.quorum.get_or_insert_with(|| Scan::new(now_ms));
         let (cursor, slot) = (scan.cursor, PageSlot::default());
         self.scans.quorum_page = Some((slot.clone(), now_ms));
-        self.tell(|| format!("{} scans from {cursor}", self.nodes[node].name));
+        self.log(|| format!("{} scans from {cursor}", self.nodes[node].name));
         let keyspace = Keyspace::default_with(Defaults::default());
         let count = self.rng.random_range(2..8);
         let done = Box::new(move |page| *slot.lock() = Some(page));
@@ -90,7 +90,7 @@ impl World {
     }
 
     fn take_quorum_page(&mut self, page: Page) {
-        self.tell(|| format!("the scan gets {page:?}"));
+        self.log(|| format!("the scan gets {page:?}"));
         let keys = page.keys.iter();
         let keys = keys.map(|key| String::from_utf8_lossy(key).into_owned());
         let is_complete = |scan: &mut Scan| scan.add_page(page.next, keys);
@@ -110,7 +110,7 @@ impl World {
             }
         }
         let cursor = self.scans.strong.as_ref().map_or(0, |scan| scan.cursor);
-        let number = self.ask_groups(node, "", Deed::Scan(cursor));
+        let number = self.send_command(node, "", Deed::Scan(cursor));
         self.scans.strong_page = number.map(|number| (number, now_ms));
         if let Some(number) = number {
             let began = self.commands.all[number].began;

@@ -9,7 +9,7 @@ use rkv_raft::{GroupId, ReplicaId};
 use rkv_ring::Status;
 
 use super::client::AFTERWARDS_MS;
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::check::available::{RECOVERY_MS, Sample};
 use crate::check::unblocked;
 use crate::commands::{Deed, is_out_of_memory};
@@ -51,7 +51,7 @@ impl World {
         if self.reading_back.is_some() || self.read_once {
             return;
         }
-        self.push(SAMPLE_MS, Happening::Sample);
+        self.push(SAMPLE_MS, SimEvent::Sample);
         let now_ms = self.now();
         self.commands.now_ms = now_ms;
         let replicas = self.working_replicas();
@@ -100,7 +100,7 @@ impl World {
 
     /// Records and checks the result of a command, unless its client has disconnected.
     pub(super) fn answered(&mut self, number: usize, result: &Result<Bytes, Failure>) {
-        self.tell(|| format!("command {number} ends {result:?}"));
+        self.log(|| format!("command {number} ends {result:?}"));
         let Some(pending) = self.pending.remove(&number) else {
             return;
         };

@@ -1,4 +1,4 @@
-//! The strong keyspace is split into shards and merged again, wherever and whenever.
+//! Splits and merges the shards of the strong keyspace at random slots and times.
 
 use crate::strong::groups_view;
 use rand::RngExt;
@@ -7,11 +7,11 @@ use rkv_ring::keyspace::{KeyspaceChange, STRONG_NAME, Settings, ShardChange};
 
 use super::World;
 
-/// At least and at most so many.
+/// The minimum and maximum number of shards.
 const SHARDS: &str = "1..6";
 
 impl World {
-    /// Somebody asks for a split or a merge; first of all that there may be any.
+    /// Requests a split or a merge, or first enables sharding.
     pub(super) fn reshard(&mut self, node: usize) {
         let Some(running) = &self.nodes[node].running else {
             return;
@@ -36,7 +36,7 @@ impl World {
             let change = ShardChange::Split { group, at };
             (KeyspaceChange::Shards { name, change }, "asked to split")
         };
-        self.tell(|| format!("{} is asked for {change:?}", self.nodes[node].name));
+        self.log(|| format!("{} receives {change:?}", self.nodes[node].name));
         self.count(what);
         let request = AdminRequest::Keyspace(change);
         self.with(node, |engine| engine.admin(request, Box::new(|_| ())));

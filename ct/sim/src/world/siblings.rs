@@ -1,4 +1,4 @@
-//! Clients that write values side by side.
+//! Clients that write concurrent values to a keyspace that keeps siblings.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use rkv_ring::cluster::AdminRequest;
 use rkv_ring::keyspace::Settings;
 
 use super::client::{AFTERWARDS_MS, TIMEOUT_MS};
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::collections::Fate;
 
-/// The keyspace of rule `siblings`.
+/// The name of the keyspace with the rule `siblings`.
 const CARTS: &str = "carts";
-/// Few, so that writers meet.
+/// Few keys, so that writes conflict.
 const KEYS: u32 = 3;
 
-/// The numbers that values are.
+/// Parses the values of a read as the numbers of their writes.
 fn numbers(read: &Siblings) -> Vec<usize> {
     let number = |value: &Bytes| str::from_utf8(value).ok()?.parse().ok();
     let numbers = read.values.iter().map(number);
@@ -29,17 +29,17 @@ fn numbers(read: &Siblings) -> Vec<usize> {
 }
 
 impl World {
-    /// A client reads a key and writes over what it saw, or writes without a look.
+    /// Reads a key and overwrites the values that it returned, or writes blindly.
     pub(super) fn use_siblings(&mut self) {
         if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
             return;
         }
         let rest = if self.healed { 400 } else { 80 };
         let after = self.rng.random_range(1..rest);
-        self.push(after, Happening::Sibling);
+        self.push(after, SimEvent::Sibling);
         let node = self.rng.random_range(0..self.nodes.len());
-        let is_founder = node == 0 && self.nodes[node].life == 0;
-        if !(is_founder || self.is_joined(node)) || !self.is_reachable(node) {
+        let is_bootstrap_node = node == 0 && self.nodes[node].life == 0;
+        if !(is_bootstrap_node || self.is_joined(node)) || !self.is_reachable(node) {
             return;
         }
         let Some(keyspace) = self.carts_of(node) else {
@@ -52,7 +52,7 @@ impl World {
         let key = self.rng.random_range(0..KEYS);
         let looks = self.rng.random_range(0..4) > 0;
         let number = self.carts.lock().begins(key);
-        self.tell(|| format!("{} writes s{key}, put {number}", self.nodes[node].name));
+        self.log(|| format!("{} writes s{key}, put {number}", self.nodes[node].name));
         let (carts, trace) = (self.carts.clone(), self.options.trace);
         let ends: Done<Result<PutOutcome, KvError>> = Box::new(move |put| {
             if trace {
@@ -84,7 +84,7 @@ impl World {
                 return write(Seen::default());
             }
             let looked = Box::new(move |read: Result<Siblings, KvError>| {
-                // Whoever cannot read writes all the same.
+                // If the read fails, write blindly.
                 let Ok(read) = read else {
                     return write(Seen::default());
                 };
@@ -96,13 +96,13 @@ impl World {
         });
     }
 
-    /// The keyspace of siblings, if the node knows it.
+    /// Returns the keyspace of siblings, if the node knows it.
     fn carts_of(&self, node: usize) -> Option<Arc<Keyspace>> {
         let running = self.nodes[node].running.as_ref()?;
         running.engine.keyspace(Some(CARTS)).ok()
     }
 
-    /// Every key is read once more, at every node.
+    /// Starts the final read of every key at every node.
     pub(super) fn read_siblings_back(&mut self) {
         for node in 0..self.nodes.len() {
             let Some(keyspace) = self.carts_of(node).filter(|_| !self.nodes[node].left) else {
@@ -126,8 +126,8 @@ impl World {
         }
     }
 
-    /// Whether all keys were read; what is wrong with one.
-    pub(super) fn siblings_are_right(&mut self) -> Result<bool, String> {
+    /// Returns whether the final reads of siblings have completed. Fails if a result is wrong.
+    pub(super) fn check_siblings(&mut self) -> Result<bool, String> {
         let excused = self.observer.is_excused();
         let carts = self.carts.lock();
         let judged = carts.judge(excused);

@@ -16,19 +16,19 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::client::AFTERWARDS_MS;
 use super::outages::SLEEP_AFTER_MS;
 use super::service::Pending;
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::check::{housed, linear};
 use crate::commands::{Deed, Fate};
 use crate::node::Wish;
 use crate::strong::{self, Strong};
 
-/// How long a client waits, or another one.
+/// The request timeouts from which a client picks one.
 const TIMEOUTS_MS: [u64; 2] = [1_000, 4_000];
-/// So much log is kept for who is behind: little, so that states are sent too.
+/// The log size retained for lagging followers. Small, so that snapshots are sent too.
 const KEEP_BYTES: usize = 4 << 10;
 
 impl World {
-    /// What the node's disk holds of groups.
+    /// Opens the Raft groups on a node's disk. Returns `None` if the run has no strong keyspace.
     pub(super) fn open_strong(
         &self,
         node: usize,
@@ -57,20 +57,21 @@ impl World {
             options.sleep_after_ms = SLEEP_AFTER_MS;
         }
         let opened = Strong::open(&identity, sim.disk.clone(), options, self.now(), holds);
-        Some(opened.expect("a simulated disk opens"))
+        Some(opened.expect("failed to open a simulated disk"))
     }
 
-    /// The groups of a node that has just started hear of it.
+    /// Checks the reopened replicas of a node that has just started, and passes them the clock and
+    /// the view.
     pub(super) fn groups_start(&mut self, node: usize) {
         if let Some(strong) = self.strong(node) {
             let opened: Vec<Glance> = strong.groups.glances().collect();
             self.observer.groups_opened(&opened);
         }
-        self.look_at_groups(node);
+        self.update_groups(node);
     }
 
-    /// Tells the groups of a node what has changed.
-    pub(super) fn look_at_groups(&mut self, node: usize) {
+    /// Passes changes of the clock and the view to the groups of a node.
+    pub(super) fn update_groups(&mut self, node: usize) {
         let now_ms = self.now();
         let Some(running) = &mut self.nodes[node].running else {
             return;
@@ -82,8 +83,8 @@ impl World {
         }
     }
 
-    /// Something happens to the groups of a node.
-    pub(super) fn tell_groups(&mut self, node: usize, event: Event) {
+    /// Passes an event to the groups of a node and executes their effects.
+    pub(super) fn step_groups(&mut self, node: usize, event: Event) {
         let now_ms = self.now();
         if let Some(strong) = self.strong(node) {
             strong.groups.take(now_ms, event);
@@ -91,7 +92,7 @@ impl World {
         }
     }
 
-    /// Their time has come.
+    /// Handles a timer event of a node's groups.
     pub(super) fn groups_are_due(&mut self, node: usize) {
         let now_ms = self.now();
         if let Some(strong) = self.strong(node) {
@@ -122,7 +123,7 @@ impl World {
             self.observer.groups_seen(&strong.groups);
         }
         for effect in effects {
-            self.carry_out(node, boot, effect);
+            self.execute_group_effect(node, boot, effect);
         }
         self.with(node, |_| ());
         self.plan_groups(node);
@@ -137,11 +138,11 @@ impl World {
         let due_ms = strong.groups.due().max(now_ms + 1);
         if due_ms < strong.due_ms {
             strong.due_ms = due_ms;
-            self.push(due_ms - now_ms, Happening::GroupsDue { node, boot });
+            self.push(due_ms - now_ms, SimEvent::GroupsDue { node, boot });
         }
     }
 
-    fn carry_out(&mut self, node: usize, boot: u64, effect: Effect) {
+    fn execute_group_effect(&mut self, node: usize, boot: u64, effect: Effect) {
         let Some(running) = &self.nodes[node].running else {
             return;
         };
@@ -153,17 +154,19 @@ impl World {
                 let batch = Arc::unwrap_or_clone(batch);
                 disk.submit(Job { batch, sync, done });
             }
-            Effect::Evaluate { .. } => unreachable!("no client here sends scripts"),
-            Effect::Notify { .. } => unreachable!("no events are asked for"),
-            Effect::Run(_) => unreachable!("no machine runs here"),
+            Effect::Evaluate { .. } => unreachable!("simulated clients send no scripts"),
+            Effect::Notify { .. } => unreachable!("keyspace events are disabled"),
+            Effect::Run(_) => unreachable!("simulated nodes run no user-defined state machines"),
             Effect::Snapshot { by, to, range } => {
                 let (tell, told) = mpsc::channel();
                 let done = Box::new(move |entries| drop(tell.send(entries)));
                 disk.snapshot(range.0, range.1, done);
-                let entries = told.recv().expect("a simulated disk answers at once");
+                let entries = told
+                    .recv()
+                    .expect("simulated snapshots complete synchronously");
                 let event = Box::new(Event::Opened { by, to, entries });
-                self.count("state sent");
-                self.push(1, Happening::Groups { node, boot, event });
+                self.count("snapshot sent");
+                self.push(1, SimEvent::Groups { node, boot, event });
             }
             Effect::DropRange(from, to) => disk.drop_range(from, to, Box::new(|_| {})),
             Effect::Send { to, message, body } => {
@@ -174,7 +177,7 @@ impl World {
             }
             Effect::Answer { ask, result } => self.answered(ask.0 as usize, &result),
             Effect::Shards { keyspace, change } => {
-                self.tell(|| format!("{} says {change:?}", self.nodes[node].name));
+                self.log(|| format!("{} reports {change:?}", self.nodes[node].name));
                 let outcome = match change {
                     ShardChange::IsSplit { .. } => Some("shard split"),
                     ShardChange::IsMerged { .. } => Some("shards merged"),
@@ -199,16 +202,16 @@ impl World {
                     store: store.0,
                     is_machine: false,
                 };
-                self.tell(|| format!("{} asks for {change:?}", self.nodes[node].name));
+                self.log(|| format!("{} requests {change:?}", self.nodes[node].name));
                 let request = AdminRequest::Keyspace(change);
                 running.engine.admin(request, Box::new(|_| ()));
             }
         }
     }
 
-    // ---- clients -----------------------------------------------------------------------------------------------------
+    // ---- clients ----
 
-    /// A client asks one node something of the strong keyspace.
+    /// Sends a random command on the strong keyspace to a random node.
     pub(super) fn command(&mut self) {
         if self.now() >= self.options.trouble_ms + AFTERWARDS_MS {
             return;
@@ -219,7 +222,7 @@ impl World {
             false => 100,
         };
         let after = self.rng.random_range(1..rest);
-        self.push(after, Happening::Command);
+        self.push(after, SimEvent::Command);
         let node = self.rng.random_range(0..self.nodes.len());
         if !self.has_traffic(node) {
             return;
@@ -244,26 +247,26 @@ impl World {
                 _ => ("register", Deed::Get),
             };
             let which = self.rng.random_range(0..2);
-            self.ask_groups(node, &format!("{key}{which}"), deed);
+            self.send_command(node, &format!("{key}{which}"), deed);
         }
     }
 
     /// Returns whether a node runs and belongs to the cluster that clients use.
     pub(super) fn takes_commands(&self, node: usize) -> bool {
-        let is_founder = node == 0 && self.nodes[node].life == 0;
-        self.is_reachable(node) && (is_founder || self.is_joined(node))
+        let is_bootstrap_node = node == 0 && self.nodes[node].life == 0;
+        self.is_reachable(node) && (is_bootstrap_node || self.is_joined(node))
     }
 
     /// Sends a command to a node. Returns its number, or `None` if the node is down or paused.
-    pub(super) fn ask_groups(&mut self, node: usize, key: &str, deed: Deed) -> Option<usize> {
+    pub(super) fn send_command(&mut self, node: usize, key: &str, deed: Deed) -> Option<usize> {
         if !self.is_reachable(node) {
             return None;
         }
         self.commands.now_ms = self.now();
         let (number, request) = self.commands.begins(key, deed);
-        self.tell(|| {
+        self.log(|| {
             let name = &self.nodes[node].name;
-            format!("{name} is asked for {deed:?} of {key}, command {number}")
+            format!("{name} receives {deed:?} of {key}, command {number}")
         });
         let timeout_ms = TIMEOUTS_MS[self.rng.random_range(0..TIMEOUTS_MS.len())];
         let until_ms = self.now() + timeout_ms + self.wake_up_ms();
@@ -280,29 +283,31 @@ impl World {
             request: request.into(),
             until_ms,
         };
-        self.tell_groups(node, event);
+        self.step_groups(node, event);
         Some(number)
     }
 
-    /// A disk is lost: what was acknowledged may be gone with it.
+    /// Records the loss of a disk. If a group cannot tolerate it, acknowledged writes may be lost
+    /// and the groups are no longer checked.
     pub(super) fn groups_lose_a_disk(&mut self) {
-        if self.options.strong && !self.groups_bear_a_loss() {
+        if self.options.strong && !self.groups_tolerate_disk_loss() {
             self.count("a group lost");
             self.observer.excuse_groups();
         }
     }
 
-    // ---- what is promised --------------------------------------------------------------------------------------------
+    // ---- invariants ----
 
-    /// Whether a disk may be lost now: of a group that is to have less than three replicas for good nothing is learned by waiting.
+    /// Returns whether a disk may be lost now. There is no point in waiting for a group that will
+    /// permanently have fewer than three replicas.
     pub(super) fn groups_may_forget(&self) -> bool {
         let is_small = self.options.leaves && self.nodes.len() < 4;
         let is_over = !self.options.strong || self.observer.groups_are_excused();
-        is_over || is_small || self.groups_bear_a_loss()
+        is_over || is_small || self.groups_tolerate_disk_loss()
     }
 
-    /// Whether what groups have acknowledged outlives the loss of a disk.
-    fn groups_bear_a_loss(&self) -> bool {
+    /// Returns whether the acknowledged writes of all groups would survive the loss of a disk.
+    fn groups_tolerate_disk_loss(&self) -> bool {
         let mut groups: BTreeMap<GroupId, Vec<Glance>> = BTreeMap::new();
         for (at, node) in self.nodes.iter().enumerate() {
             let running = node
@@ -330,7 +335,8 @@ impl World {
         !was_any || (!groups.is_empty() && groups.values().all(bears))
     }
 
-    /// Whether all replicas are where the ring wants them, with equal states.
+    /// Fails unless all replicas are placed as the ring specifies and have equal states, and no
+    /// blocked request has an element waiting.
     pub(super) fn groups_have_settled(&self) -> Result<(), String> {
         match self.options.strong && !self.observer.groups_are_excused() {
             true => housed::settled(&self.nodes).and_then(|()| self.blocked_are_served()),
@@ -338,7 +344,7 @@ impl World {
         }
     }
 
-    /// Everything is read once more, at every node.
+    /// Starts the final read of every key at every node.
     pub(super) fn read_groups_back(&mut self) {
         if !self.options.strong || self.observer.groups_are_excused() {
             return;
@@ -346,15 +352,15 @@ impl World {
         self.commands_before = self.commands.all.len();
         for node in 0..self.nodes.len() {
             for which in 0..2 {
-                self.ask_groups(node, &format!("counter{which}"), Deed::Count);
-                self.ask_groups(node, &format!("list{which}"), Deed::List);
-                self.ask_groups(node, &format!("register{which}"), Deed::Get);
+                self.send_command(node, &format!("counter{which}"), Deed::Count);
+                self.send_command(node, &format!("list{which}"), Deed::List);
+                self.send_command(node, &format!("register{which}"), Deed::Get);
             }
         }
         self.read_blocking_types_back();
     }
 
-    /// Whether all that was read back is answered.
+    /// Returns whether all final reads have completed. Fails if one found no leader.
     pub(super) fn groups_are_read(&self) -> Result<bool, String> {
         if self.observer.groups_are_excused() {
             return Ok(true);
@@ -362,14 +368,14 @@ impl World {
         let last = &self.commands.all[self.commands_before..];
         if let Some(lost) = last.iter().find(|it| it.fate == Fate::Nothing) {
             return Err(format!(
-                "17 housed: nobody leads when all is well: {lost:?}"
+                "17 housed: no leader in a healthy cluster: {lost:?}"
             ));
         }
         Ok(last.iter().all(|it| it.ended < u64::MAX))
     }
 
-    /// Whether the replies that clients got until now are right.
-    pub(super) fn replies_are_right(&self) -> Result<(), String> {
+    /// Checks that the replies so far are linearizable.
+    pub(super) fn check_linearizability(&self) -> Result<(), String> {
         match self.observer.groups_are_excused() {
             true => Ok(()),
             false => linear::all(&self.commands).map_err(|why| format!("14 linear: {why}")),

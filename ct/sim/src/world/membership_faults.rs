@@ -1,7 +1,8 @@
-//! Removes or replaces a member by force, or brings it back on an empty disk.
+//! Membership faults: force-removes or replaces a member, or restarts it on an empty or restored
+//! disk.
 //!
-//! Once in a run, while other faults go on. What is lost with the member's disk is reported to the checks, as with any disk
-//! that forgets.
+//! A run has at most one, concurrently with other faults. The loss of the member's data is reported
+//! to the checks like that of any other disk.
 
 use std::collections::BTreeMap;
 
@@ -11,40 +12,41 @@ use rkv_ring::cluster::{AdminRequest, Comeback, Stored};
 use rkv_ring::{NodeName, Status};
 use rkv_vnode::Fault;
 
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::disk::Crash;
 use crate::node::WALL_START_MS;
 use crate::options::Upheaval;
 
-/// It does not begin before: the cluster has just become one.
+/// The earliest start, shortly after the cluster has formed.
 const FROM_MS: u64 = 5_000;
-/// How long a victim stays dead, from and to.
+/// The minimum and maximum downtime of the victim.
 const DEAD_MS: (u64, u64) = (2_000, 7_000);
 
-/// How long a node lives on before its folder is exchanged for what it was.
-const LIVES_ON_MS: (u64, u64) = (1_500, 4_000);
-/// A folder is not exchanged while others have lost theirs: after so long it is tried again.
-const EXCHANGE_AGAIN_MS: u64 = 300;
+/// The minimum and maximum time for which a node runs on before its backup is restored.
+const RESTORE_AFTER_MS: (u64, u64) = (1_500, 4_000);
+/// The retry interval of a restore, which waits while other nodes recover from data loss.
+const RESTORE_RETRY_MS: u64 = 300;
 
-/// A folder as it once was.
+/// A backup of a data directory.
 pub(super) struct Backup {
     entries: BTreeMap<Bytes, Bytes>,
     ring: Option<Stored>,
     boot: u64,
 }
 
-/// How far it is.
+/// The progress of the membership fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum Stage {
     #[default]
     Waiting,
-    /// The victim is chosen, and dead if it is to be; operators stage and commit until the ring shows it.
+    /// The victim is chosen, and has crashed if the fault requires that. The operator stages and
+    /// commits until the ring shows the change.
     Begun(usize),
     Done,
 }
 
 impl World {
-    /// The node that is not to join before it replaces another.
+    /// Returns the node that joins only as a replacement, if the run has one.
     pub(super) fn spare(&self) -> Option<usize> {
         let replaces = matches!(
             self.options.upheaval,
@@ -53,56 +55,59 @@ impl World {
         replaces.then(|| self.nodes.len() - 1)
     }
 
-    /// Whether it is about to go.
+    /// Returns whether `node` is the victim of the membership fault in progress.
     pub(super) fn is_victim(&self, node: usize) -> bool {
         self.upheaval == Stage::Begun(node)
     }
 
-    /// Whether what was to happen to a member has.
-    pub(super) fn upheaval_is_over(&self) -> bool {
+    /// Returns whether the run's membership fault, if any, has completed.
+    pub(super) fn membership_fault_is_over(&self) -> bool {
         self.options.upheaval.is_none() || self.upheaval == Stage::Done
     }
 
-    /// What an operator asks for next on the way, if anything.
-    pub(super) fn next_upheaval(&mut self, step: usize) -> Option<(usize, AdminRequest)> {
+    /// Advances the membership fault and returns the operator's next request, if any.
+    pub(super) fn advance_membership_fault(
+        &mut self,
+        step: usize,
+    ) -> Option<(usize, AdminRequest)> {
         let upheaval = self.options.upheaval?;
         match self.upheaval {
             Stage::Waiting => {
-                self.begin_upheaval(upheaval);
+                self.begin_membership_fault(upheaval);
                 None
             }
             Stage::Begun(victim) if self.is_over(upheaval, victim) => {
                 self.count(format!("{upheaval:?}"));
-                self.tell(|| format!("{upheaval:?} of {} is over", self.nodes[victim].name));
+                self.log(|| format!("{upheaval:?} of {} is over", self.nodes[victim].name));
                 self.upheaval = Stage::Done;
                 None
             }
-            Stage::Begun(victim) => self.push_on(upheaval, victim, step),
+            Stage::Begun(victim) => self.next_membership_request(upheaval, victim, step),
             Stage::Done => None,
         }
     }
 
-    fn begin_upheaval(&mut self, upheaval: Upheaval) {
+    fn begin_membership_fault(&mut self, upheaval: Upheaval) {
         let may_begin = self.now() >= FROM_MS && self.all_run() && self.may_lose();
         if !may_begin {
             return;
         }
         let members = self.nodes.len() - usize::from(self.spare().is_some());
         let victim = self.rng.random_range(0..members);
-        self.tell(|| format!("{upheaval:?} of {}", self.nodes[victim].name));
+        self.log(|| format!("{upheaval:?} of {}", self.nodes[victim].name));
         self.upheaval = Stage::Begun(victim);
         let dead_ms = self.rng.random_range(DEAD_MS.0..DEAD_MS.1);
         match upheaval {
             Upheaval::RemoveLive | Upheaval::Replace => {}
             Upheaval::RemoveDead | Upheaval::ForceReplace => {
                 self.crash(victim, Crash::Kill);
-                self.push(dead_ms, Happening::Start { node: victim });
+                self.push(dead_ms, SimEvent::Start { node: victim });
             }
             Upheaval::Rejoin => {
                 self.crash(victim, Crash::Wiped);
                 *self.nodes[victim].ring_file.lock() = None;
                 self.nodes[victim].life += 1;
-                self.push(dead_ms / 2, Happening::Start { node: victim });
+                self.push(dead_ms / 2, SimEvent::Start { node: victim });
             }
             Upheaval::OldDisk => {
                 self.backed_up_ms = WALL_START_MS + self.now();
@@ -113,22 +118,27 @@ impl World {
                     boot: node.folder_boot,
                 });
                 self.crash(victim, Crash::Kill);
-                self.push(dead_ms / 4, Happening::Start { node: victim });
-                let after = self.rng.random_range(LIVES_ON_MS.0..LIVES_ON_MS.1);
-                self.push(dead_ms / 4 + after, Happening::PutBack { node: victim });
+                self.push(dead_ms / 4, SimEvent::Start { node: victim });
+                let after = self
+                    .rng
+                    .random_range(RESTORE_AFTER_MS.0..RESTORE_AFTER_MS.1);
+                self.push(
+                    dead_ms / 4 + after,
+                    SimEvent::RestoreBackup { node: victim },
+                );
             }
         }
     }
 
-    /// The folder of `node` becomes what it once was, boot number and ring and all.
+    /// Restores the data directory of `node` from the backup, including its boot ID and ring.
     pub(super) fn put_back(&mut self, node: usize) {
         if !(self.all_run() && self.may_lose()) {
-            return self.push(EXCHANGE_AGAIN_MS, Happening::PutBack { node });
+            return self.push(RESTORE_RETRY_MS, SimEvent::RestoreBackup { node });
         }
         let Some(backup) = self.backup.take() else {
             return;
         };
-        self.tell(|| format!("{} gets an older folder back", self.nodes[node].name));
+        self.log(|| format!("{} is restored from its backup", self.nodes[node].name));
         self.count("old disk");
         self.crash(node, Crash::Wiped);
         let sim = &mut self.nodes[node];
@@ -136,19 +146,19 @@ impl World {
         *sim.ring_file.lock() = backup.ring;
         sim.folder_boot = backup.boot;
         self.observer.put_back(&self.nodes, node);
-        self.was_put_back = Some(node);
+        self.restored_node = Some(node);
         let dead_ms = self.rng.random_range(DEAD_MS.0 / 4..DEAD_MS.1 / 4);
-        self.push(dead_ms, Happening::Start { node });
+        self.push(dead_ms, SimEvent::Start { node });
     }
 
-    /// Whether `node` runs on an older state of its folder.
-    pub(super) fn is_put_back(&self, node: usize) -> bool {
-        self.was_put_back == Some(node) && self.nodes[node].life == 0
+    /// Returns whether `node` runs on a restored data directory under its old incarnation.
+    pub(super) fn is_restored(&self, node: usize) -> bool {
+        self.restored_node == Some(node) && self.nodes[node].life == 0
     }
 
-    /// It was told that others have seen a later start: it takes its place back with a new incarnation, and what it holds is set
-    /// aside if it is too old to be merged.
-    pub(super) fn come_back(&mut self, node: usize) {
+    /// Restarts a node that has learned that its peers saw a later boot. It rejoins with a new
+    /// incarnation, and its data is quarantined if it is too old to be merged.
+    pub(super) fn rejoin(&mut self, node: usize) {
         let now_ms = WALL_START_MS + self.now();
         let grace_ms = self.options.delete_grace_ms / 2;
         if self.nodes[node].comeback.is_none() {
@@ -162,15 +172,16 @@ impl World {
             self.count("old disk merged");
             self.crash(node, Crash::Kill);
         } else {
-            self.count("old disk set aside");
+            self.count("old disk quarantined");
             self.crash(node, Crash::Wiped);
             let comeback = self.nodes[node].comeback.as_mut();
             comeback.expect("it was set").until_ms = now_ms + grace_ms;
         }
-        self.push(EXCHANGE_AGAIN_MS, Happening::Start { node });
+        self.push(RESTORE_RETRY_MS, SimEvent::Start { node });
     }
 
-    /// Whether the promises allow that a disk is lost now, and no copy that may have lost something needs it.
+    /// Returns whether the guarantees tolerate the loss of a disk now, and no replica is catching
+    /// up that may need it.
     fn may_lose(&self) -> bool {
         let excused = self.observer.is_excused();
         excused || (self.may_forget() && !self.catches_up())
@@ -184,8 +195,8 @@ impl World {
         })
     }
 
-    /// Stages and commits in turn, until it shows.
-    fn push_on(
+    /// Returns the next request, alternating between staging and committing the change.
+    fn next_membership_request(
         &mut self,
         upheaval: Upheaval,
         victim: usize,
@@ -214,7 +225,8 @@ impl World {
                 Upheaval::RemoveLive | Upheaval::RemoveDead => {
                     Some((at, AdminRequest::Remove { node }))
                 }
-                // Committed without it, since nobody had heard that it is to replace somebody: then that one goes by itself.
+                // The spare's join was committed before the replacement was staged, so the victim
+                // is removed separately.
                 Upheaval::Replace if self.is_valid(at, &with(self)) => {
                     Some((at, AdminRequest::Leave { node }))
                 }
@@ -230,7 +242,7 @@ impl World {
         }
     }
 
-    /// Whether `node` is a full member by the ring of `at`.
+    /// Returns whether `node` is a full member in the ring of `at`.
     fn is_valid(&self, at: usize, node: &NodeName) -> bool {
         let stored = self.nodes[at].ring_file.lock();
         let mut rings = stored.iter().map(|stored| &stored.ring);
@@ -240,7 +252,7 @@ impl World {
         })
     }
 
-    /// Whether the latest ring shows that it was committed.
+    /// Returns whether the latest ring shows that the change was committed.
     fn is_over(&self, upheaval: Upheaval, victim: usize) -> bool {
         let saved = self
             .nodes
@@ -255,9 +267,9 @@ impl World {
             Upheaval::Replace => {
                 member.is_none_or(|m| matches!(m.status, Status::Leaving | Status::Exiting))
             }
-            // With the fault of that name nobody tells it.
+            // With this injected fault, the node is never notified.
             Upheaval::OldDisk if self.options.fault == Fault::DeadIdentityReused => {
-                self.is_put_back(victim) && self.nodes[victim].running.is_some()
+                self.is_restored(victim) && self.nodes[victim].running.is_some()
             }
             Upheaval::OldDisk if self.nodes[victim].life == 0 => false,
             Upheaval::Rejoin | Upheaval::OldDisk => {
@@ -267,8 +279,9 @@ impl World {
         }
     }
 
-    /// In some lives somebody changes weights, marks the dead as down and gives up what is on the move.
-    pub(super) fn fidget(&mut self, step: usize) -> Option<(usize, AdminRequest)> {
+    /// Returns a request that changes a weight, marks a crashed node as down or cancels handoffs,
+    /// in runs that have these.
+    pub(super) fn next_minor_change(&mut self, step: usize) -> Option<(usize, AdminRequest)> {
         if !self.options.fidgets || self.healed {
             return None;
         }
@@ -287,7 +300,8 @@ impl World {
             (2, _) if self.options.is_delayed() || self.rng.random_range(0..3) == 0 => {
                 Some((at, AdminRequest::Cancel))
             }
-            // Whoever may have lost something waits for fewer when one is down: the operator's word is taken for it.
+            // A replica that is catching up trusts the operator and does not wait for a node that
+            // is marked down, so mark none meanwhile.
             (_, Some(node)) if !self.catches_up() => Some((at, AdminRequest::Down { node })),
             _ => None,
         }

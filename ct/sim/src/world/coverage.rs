@@ -1,4 +1,4 @@
-//! Counts transfers, and the moments at which nodes die.
+//! Counts transfers, and the steps of transfers in which nodes crash.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +10,7 @@ use super::World;
 use crate::occurrence::death_amid;
 
 impl World {
-    /// The steps of transfers that the copy of `partition` at `node` is in.
+    /// Returns the current transfer steps of the replica of `partition` at `node`.
     pub(super) fn steps(&self, node: usize, partition: Partition) -> Vec<Step> {
         let copy = CopyId {
             service: ServiceId(1),
@@ -24,7 +24,7 @@ impl World {
         steps.unwrap_or_default()
     }
 
-    /// `node` dies: in which steps, each counted once.
+    /// Counts a crash of `node` once for each transfer step that it is in.
     pub(super) fn count_steps(&mut self, node: usize) {
         let partitions = (0..self.options.partitions).map(Partition);
         let steps: BTreeSet<Step> = partitions
@@ -35,7 +35,7 @@ impl World {
         }
     }
 
-    /// A message leaves: what flows in it, if it is of a transfer.
+    /// Counts an outgoing message by its kind of transfer, if it belongs to one.
     pub(super) fn count_flow(&mut self, from: usize, message: &Message) {
         let flow = match message {
             Message::HandoffMarked { equal: true, .. } => Some("transfer ownership"),
@@ -56,7 +56,7 @@ impl World {
             Step::DrainingHints => Some("transfer hinted"),
             Step::CatchingUp => Some("transfer catching up"),
             Step::Mending => Some("transfer repair"),
-            Step::Covering => Some("transfer old copy"),
+            Step::Covering => Some("transfer old replica"),
             _ => None,
         }
     }

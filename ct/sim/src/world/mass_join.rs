@@ -1,4 +1,4 @@
-//! Measures how long many nodes that join at once take to settle.
+//! Measures how long a cluster takes to converge when many nodes join concurrently.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,26 +6,26 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rkv_ring::cluster::{AdminReply, AdminRequest};
 use rkv_ring::plan::Refusal;
 
-use super::{Happening, World};
+use super::{SimEvent, World};
 use crate::check::converges::settled;
 
-/// How long each is alone before it asks.
+/// How long each node runs alone before it requests to join.
 const ALONE_MS: u64 = 2_000;
-/// How often it is looked whether something has come true.
-const LOOK_MS: u64 = 100;
+/// The interval at which conditions are polled.
+const POLL_MS: u64 = 100;
 
 impl World {
-    /// All others ask the first at once to be let in, and one plan is committed. How long after that asking every node has the
-    /// same ring, each copy is where it belongs, and nothing is on its way; messages are lost, late and repeated, and nothing
-    /// else goes wrong.
+    /// Joins all other nodes to the first one concurrently, in one plan. Returns the milliseconds
+    /// from the join requests until all nodes have the same ring, every replica is on its owner and
+    /// no transfer is in progress. The only faults are lost, delayed and duplicated messages.
     ///
     /// # Errors
-    /// What has not come true within `within_ms`.
+    /// Fails with the condition that was not met within `within_ms`.
     pub fn join_at_once(mut self, within_ms: u64) -> Result<u64, String> {
-        self.queue.retain(|_, happening| {
+        self.queue.retain(|_, sim_event| {
             !matches!(
-                happening,
-                Happening::Operator | Happening::Nemesis | Happening::Rumour | Happening::Client
+                sim_event,
+                SimEvent::Operator | SimEvent::Nemesis | SimEvent::Storm | SimEvent::Client
             )
         });
         self.pass(ALONE_MS);
@@ -36,30 +36,30 @@ impl World {
             self.ask(node, AdminRequest::Join { peer });
         }
         let all = self.nodes.len();
-        self.until(until, "all are listed", |world| world.members() == all)?;
+        self.until(until, "all nodes to be listed", |world| {
+            world.members() == all
+        })?;
         let mut committed = self.ask(0, self.commit());
-        self.until(until, "the plan is carried out", |world| {
-            // Refused or lost: asked again.
+        self.until(until, "the plan to be committed", |world| {
+            // Retry a commit that was rejected or lost.
             if committed.load(Ordering::Relaxed) && world.nodes_in(all) == 0 {
                 committed = world.ask(0, world.commit());
             }
             world.nodes_in(all) == all
         })?;
-        self.until(until, "all is settled", |world| {
-            settled(&world.nodes).is_ok()
-        })?;
+        self.until(until, "convergence", |world| settled(&world.nodes).is_ok())?;
         Ok(self.now() - began)
     }
 
-    /// Lets so much time pass.
+    /// Runs the simulation for `ms` virtual milliseconds.
     fn pass(&mut self, ms: u64) {
         let end = self.now() + ms;
         while let Some(next) = self.queue.first_entry()
             && next.key().0 <= end
         {
-            let ((at, _), happening) = next.remove_entry();
+            let ((at, _), sim_event) = next.remove_entry();
             self.now_ms.store(at, Ordering::Relaxed);
-            self.happen(happening);
+            self.dispatch(sim_event);
         }
         self.now_ms.store(end, Ordering::Relaxed);
     }
@@ -75,15 +75,15 @@ impl World {
                 let state = settled(&self.nodes);
                 let moves = self.moves();
                 return Err(format!(
-                    "not within the time: {what}; {moves} moves are left; {state:?}"
+                    "timed out waiting for {what}; {moves} handoffs remain; {state:?}"
                 ));
             }
-            self.pass(LOOK_MS);
+            self.pass(POLL_MS);
         }
         Ok(())
     }
 
-    /// Asks a node, and says when it has answered.
+    /// Sends an admin request to a node. Returns a flag that is set when the node replies.
     fn ask(&mut self, node: usize, request: AdminRequest) -> Arc<AtomicBool> {
         let answered = Arc::new(AtomicBool::new(false));
         let tells = answered.clone();
@@ -94,19 +94,19 @@ impl World {
         answered
     }
 
-    /// How many the first node's ring lists.
+    /// Returns the number of members in the first node's ring.
     fn members(&self) -> usize {
         let running = self.nodes[0].running.as_ref();
         running.map_or(0, |r| r.engine.view().ring().members.len())
     }
 
-    /// How many moves its ring lists.
+    /// Returns the number of handoffs in the first node's ring.
     fn moves(&self) -> usize {
         let running = self.nodes[0].running.as_ref();
         running.map_or(0, |r| r.engine.view().ring().moves.len())
     }
 
-    /// How many nodes route by a ring of so many members that has something to move or has moved it.
+    /// Returns the number of nodes whose ring has `all` members and no staged changes.
     fn nodes_in(&self, all: usize) -> usize {
         let is_in = |running: &crate::node::Running| {
             let view = running.engine.view();
