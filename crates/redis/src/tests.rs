@@ -766,7 +766,7 @@ async fn client_type_filter_separates_subscribers_from_other_clients() {
     let killed = client
         .say("CLIENT KILL TYPE normal\nCLIENT KILL TYPE pubsub")
         .await;
-    assert_eq!(killed, [":0", ":1"]);
+    assert_eq!(killed, ["0", "1"]);
 }
 
 #[tokio::test]

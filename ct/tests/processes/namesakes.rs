@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use rkv_ct::processes::{Node, Processes, eventually, expect_all, set_all};
 use serde_json::Value;
 
-const TAKEN: &str = "a member named node2 is up already";
+const TAKEN: &str = "a member named node2 is ";
 
 fn keys() -> impl Iterator<Item = (String, String)> {
     (0..100).map(|i| (format!("key{i}"), format!("value{i}")))

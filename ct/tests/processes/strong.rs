@@ -244,7 +244,10 @@ fn status_explains_a_missing_leader() -> Result<()> {
         let (_, shown) = cluster.nodes[0].cli_raw(&["cluster", "can-stop", "node2"])?;
         Ok(shown["can_stop"] == true)
     };
-    ensure!(can_stop(&cluster)?, "two are enough");
+    // The leader's report may predate the moment at which the last voter caught up.
+    eventually("one node may stop", || {
+        can_stop(&cluster).is_ok_and(|can| can)
+    })?;
     cluster.nodes[2].kill()?;
     eventually("no further node may stop", || {
         can_stop(&cluster).is_ok_and(|can| !can)
