@@ -1,6 +1,6 @@
 //! Increments a strongly consistent counter from 100 concurrent tasks, then kills a node.
 //!
-//!     cargo run -p rkv-client --example counter [PEER...]
+//!     cargo run -p rkv-client --example strong_counter [PEER...]
 
 mod cluster;
 
