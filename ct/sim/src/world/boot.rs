@@ -297,6 +297,7 @@ impl World {
             mortal: &mortal,
         };
         running.keeper.step(self.now(), event, &crashing);
+        running.engine.has_asked(running.keeper.machine().asks());
         self.nodes[node].running = Some(running);
         self.with(node, |_| ());
         if let Some(what) = mortal.died_before() {
