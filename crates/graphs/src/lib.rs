@@ -11,6 +11,7 @@
 //! - [`figure`]: the chart model, its layout and its rendering.
 //! - [`error`]: error types.
 
+mod compat;
 pub mod error;
 pub mod figure;
 pub mod plots;

@@ -32,6 +32,9 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::compact;
 use crate::message::Envelope;
 
+#[doc(hidden)]
+pub use crate::compat::codec_names::*;
+
 /// Maximum header size between nodes, in bytes. A header must be able to hold a ring: 16,384
 /// partitions with three owners each take 12.6 MB if all node names have the maximum length.
 pub const MAX_HEADER: usize = 16 * 1024 * 1024;
@@ -41,7 +44,7 @@ pub const MAX_CLIENT_HEADER: usize = 1024 * 1024;
 pub const MAX_BODY: usize = 64 * 1024 * 1024;
 /// Minimum size of a body that is passed to the socket without copying. Copying a shorter one next
 /// to its header is cheaper.
-pub const SPLICE_FROM: usize = 4096;
+pub const MIN_ZERO_COPY_BYTES: usize = 4096;
 /// Size of the frame prefix in bytes.
 pub const PREFIX: usize = 24;
 /// Minimum number of bytes by which the receive buffer grows.
@@ -427,7 +430,7 @@ impl Batch {
         };
         self.write_prefix(before, kind, header, length);
         match body {
-            Some(body) if length >= SPLICE_FROM => {
+            Some(body) if length >= MIN_ZERO_COPY_BYTES => {
                 self.spliced.push((self.scratch.len(), body.clone()));
             }
             Some(body) => self.scratch.extend_from_slice(body),
@@ -582,7 +585,14 @@ mod tests {
     }
 
     fn sample() -> Vec<Envelope> {
-        let lengths = [0, 1, 100, SPLICE_FROM - 1, SPLICE_FROM, 100_000];
+        let lengths = [
+            0,
+            1,
+            100,
+            MIN_ZERO_COPY_BYTES - 1,
+            MIN_ZERO_COPY_BYTES,
+            100_000,
+        ];
         let mut all: Vec<Envelope> = (1..)
             .zip(lengths)
             .map(|(id, length)| answer(id, Bytes::from(vec![id as u8; length])))
@@ -663,7 +673,7 @@ mod tests {
 
     #[test]
     fn large_bodies_are_not_copied() {
-        let body = Bytes::from(vec![7; SPLICE_FROM]);
+        let body = Bytes::from(vec![7; MIN_ZERO_COPY_BYTES]);
         let mut batch = Batch::new();
         batch.push(&answer(1, body.clone())).unwrap();
         let mut slices = [IoSlice::new(&[]); 4];

@@ -27,8 +27,8 @@
 //! ```
 
 use bytes::{Buf, BufMut, Bytes};
-use rkv_quorum::clock::Stamp;
-use rkv_quorum::outcome::{ReplicaResult, Replicas, ResultWord};
+use rkv_quorum::clock::Timestamp;
+use rkv_quorum::outcome::{ReplicaResult, ReplicaStatus, Replicas};
 use rkv_quorum::tally;
 use rkv_ring::{ClusterId, Epoch, Partition, RingId, Slot};
 
@@ -212,10 +212,10 @@ fn put_ring(ring: &RingId, out: &mut Vec<u8>) {
 
 fn put_replica(replica: &ReplicaResult, out: &mut Vec<u8>) -> Option<()> {
     let result = match replica.result {
-        ResultWord::Ok => 0,
-        ResultWord::NotFound => 1,
-        ResultWord::Stale => 2,
-        ResultWord::Timeout | ResultWord::Busy | ResultWord::Error(_) => return None,
+        ReplicaStatus::Ok => 0,
+        ReplicaStatus::NotFound => 1,
+        ReplicaStatus::Stale => 2,
+        ReplicaStatus::Timeout | ReplicaStatus::Busy | ReplicaStatus::Error(_) => return None,
     };
     out.put_u16_le(replica.partition.0);
     out.put_u8(replica.replica);
@@ -348,7 +348,7 @@ pub(crate) fn read(header: &Bytes) -> Option<Envelope> {
         WRITTEN | GOT | GOT_NONE => {
             let ring = get_ring(&mut rest)?;
             let has_stamp = get_bool(&mut rest)?;
-            let stamp = Stamp {
+            let stamp = Timestamp {
                 time: rest.try_get_u64_le().ok()?,
                 boot: rest.try_get_u64_le().ok()?,
                 seq: rest.try_get_u32_le().ok()?,
@@ -427,9 +427,9 @@ fn get_replica(rest: &mut &[u8]) -> Option<ReplicaResult> {
         true => tally::Role::Fallback,
     };
     let result = match rest.try_get_u8().ok()? {
-        0 => ResultWord::Ok,
-        1 => ResultWord::NotFound,
-        2 => ResultWord::Stale,
+        0 => ReplicaStatus::Ok,
+        1 => ReplicaStatus::NotFound,
+        2 => ReplicaStatus::Stale,
         _ => return None,
     };
     Some(ReplicaResult {
@@ -453,7 +453,7 @@ mod tests {
         }
     }
 
-    fn replica(node: &str, result: ResultWord) -> ReplicaResult {
+    fn replica(node: &str, result: ReplicaStatus) -> ReplicaResult {
         ReplicaResult {
             node: node.into(),
             partition: Partition(500),
@@ -524,7 +524,7 @@ mod tests {
     }
 
     fn written(replicas: &[ReplicaResult]) -> Message {
-        let context = Stamp {
+        let context = Timestamp {
             time: 1 << 60,
             boot: 2,
             seq: 3,
@@ -559,11 +559,11 @@ mod tests {
             request(put_request(None, None), Some(ClusterId(u128::MAX))),
             written(&[]),
             written(&[
-                replica("node1", ResultWord::Ok),
-                replica("", ResultWord::NotFound),
-                replica("n", ResultWord::Stale),
+                replica("node1", ReplicaStatus::Ok),
+                replica("", ReplicaStatus::NotFound),
+                replica("n", ReplicaStatus::Stale),
             ]),
-            reply(got(true, Some(Stamp::default()))),
+            reply(got(true, Some(Timestamp::default()))),
             reply(got(false, None)),
         ]
     }
@@ -635,10 +635,10 @@ mod tests {
             request(put_request(None, Some(1)), None),
             request(Request::Ring, None),
             written(&[
-                replica("node1", ResultWord::Ok),
-                replica("n", ResultWord::Busy),
+                replica("node1", ReplicaStatus::Ok),
+                replica("n", ReplicaStatus::Busy),
             ]),
-            written(&[replica(&long, ResultWord::Ok)]),
+            written(&[replica(&long, ReplicaStatus::Ok)]),
             Message::AskHints { id: RequestId(1) },
         ] {
             assert_eq!(header(message.clone()), None, "{message:?}");
@@ -661,7 +661,7 @@ mod tests {
         let get = || request(get_request(None, None), None);
         assert_eq!(changed(get(), 21, 2), None, "invalid boolean");
         assert_eq!(changed(get(), 38, 0), None, "number exceeds 32 bits");
-        let written = || written(&[replica("node1", ResultWord::Ok)]);
+        let written = || written(&[replica("node1", ReplicaStatus::Ok)]);
         assert_eq!(changed(written(), 49, 0), None, "write without a timestamp");
         assert_eq!(changed(written(), 74, 9), None, "unknown result");
         assert_eq!(changed(written(), 76, 0xff), None, "invalid UTF-8");

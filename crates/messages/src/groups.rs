@@ -6,18 +6,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rkv_raft::{Base, CommandId, GroupId, Position, ReplicaId, StoreId, TrafficClass};
+use rkv_raft::{CommandId, GroupId, Position, ReplicaId, SnapshotMeta, StoreId, TrafficClass};
 use rkv_ring::keyspace::Usage;
 use rkv_ring::{Epoch, NodeName};
 use serde::{Deserialize, Serialize};
 
 use crate::message::Lane;
 
+#[doc(hidden)]
+pub use crate::compat::groups_names::*;
+
 /// A message that concerns Raft groups.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum GroupMessage {
     /// A batch of Raft messages. The body holds their log entries, in the same order.
-    Letters(Vec<Letter>),
+    Letters(Vec<RaftEnvelope>),
     /// Announces the sender's store and replicas.
     Hello(Hello),
     /// Asks the leader to execute the client commands in the body.
@@ -47,7 +50,7 @@ pub enum GroupMessage {
         /// The attempt that this replies to.
         attempt: u64,
         /// The outcome.
-        answer: GroupAnswer,
+        answer: GroupReply,
     },
     /// A chunk of a snapshot, for a replica that is too far behind the log. The body holds the
     /// key-value entries.
@@ -59,7 +62,7 @@ pub enum GroupMessage {
         /// The receiving replica.
         to: ReplicaId,
         /// The log position and configuration that the snapshot corresponds to.
-        base: Box<Base>,
+        base: Box<SnapshotMeta>,
         /// The chunk number, starting at 0. If the highest bit is set, the message is a loss probe
         /// and has no body.
         number: u64,
@@ -149,13 +152,13 @@ pub enum ShardMessage {
         /// The ID of the merge request.
         wish: u32,
         /// The group that absorbed it. `None` if it may reopen.
-        heir: Option<Elsewhere>,
+        heir: Option<SlotOwner>,
     },
 }
 
 /// A slot range and the group that owns it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Elsewhere {
+pub struct SlotOwner {
     /// The half-open slot range.
     pub slots: (u16, u16),
     /// The owning group.
@@ -166,7 +169,7 @@ pub struct Elsewhere {
 
 /// A Raft message with its addressing.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Letter {
+pub struct RaftEnvelope {
     /// The Raft group.
     pub group: GroupId,
     /// The sending replica.
@@ -185,7 +188,7 @@ pub struct Hello {
     /// The lineage and epoch of the node's ring.
     pub ring: (u64, Epoch),
     /// The groups of which the node has a non-empty replica.
-    pub holds: Vec<Held>,
+    pub holds: Vec<HostedReplica>,
     /// Whether the receiver should reply with its own `Hello`.
     pub asks: bool,
     /// Whether the node is about to exit and lose its non-persistent store. Groups should remove
@@ -210,7 +213,7 @@ pub struct Hello {
 
 /// A non-empty replica, in a [`Hello`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Held {
+pub struct HostedReplica {
     /// The Raft group.
     pub group: GroupId,
     /// The position of its last log entry.
@@ -241,12 +244,12 @@ pub struct GroupReport {
     pub is_stopped: bool,
     /// The leader's view of the group. `None` on other replicas.
     #[serde(default)]
-    pub led: Option<Led>,
+    pub led: Option<LeaderReport>,
 }
 
 /// A leader's view of its group.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Led {
+pub struct LeaderReport {
     /// The nodes that host voters.
     pub voters: BTreeSet<NodeName>,
     /// The nodes that host learners.
@@ -268,7 +271,7 @@ pub struct Led {
 
 /// The outcome of a [`GroupMessage::Ask`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum GroupAnswer {
+pub enum GroupReply {
     /// The commands were executed. The body holds the replies.
     Done,
     /// The leader has the commands and will reply later, because they block or are slow. A
@@ -284,7 +287,7 @@ pub enum GroupAnswer {
         /// The half-open slot range that it owns.
         slots: (u16, u16),
         /// The current owners of slots that it used to own.
-        others: Vec<Elsewhere>,
+        others: Vec<SlotOwner>,
     },
     /// Nothing was appended. Retry soon.
     Busy,
@@ -300,7 +303,7 @@ pub enum GroupAnswer {
 impl GroupMessage {
     /// Returns the traffic class of the message.
     pub fn traffic_class(&self) -> Lane {
-        let is_bulk = |letter: &Letter| letter.message.class() == TrafficClass::Bulk;
+        let is_bulk = |letter: &RaftEnvelope| letter.message.class() == TrafficClass::Bulk;
         match self {
             GroupMessage::Page { .. } => Lane::Bulk,
             GroupMessage::Shard(ShardMessage::Content { .. }) => Lane::Bulk,
@@ -311,7 +314,7 @@ impl GroupMessage {
 
     /// Returns whether this is Raft control traffic, which may overtake other messages.
     pub fn is_control(&self) -> bool {
-        let is_control = |letter: &Letter| letter.message.class() == TrafficClass::Control;
+        let is_control = |letter: &RaftEnvelope| letter.message.class() == TrafficClass::Control;
         matches!(self, GroupMessage::Letters(letters) if letters.iter().all(is_control))
     }
 }

@@ -13,9 +13,10 @@
 //! - [`items`]: many entries in one message body
 //! - [`groups`]: messages between Raft groups
 //! - [`redis`]: messages between the Redis listeners of different nodes
-//! - [`trouble`]: the alarms that a node reports
+//! - [`alarm`]: the alarms that a node reports
 //! - [`codec`]: framing; `compact` is a fixed layout for the most frequent messages
 
+pub mod alarm;
 pub mod codec;
 mod compact;
 mod compat;
@@ -26,7 +27,8 @@ pub mod message;
 pub mod redis;
 pub mod request;
 pub mod siblings;
-pub mod trouble;
 
 pub use codec::{MAX_BODY, MAX_HEADER};
+#[doc(hidden)]
+pub use compat::*;
 pub use message::{Envelope, Lane, Message};

@@ -8,8 +8,11 @@ use bytes::Bytes;
 use rkv_ring::NodeName;
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::machine_names::*;
+
 /// Commands and queries larger than this many bytes are sent as the body.
-pub const BODY_FROM: usize = 64 << 10;
+pub const MAX_HEADER_COMMAND_BYTES: usize = 64 << 10;
 
 /// Maximum size of the keys, commands and replies that travel in a message's header. The rest of
 /// the header is reserved for its other fields.
@@ -29,7 +32,7 @@ pub fn check_size(what: &str, bytes: usize, max_bytes: usize) -> Result<(), Stri
 
 /// A request to a state machine with commands `C` and queries `Q`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Ask<C, Q> {
+pub enum MachineRequest<C, Q> {
     /// Applies a command.
     Write(C),
     /// Runs a linearizable query.
@@ -43,8 +46,9 @@ pub enum Ask<C, Q> {
     HandOver(Option<NodeName>),
 }
 
-/// An [`Ask`] whose command or query is left encoded, for code that does not know the types.
-pub type Opaque = Ask<Bytes, Bytes>;
+/// A [`MachineRequest`] whose command or query is left encoded, for code that does not know the
+/// types.
+pub type Opaque = MachineRequest<Bytes, Bytes>;
 
 /// Decodes a request without decoding its command or query. Returns `None` if it is malformed.
 pub fn opaque(encoded: &Bytes) -> Option<Opaque> {
@@ -54,9 +58,9 @@ pub fn opaque(encoded: &Bytes) -> Option<Opaque> {
         let is_this = encoded.starts_with(&start);
         is_this.then(|| encoded.slice(start.len()..))
     };
-    let command = body("Write").map(Ask::Write);
-    let query = || body("Read").map(Ask::Read);
-    let stale = || body("Stale").map(Ask::Stale);
+    let command = body("Write").map(MachineRequest::Write);
+    let query = || body("Read").map(MachineRequest::Read);
+    let stale = || body("Stale").map(MachineRequest::Stale);
     let other = || rmp_serde::from_slice(encoded).ok();
     command.or_else(query).or_else(stale).or_else(other)
 }
@@ -67,20 +71,35 @@ mod tests {
 
     #[test]
     fn request_kind_is_decoded_without_its_types() {
-        let decode = |ask: Ask<(u8, String), u64>| {
+        let decode = |ask: MachineRequest<(u8, String), u64>| {
             let encoded = rmp_serde::to_vec_named(&ask).unwrap();
             opaque(&encoded.into())
         };
         let command = (7, "seven".to_owned());
         let packed = |value: Vec<u8>| Bytes::from(value);
         let body = packed(rmp_serde::to_vec_named(&command).unwrap());
-        assert_eq!(decode(Ask::Write(command)), Some(Ask::Write(body)));
+        assert_eq!(
+            decode(MachineRequest::Write(command)),
+            Some(MachineRequest::Write(body))
+        );
         let body = packed(rmp_serde::to_vec_named(&9_u64).unwrap());
-        assert_eq!(decode(Ask::Read(9)), Some(Ask::Read(body.clone())));
-        assert_eq!(decode(Ask::Stale(9)), Some(Ask::Stale(body)));
-        assert_eq!(decode(Ask::Leader(())), Some(Ask::Leader(())));
+        assert_eq!(
+            decode(MachineRequest::Read(9)),
+            Some(MachineRequest::Read(body.clone()))
+        );
+        assert_eq!(
+            decode(MachineRequest::Stale(9)),
+            Some(MachineRequest::Stale(body))
+        );
+        assert_eq!(
+            decode(MachineRequest::Leader(())),
+            Some(MachineRequest::Leader(()))
+        );
         let to = Some(NodeName::from("b"));
-        assert_eq!(decode(Ask::HandOver(to.clone())), Some(Ask::HandOver(to)));
+        assert_eq!(
+            decode(MachineRequest::HandOver(to.clone())),
+            Some(MachineRequest::HandOver(to))
+        );
         assert_eq!(opaque(&Bytes::from_static(b"\x01")), None);
     }
 }

@@ -13,15 +13,18 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_ring::cluster::ClusterMessage;
 use rkv_ring::{ClusterId, NodeName, Partition, RingId, Slot};
 use serde::{Deserialize, Serialize};
 
+use crate::alarm::Alarm;
 use crate::groups::{GroupMessage, GroupReport};
 use crate::redis::RedisMessage;
 use crate::request::{Reply, Request};
-use crate::trouble::Trouble;
+
+#[doc(hidden)]
+pub use crate::compat::message_names::*;
 
 /// A message together with the sender's clock, which advances the receiver's.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -53,7 +56,7 @@ pub struct ServiceId(pub u8);
 
 /// Identifies a replica on a node: the vnode of one service for one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct CopyId {
+pub struct VnodeId {
     /// The service.
     pub service: ServiceId,
     /// The partition.
@@ -152,10 +155,10 @@ pub enum Answer {
     Stored,
     /// Rejected, because this newer version is stored. An earlier delivery of the same request may
     /// still have been applied.
-    Newer(Stamp),
+    Newer(Timestamp),
     /// Rejected, because the timestamp is at or below this watermark. The replica lacks the write
     /// and need not have a newer version.
-    Floor(Stamp),
+    Floor(Timestamp),
     /// The key exists. The body holds the object.
     Found,
     /// The key does not exist. For a put of an expiry time: the value that it applies to is not
@@ -184,7 +187,7 @@ pub enum Answer {
     },
     /// The reply to [`Command::Inspect`]: the replica's state. The body holds the object, or is
     /// empty.
-    Held(CopyState),
+    Held(ReplicaState),
     /// The reply to [`Command::Keys`], with the keys in the body as items without values. Also the
     /// reply to [`Command::Parts`], with the metadata record, if any, followed by the elements.
     Keys {
@@ -199,7 +202,7 @@ pub enum Answer {
 
 /// The state of a replica, as reported to other nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum CopyState {
+pub enum ReplicaState {
     /// Serves reads and writes as an owner.
     Serving,
     /// May lack writes that it once acknowledged. Accepts writes but does not count for reads.
@@ -256,7 +259,7 @@ pub struct Span {
 
 /// The hash of the entries in a slot range: a Merkle tree node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Sum {
+pub struct RangeHash {
     /// Number of entries, including tombstones.
     pub entries: u64,
     /// Sum, modulo 2^64, of a hash of each entry's key and digest.
@@ -266,24 +269,24 @@ pub struct Sum {
 /// A replica's hash of a slot range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u16, u16, u64, u64)", into = "(u16, u16, u64, u64)")]
-pub struct SpanSum {
+pub struct SpanHash {
     /// The slot range.
     pub span: Span,
     /// The hash of its entries.
-    pub sum: Sum,
+    pub sum: RangeHash,
 }
 
-impl From<(u16, u16, u64, u64)> for SpanSum {
-    fn from((first, last, entries, hash): (u16, u16, u64, u64)) -> SpanSum {
-        SpanSum {
+impl From<(u16, u16, u64, u64)> for SpanHash {
+    fn from((first, last, entries, hash): (u16, u16, u64, u64)) -> SpanHash {
+        SpanHash {
             span: Span { first, last },
-            sum: Sum { entries, hash },
+            sum: RangeHash { entries, hash },
         }
     }
 }
 
-impl From<SpanSum> for (u16, u16, u64, u64) {
-    fn from(SpanSum { span, sum }: SpanSum) -> (u16, u16, u64, u64) {
+impl From<SpanHash> for (u16, u16, u64, u64) {
+    fn from(SpanHash { span, sum }: SpanHash) -> (u16, u16, u64, u64) {
         (span.first, span.last, sum.entries, sum.hash)
     }
 }
@@ -333,7 +336,7 @@ pub enum Message {
     /// From the source: opens a session. Retransmitted until the target replies.
     HandoffOpen {
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The new session.
         session: SessionId,
         /// The ring that lists the handoff.
@@ -351,7 +354,7 @@ pub enum Message {
     /// From the target: accepts or rejects the session. After a rejection the source retries later.
     HandoffOpened {
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The transfer session.
         session: SessionId,
         /// A summary of the data kept from an earlier session. Only the difference needs to be
@@ -368,7 +371,7 @@ pub enum Message {
     /// From the source: entries of its snapshot. The target merges them and never overwrites.
     HandoffItems {
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The transfer session.
         session: SessionId,
         /// Sequence number among the session's messages of this kind, starting at 1.
@@ -380,7 +383,7 @@ pub enum Message {
     /// From the source: a write applied since the session began. Sent in the order of application.
     HandoffForward {
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The transfer session.
         session: SessionId,
         /// Sequence number among the session's messages of this kind, starting at 1.
@@ -392,7 +395,7 @@ pub enum Message {
     /// From the target: acknowledges that all messages up to these sequence numbers are stored.
     HandoffTook {
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The transfer session.
         session: SessionId,
         /// Acknowledged sequence number of [`Message::HandoffItems`].
@@ -403,7 +406,7 @@ pub enum Message {
     /// From the source: a checkpoint with a summary of its replica at this point in the stream.
     HandoffMark {
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The transfer session.
         session: SessionId,
         /// Total number of [`Message::HandoffItems`] sent.
@@ -417,7 +420,7 @@ pub enum Message {
     /// data has been synced to disk.
     HandoffMarked {
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The transfer session.
         session: SessionId,
         /// Identifies the checkpoint by the number of forwarded writes before it.
@@ -428,7 +431,7 @@ pub enum Message {
     /// From either side: aborts the session.
     HandoffBroken {
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The transfer session.
         session: SessionId,
         /// The human-readable reason.
@@ -441,7 +444,7 @@ pub enum Message {
         /// The request ID.
         id: RequestId,
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The ID of the sender's ring.
         ring: RingId,
         /// The partition count that the sender's replica IDs refer to, or 0 if the ring has never
@@ -452,7 +455,7 @@ pub enum Message {
         /// its own data, and the reply must reflect synced state.
         both_ways: bool,
         /// The sender's hash of each range.
-        sums: Vec<SpanSum>,
+        sums: Vec<SpanHash>,
     },
     /// The reply to [`Message::AskSums`].
     SumsAre {
@@ -461,7 +464,7 @@ pub enum Message {
         /// The reason, if the request was rejected.
         refused: Option<Answer>,
         /// The replier's hashes of the requested ranges that differ.
-        differ: Vec<SpanSum>,
+        differ: Vec<SpanHash>,
         /// The highest HLC time of any tombstone that the replier has reaped.
         #[serde(default)]
         reaped: u64,
@@ -471,7 +474,7 @@ pub enum Message {
         /// The request ID.
         id: RequestId,
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The ID of the sender's ring.
         ring: RingId,
         /// The partition count that the sender's replica IDs refer to, or 0 if the ring has never
@@ -521,7 +524,7 @@ pub enum Message {
         /// The request ID.
         id: RequestId,
         /// The replica.
-        copy: CopyId,
+        copy: VnodeId,
         /// The ID of the sender's ring.
         ring: RingId,
         /// The partition count that the sender's replica IDs refer to, or 0 if the ring has never
@@ -562,7 +565,7 @@ pub enum Message {
         /// By which ring the sender routes.
         ring: RingId,
         /// The matching replicas.
-        copies: Vec<CopyId>,
+        copies: Vec<VnodeId>,
     },
     /// The reply to [`Message::AskHints`].
     HintsAre {
@@ -573,7 +576,7 @@ pub enum Message {
         #[serde(default, skip_serializing_if = "is_zero")]
         numbered: u16,
         /// The matching replicas.
-        counted: Vec<CopyId>,
+        counted: Vec<VnodeId>,
     },
 
     // ---- Cluster ----
@@ -681,7 +684,7 @@ pub struct Report {
     #[serde(default)]
     pub newest: u64,
     /// The node's replicas, of all services.
-    pub copies: Vec<CopyReport>,
+    pub copies: Vec<ReplicaReport>,
     /// The hints that it stores.
     pub hints: Vec<HintReport>,
     /// Its running and queued transfers.
@@ -691,10 +694,10 @@ pub struct Report {
     pub warnings: Vec<String>,
     /// Its active alarms.
     #[serde(default)]
-    pub troubles: Vec<Trouble>,
+    pub troubles: Vec<Alarm>,
     /// Its health indicators. `None` if its version does not report them.
     #[serde(default)]
-    pub vitals: Option<Vitals>,
+    pub vitals: Option<NodeHealth>,
     /// Number of entries that are tombstones or expired-value markers.
     #[serde(default)]
     pub traces: u64,
@@ -708,7 +711,7 @@ pub struct Report {
 
 /// A node's basic health indicators, in a [`Report`].
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
-pub struct Vitals {
+pub struct NodeHealth {
     /// The node's wall clock at the time of the report, in Unix milliseconds. The reference for
     /// other times that it reports.
     #[serde(default)]
@@ -728,11 +731,11 @@ pub struct Vitals {
 
 /// The status of one replica, in a [`Report`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct CopyReport {
+pub struct ReplicaReport {
     /// The replica.
-    pub copy: CopyId,
+    pub copy: VnodeId,
     /// The state of the replica.
-    pub state: CopyState,
+    pub state: ReplicaState,
     /// A summary of its contents.
     pub totals: Totals,
     /// Number of live keys, including expired ones that have not been swept yet.
@@ -752,7 +755,7 @@ pub struct CopyReport {
     pub asked: u64,
 }
 
-/// The key counts of one keyspace, in a [`CopyReport`].
+/// The key counts of one keyspace, in a [`ReplicaReport`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct KeyCount {
     /// The keyspace number.
@@ -767,9 +770,9 @@ pub struct KeyCount {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RepairReport {
     /// The replica.
-    pub copy: CopyId,
+    pub copy: VnodeId,
     /// The state of the replica.
-    pub state: CopyState,
+    pub state: ReplicaState,
     /// Unix time in milliseconds since which it has completed an exchange with every other owner.
     /// `None` if it has not done so since the node started.
     pub exchanged_ms: Option<u64>,
@@ -789,7 +792,7 @@ pub struct RepairReport {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HintReport {
     /// The replica whose owners the hints are for.
-    pub copy: CopyId,
+    pub copy: VnodeId,
     /// Number of keys.
     pub keys: u64,
     /// The owners that have yet to receive them.
@@ -816,7 +819,7 @@ pub struct TransferReport {
     /// Its purpose.
     pub kind: TransferKind,
     /// The replica.
-    pub copy: CopyId,
+    pub copy: VnodeId,
     /// The source node.
     pub from: NodeName,
     /// The target node.

@@ -7,10 +7,13 @@
 //! message body.
 
 use bytes::Bytes;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_quorum::outcome::Replicas;
 use rkv_ring::{NodeName, Partition, PartitionCount, RingId};
 use serde::{Deserialize, Serialize};
+
+#[doc(hidden)]
+pub use crate::compat::request_names::*;
 
 /// The service name in a [`Request::Custom`] for a strong keyspace.
 ///
@@ -107,7 +110,7 @@ pub enum Reply {
     /// Acknowledges a put or a delete.
     Written {
         /// The version that `w` replicas have stored.
-        context: Stamp,
+        context: Timestamp,
         /// The results of the replicas that had replied.
         replicas: Replicas,
     },
@@ -116,7 +119,7 @@ pub enum Reply {
         /// Whether a value exists. An empty body can be a value.
         found: bool,
         /// The version that was read, which may be that of a tombstone.
-        context: Option<Stamp>,
+        context: Option<Timestamp>,
         /// The results of the replicas that had replied.
         replicas: Replicas,
     },
@@ -132,12 +135,12 @@ pub enum Reply {
     /// The reply to [`Request::Ring`].
     Ring(Box<RoutingTable>),
     /// The request failed.
-    Refused(Box<Refused>),
+    Refused(Box<RequestError>),
 }
 
 /// The error of a failed request. `kind` and `reason` have the same values as in the JSON API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refused {
+pub struct RequestError {
     /// What the caller should do next.
     pub remedy: Remedy,
     /// The kind of error.

@@ -8,14 +8,17 @@ use bytes::Bytes;
 use rkv_quorum::outcome::Replicas;
 use serde::{Deserialize, Serialize};
 
-/// The service name. The request's command is an [`Asked`], and its body is the value of a put. The
-/// reply holds a [`Told`].
+#[doc(hidden)]
+pub use crate::compat::siblings_names::*;
+
+/// The service name. The request's command is a [`SiblingsRequest`], and its body is the value of a
+/// put. The reply holds a [`SiblingsReply`].
 pub const SIBLINGS_SERVICE: &str = "rkv.siblings";
 
 /// The operation of a siblings request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Deed {
+pub enum SiblingsOp {
     /// Reads all siblings.
     Get,
     /// Writes a value that supersedes the siblings in the context and coexists with all others.
@@ -26,9 +29,9 @@ pub enum Deed {
 
 /// A siblings request. Options that are `None` take the keyspace's defaults.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asked {
+pub struct SiblingsRequest {
     /// The operation.
-    pub deed: Deed,
+    pub deed: SiblingsOp,
     /// The keyspace. `None` means `default`.
     pub keyspace: Option<String>,
     /// The causal context from an earlier reply, or empty.
@@ -50,7 +53,7 @@ pub struct Asked {
 
 /// The reply to a siblings request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct SiblingsReply {
     /// The causal context to pass to a write that should supersede these values. After a put, it
     /// covers the written value.
     pub context: String,

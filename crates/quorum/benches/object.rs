@@ -5,11 +5,11 @@ use std::hint::black_box;
 use bytes::Bytes;
 use criterion::{Criterion, criterion_group, criterion_main};
 use rkv_quorum::Object;
-use rkv_quorum::clock::Stamp;
+use rkv_quorum::clock::Timestamp;
 use rkv_quorum::object::Version;
 
-fn stamp(time: u64) -> Stamp {
-    Stamp {
+fn stamp(time: u64) -> Timestamp {
+    Timestamp {
         time: time << 16,
         boot: 7,
         seq: 0,

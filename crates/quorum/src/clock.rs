@@ -16,6 +16,9 @@ mod drift;
 
 pub use drift::Drift;
 
+#[doc(hidden)]
+pub use crate::compat::clock_names::*;
+
 /// Number of low bits of a hybrid time that hold the logical counter.
 const LOGICAL_BITS: u32 = 16;
 
@@ -31,7 +34,7 @@ fn at(wall_ms: u64) -> u64 {
 /// compare lexicographically by field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(from = "(u64, u64, u32)", into = "(u64, u64, u32)")]
-pub struct Stamp {
+pub struct Timestamp {
     /// Unix milliseconds in the upper 48 bits, a logical counter in the lower 16.
     pub time: u64,
     /// Boot ID of the issuing node, unique across all nodes and restarts.
@@ -42,24 +45,24 @@ pub struct Stamp {
     pub seq: u32,
 }
 
-impl Stamp {
-    /// Length of the output of [`Stamp::encode`], in bytes.
+impl Timestamp {
+    /// Length of the output of [`Timestamp::encode`], in bytes.
     pub const LEN: usize = 20;
 
     /// Encodes the timestamp in big-endian order, so that encodings sort like timestamps.
-    pub fn encode(&self) -> [u8; Stamp::LEN] {
-        let mut bytes = [0; Stamp::LEN];
+    pub fn encode(&self) -> [u8; Timestamp::LEN] {
+        let mut bytes = [0; Timestamp::LEN];
         bytes[..8].copy_from_slice(&self.time.to_be_bytes());
         bytes[8..16].copy_from_slice(&self.boot.to_be_bytes());
         bytes[16..].copy_from_slice(&self.seq.to_be_bytes());
         bytes
     }
 
-    /// Decodes the output of [`Stamp::encode`]. Any 20 bytes are a valid timestamp.
-    pub fn decode(bytes: &[u8; Stamp::LEN]) -> Stamp {
+    /// Decodes the output of [`Timestamp::encode`]. Any 20 bytes are a valid timestamp.
+    pub fn decode(bytes: &[u8; Timestamp::LEN]) -> Timestamp {
         let [a, b, c, d, e, f, g, h, rest @ ..] = *bytes;
         let [i, j, k, l, m, n, o, p, seq @ ..] = rest;
-        Stamp {
+        Timestamp {
             time: u64::from_be_bytes([a, b, c, d, e, f, g, h]),
             boot: u64::from_be_bytes([i, j, k, l, m, n, o, p]),
             seq: u32::from_be_bytes(seq),
@@ -67,8 +70,8 @@ impl Stamp {
     }
 
     /// Returns the highest timestamp with the given `time`. Any higher timestamp has a later time.
-    pub const fn last_of(time: u64) -> Stamp {
-        Stamp {
+    pub const fn last_of(time: u64) -> Timestamp {
+        Timestamp {
             time,
             boot: u64::MAX,
             seq: u32::MAX,
@@ -81,48 +84,48 @@ impl Stamp {
     }
 }
 
-impl From<(u64, u64, u32)> for Stamp {
-    fn from((time, boot, seq): (u64, u64, u32)) -> Stamp {
-        Stamp { time, boot, seq }
+impl From<(u64, u64, u32)> for Timestamp {
+    fn from((time, boot, seq): (u64, u64, u32)) -> Timestamp {
+        Timestamp { time, boot, seq }
     }
 }
 
-impl From<Stamp> for (u64, u64, u32) {
-    fn from(stamp: Stamp) -> (u64, u64, u32) {
+impl From<Timestamp> for (u64, u64, u32) {
+    fn from(stamp: Timestamp) -> (u64, u64, u32) {
         (stamp.time, stamp.boot, stamp.seq)
     }
 }
 
-impl fmt::Display for Stamp {
+impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}-{:016x}-{:08x}", self.time, self.boot, self.seq)
     }
 }
 
-impl fmt::Debug for Stamp {
+impl fmt::Debug for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
-/// The error returned when parsing a malformed [`Stamp`].
+/// The error returned when parsing a malformed [`Timestamp`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid timestamp: expected three hexadecimal numbers of 16, 16 and 8 digits, joined by '-'"
 )]
-pub struct NotAStamp;
+pub struct ParseTimestampError;
 
-impl FromStr for Stamp {
-    type Err = NotAStamp;
+impl FromStr for Timestamp {
+    type Err = ParseTimestampError;
 
-    fn from_str(text: &str) -> Result<Stamp, NotAStamp> {
-        fn hex(part: Option<&str>, digits: usize) -> Result<u64, NotAStamp> {
+    fn from_str(text: &str) -> Result<Timestamp, ParseTimestampError> {
+        fn hex(part: Option<&str>, digits: usize) -> Result<u64, ParseTimestampError> {
             part.filter(|p| p.len() == digits && p.bytes().all(|b| b.is_ascii_hexdigit()))
                 .and_then(|p| u64::from_str_radix(p, 16).ok())
-                .ok_or(NotAStamp)
+                .ok_or(ParseTimestampError)
         }
         let mut parts = text.splitn(3, '-');
-        Ok(Stamp {
+        Ok(Timestamp {
             time: hex(parts.next(), 16)?,
             boot: hex(parts.next(), 16)?,
             seq: hex(parts.next(), 8)? as u32,
@@ -158,7 +161,7 @@ impl Clock {
 
     /// Returns a timestamp higher than all earlier results of this method, regardless of `wall_ms`,
     /// unless the clock was [set back](Clock::set_back) in between.
-    pub fn now(&self, wall_ms: u64) -> Stamp {
+    pub fn now(&self, wall_ms: u64) -> Timestamp {
         let next = |time: u64| (time + 1).max(at(wall_ms));
         let mut time = self.time.load(Ordering::Relaxed);
         while let Err(now) =
@@ -172,7 +175,7 @@ impl Clock {
             true => self.next_seq(),
             false => 0,
         };
-        Stamp {
+        Timestamp {
             time: next(time),
             boot: self.boot,
             seq,
@@ -210,8 +213,8 @@ impl Clock {
     ///
     /// The result is higher than `held` unless `held.time` is `u64::MAX`, where the boot ID
     /// decides.
-    pub fn after(&self, held: &Stamp) -> Stamp {
-        Stamp {
+    pub fn after(&self, held: &Timestamp) -> Timestamp {
+        Timestamp {
             time: held.time.saturating_add(1),
             boot: self.boot,
             seq: self.next_seq(),
@@ -227,8 +230,8 @@ mod tests {
 
     use super::*;
 
-    fn arbitrary_stamp() -> impl Strategy<Value = Stamp> {
-        any::<(u64, u64, u32)>().prop_map(Stamp::from)
+    fn arbitrary_stamp() -> impl Strategy<Value = Timestamp> {
+        any::<(u64, u64, u32)>().prop_map(Timestamp::from)
     }
 
     proptest! {
@@ -266,14 +269,14 @@ mod tests {
 
         #[test]
         fn encodings_round_trip_and_preserve_order(a in arbitrary_stamp(), b in arbitrary_stamp()) {
-            prop_assert_eq!(Stamp::decode(&a.encode()), a);
+            prop_assert_eq!(Timestamp::decode(&a.encode()), a);
             prop_assert_eq!(a.to_string().parse(), Ok(a));
             prop_assert_eq!(a.cmp(&b), a.encode().cmp(&b.encode()));
         }
 
         #[test]
         fn parsing_arbitrary_text_does_not_panic(text in ".{0,50}") {
-            let _ = text.parse::<Stamp>();
+            let _ = text.parse::<Timestamp>();
         }
     }
 
@@ -296,7 +299,7 @@ mod tests {
             clippy::disallowed_methods,
             reason = "threads are what this test is about"
         )]
-        let all: Vec<Stamp> = std::thread::scope(|scope| {
+        let all: Vec<Timestamp> = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..4).map(|_| scope.spawn(issue)).collect();
             threads
                 .into_iter()

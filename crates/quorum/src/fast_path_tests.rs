@@ -4,15 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use rkv_ring::{ClusterId, Epoch, NodeName, Partition, Place, Preflist, RingId};
+use rkv_ring::{ClusterId, Epoch, NodeName, Partition, Preflist, ReplicaPosition, RingId};
 
 use crate::get::full::FullGet;
 use crate::put::full::FullPut;
-use crate::{Ask, Clock, Draft, Get, GetPolicy, Object, Put, PutPolicy, Refusal, Stamp, get, put};
+use crate::{
+    Clock, Get, GetPolicy, Object, Put, PutPolicy, Rejection, ReplicaRequestId, Timestamp, WriteOp,
+    get, put,
+};
 
 /// Builds a preference list with one letter per position. Upper case means that the node is down.
 fn preflist(places: &str) -> Arc<Preflist> {
-    let place = |(replica, c): (u8, char)| Place {
+    let place = |(replica, c): (u8, char)| ReplicaPosition {
         replica,
         node: c.to_ascii_lowercase().to_string().as_str().into(),
         up: c.is_lowercase(),
@@ -29,7 +32,7 @@ fn preflist(places: &str) -> Arc<Preflist> {
     })
 }
 
-const STAMP: Stamp = Stamp {
+const STAMP: Timestamp = Timestamp {
     time: 100,
     boot: 9,
     seq: 0,
@@ -47,7 +50,7 @@ fn put_of(places: &str, n: u8, timeout_ms: u64) -> Put {
     Put::new(
         policy,
         &preflist(places),
-        Draft::Tombstone,
+        WriteOp::Tombstone,
         STAMP,
         "a".into(),
     )
@@ -73,7 +76,7 @@ fn acknowledgement_counts_once_and_only_for_its_own_request() {
     let mut effects = put::Effects::new();
     put.step(BEGUN_MS, put::Event::Begin, &clock, &mut effects);
     let mut stored = |node: &str, ask| {
-        let (node, ask, answer) = (node.into(), Ask(ask), put::Answer::Stored);
+        let (node, ask, answer) = (node.into(), ReplicaRequestId(ask), put::Answer::Stored);
         let event = put::Event::Answer { node, ask, answer };
         put.step(BEGUN_MS, event, &clock, &mut effects)
     };
@@ -101,7 +104,7 @@ fn get_stays_on_fast_path_while_replies_agree() {
     get.step(BEGUN_MS, get::Event::Begin, &mut get::Effects::new());
     assert_eq!(get.next_tick_ms(), Some(BEGUN_MS + get::HEDGE_MS));
     let reply = |get: &mut Get, node: &str, ask, answer| {
-        let (node, ask) = (node.into(), Ask(ask));
+        let (node, ask) = (node.into(), ReplicaRequestId(ask));
         let event = get::Event::Answer { node, ask, answer };
         get.step(BEGUN_MS, event, &mut get::Effects::new())
     };
@@ -117,9 +120,9 @@ fn get_stays_on_fast_path_while_replies_agree() {
 }
 
 /// Picks one of the sent requests, or an unexpected one if none was sent.
-fn pick(sent: &[(NodeName, Ask)], at: usize) -> (NodeName, Ask) {
+fn pick(sent: &[(NodeName, ReplicaRequestId)], at: usize) -> (NodeName, ReplicaRequestId) {
     let picked = sent.get(at % sent.len().max(1)).cloned();
-    picked.unwrap_or(("x".into(), Ask(1)))
+    picked.unwrap_or(("x".into(), ReplicaRequestId(1)))
 }
 
 fn next_ring() -> Preflist {
@@ -137,8 +140,8 @@ proptest! {
     ) {
         let (n, preflist) = (places.len() as u8, preflist(&places));
         let policy = PutPolicy { n, w: w.min(n), pw: pw.min(n), timeout_ms: 1_000 };
-        let mut put = Put::new(policy, &preflist, Draft::Tombstone, STAMP, "a".into());
-        let mut full = FullPut::new(policy, &preflist, Draft::Tombstone, STAMP, "a".into());
+        let mut put = Put::new(policy, &preflist, WriteOp::Tombstone, STAMP, "a".into());
+        let mut full = FullPut::new(policy, &preflist, WriteOp::Tombstone, STAMP, "a".into());
         let clocks = [Clock::new(9, 500), Clock::new(9, 500)];
         let (mut now_ms, mut sent) = (BEGUN_MS, Vec::new());
         for (at, what) in [(0, u8::MAX)].into_iter().chain(events) {
@@ -151,8 +154,8 @@ proptest! {
                 }
                 1 => put::Event::Preflist(next_ring()),
                 2 => put::Event::Unreachable { node, ask, sent: at % 2 == 0 },
-                3 => put::Event::Answer { node, ask, answer: put::Answer::Refused(Refusal::Busy) },
-                4 => put::Event::Answer { node, ask, answer: put::Answer::Newer(Stamp { seq: 1, ..STAMP }) },
+                3 => put::Event::Answer { node, ask, answer: put::Answer::Refused(Rejection::Busy) },
+                4 => put::Event::Answer { node, ask, answer: put::Answer::Newer(Timestamp { seq: 1, ..STAMP }) },
                 _ => put::Event::Answer { node, ask, answer: put::Answer::Stored },
             };
             let (mut effects, mut expected) = (put::Effects::new(), put::Effects::new());
@@ -185,7 +188,7 @@ proptest! {
             get.spare(&"a".into(), turn, |node| node.as_str() == slow);
             full.spare(&"a".into(), turn, |node| node.as_str() == slow);
         }
-        let gone = Object::tombstone(Stamp { seq: 1, ..STAMP });
+        let gone = Object::tombstone(Timestamp { seq: 1, ..STAMP });
         let (mut now_ms, mut sent) = (BEGUN_MS, Vec::new());
         for (at, what) in [(0, u8::MAX)].into_iter().chain(events) {
             let (node, ask) = pick(&sent, at);
@@ -197,7 +200,7 @@ proptest! {
                 }
                 1 => get::Event::Preflist(next_ring()),
                 2 => get::Event::Unreachable { node, ask },
-                3 => get::Event::Answer { node, ask, answer: get::Answer::Refused(Refusal::Busy) },
+                3 => get::Event::Answer { node, ask, answer: get::Answer::Refused(Rejection::Busy) },
                 4..=5 => get::Event::Answer { node, ask, answer: get::Answer::Found(gone.clone()) },
                 6..=9 => get::Event::Answer { node, ask, answer: get::Answer::NotFound },
                 _ => get::Event::Answer { node, ask, answer: get::Answer::Found(value()) },

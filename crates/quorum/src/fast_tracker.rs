@@ -5,9 +5,9 @@ use std::sync::Arc;
 use rkv_ring::{NodeName, Preflist};
 use smallvec::SmallVec;
 
-use crate::outcome::{ReplicaResult, Replicas, ResultWord};
-use crate::roster::{Ask, Awaited, select_owners};
+use crate::outcome::{ReplicaResult, ReplicaStatus, Replicas};
 use crate::tally::{Role, Tally};
+use crate::tracker::{PendingRequests, ReplicaRequestId, select_owners};
 
 /// A replica set in which every owner is up.
 #[derive(Debug, Clone)]
@@ -52,7 +52,7 @@ impl FastTracker {
     /// Keeps only as many nodes as are required to reach `needed`. See [`crate::Get::spare`].
     pub(crate) fn spare(&mut self, needed: &Tally, first: &NodeName, turn: usize) {
         let owners: SmallVec<[(&NodeName, usize); 3]> = (1..=self.nodes)
-            .filter_map(|ask| self.asked(Ask(u32::from(ask))))
+            .filter_map(|ask| self.asked(ReplicaRequestId(u32::from(ask))))
             .collect();
         let chosen = select_owners(&owners, needed, first, turn, |_| false);
         drop(owners);
@@ -73,13 +73,13 @@ impl FastTracker {
     }
 
     /// Returns the requests to send, in order.
-    pub(crate) fn asks(&self) -> impl Iterator<Item = (&NodeName, Ask)> {
+    pub(crate) fn asks(&self) -> impl Iterator<Item = (&NodeName, ReplicaRequestId)> {
         let mut last = 0;
         let places = self.preflist.places.iter().zip(&self.asks);
         places.filter_map(move |(place, ask)| {
             let is_first = *ask > last;
             last = last.max(*ask);
-            is_first.then_some((&place.node, Ask(u32::from(*ask))))
+            is_first.then_some((&place.node, ReplicaRequestId(u32::from(*ask))))
         })
     }
 
@@ -93,7 +93,7 @@ impl FastTracker {
     }
 
     /// Returns the destination of `ask` and the number of positions that it holds.
-    fn asked(&self, ask: Ask) -> Option<(&NodeName, usize)> {
+    fn asked(&self, ask: ReplicaRequestId) -> Option<(&NodeName, usize)> {
         let places = self.preflist.places.iter().zip(&self.asks);
         let mut asked = places.filter(|(_, it)| **it != 0 && u32::from(**it) == ask.0);
         let (first, _) = asked.next()?;
@@ -101,13 +101,13 @@ impl FastTracker {
     }
 
     /// Returns the requests that are awaiting a reply.
-    pub(crate) fn awaited(&self) -> Awaited<'_> {
-        let is_open = |ask: &Ask| !self.answered.contains(&(ask.0 as u8));
+    pub(crate) fn awaited(&self) -> PendingRequests<'_> {
+        let is_open = |ask: &ReplicaRequestId| !self.answered.contains(&(ask.0 as u8));
         self.asks().filter(|(_, ask)| is_open(ask)).collect()
     }
 
     /// Counts a reply. Returns `false`, and ignores the reply, if it was not awaited.
-    pub(crate) fn count(&mut self, node: &NodeName, ask: Ask) -> bool {
+    pub(crate) fn count(&mut self, node: &NodeName, ask: ReplicaRequestId) -> bool {
         match self.asked(ask) {
             Some((asked, places)) if asked == node && !self.answered.contains(&(ask.0 as u8)) => {
                 self.answered.push(ask.0 as u8);
@@ -119,8 +119,11 @@ impl FastTracker {
     }
 
     /// Returns the completed requests, in order of completion.
-    pub(crate) fn answered(&self) -> impl Iterator<Item = (NodeName, Ask)> {
-        let asks = self.answered.iter().map(|ask| Ask(u32::from(*ask)));
+    pub(crate) fn answered(&self) -> impl Iterator<Item = (NodeName, ReplicaRequestId)> {
+        let asks = self
+            .answered
+            .iter()
+            .map(|ask| ReplicaRequestId(u32::from(*ask)));
         asks.filter_map(|ask| Some((self.asked(ask)?.0.clone(), ask)))
     }
 
@@ -135,7 +138,7 @@ impl FastTracker {
     }
 
     /// Returns `word` as the result of each position whose node has replied.
-    pub(crate) fn results(&self, word: &ResultWord) -> Replicas {
+    pub(crate) fn results(&self, word: &ReplicaStatus) -> Replicas {
         let places = self.preflist.places.iter().zip(&self.asks);
         let answered = places.filter(|(_, ask)| self.answered.contains(ask));
         let results = answered.map(|(place, _)| ReplicaResult {

@@ -13,10 +13,10 @@ use smallvec::SmallVec;
 
 use crate::fast_tracker::FastTracker;
 use crate::object::{Kind, Object};
-use crate::outcome::{FINISHED, GetOutcome, QuorumError, ResultWord};
+use crate::outcome::{FINISHED, GetOutcome, QuorumError, ReplicaStatus};
 use crate::policy::GetPolicy;
-use crate::roster::{Ask, Awaited, Refusal};
 use crate::tally::Role;
+use crate::tracker::{PendingRequests, Rejection, ReplicaRequestId};
 
 use full::FullGet;
 
@@ -34,7 +34,7 @@ pub enum Answer {
     /// The replica may have lost data. Contains the object that it currently stores, if any.
     CatchingUp(Option<Object>),
     /// The replica rejected the request.
-    Refused(Refusal),
+    Refused(Rejection),
 }
 
 /// An input to the get state machine.
@@ -47,7 +47,7 @@ pub enum Event {
         /// The replying node.
         node: NodeName,
         /// The ID of the request that this replies to.
-        ask: Ask,
+        ask: ReplicaRequestId,
         /// The reply.
         answer: Answer,
     },
@@ -56,7 +56,7 @@ pub enum Event {
         /// The unreachable node.
         node: NodeName,
         /// The ID of the request.
-        ask: Ask,
+        ask: ReplicaRequestId,
     },
     /// A newer ring was adopted.
     Preflist(Preflist),
@@ -74,7 +74,7 @@ pub enum Effect {
         /// An owner reads from its replica, a fallback from its hints.
         role: Role,
         /// The request ID, which the reply must carry.
-        ask: Ask,
+        ask: ReplicaRequestId,
     },
     /// Send a read repair to a stale owner. No reply is expected.
     Repair {
@@ -203,9 +203,9 @@ impl Get {
     }
 
     /// Returns the requests that are awaiting a reply.
-    pub fn awaited(&self) -> Awaited<'_> {
+    pub fn awaited(&self) -> PendingRequests<'_> {
         match &self.state {
-            State::Fast(fast) if fast.begun_ms.is_none() => Awaited::new(),
+            State::Fast(fast) if fast.begun_ms.is_none() => PendingRequests::new(),
             State::Fast(fast) => fast.tracker.awaited(),
             State::Full(full) => full.awaited(),
         }
@@ -259,7 +259,7 @@ impl FastGet {
     fn answered(
         &mut self,
         node: &NodeName,
-        ask: Ask,
+        ask: ReplicaRequestId,
         answer: Answer,
         effects: &mut Effects,
     ) -> Option<GetOutcome> {
@@ -277,8 +277,8 @@ impl FastGet {
         }
         self.is_decided = true;
         let word = match self.held.as_ref().and_then(|held| held.version().kind()) {
-            Some(Kind::Value) => ResultWord::Ok,
-            _ => ResultWord::NotFound,
+            Some(Kind::Value) => ReplicaStatus::Ok,
+            _ => ReplicaStatus::NotFound,
         };
         Some(GetOutcome {
             reason: FINISHED,

@@ -12,13 +12,14 @@
 //! - [`policy`]: n, r, w, pr and pw of a request.
 //! - [`tally`]: counting replies towards a quorum.
 //! - [`outcome`]: the result of a request.
-//! - [`roster`]: per-replica state of a request.
+//! - [`tracker`]: per-replica state of a request.
 //! - [`put`] and [`get`]: one state machine per request, each with a fast path.
 //! - [`repair`]: read repair.
 //!
 //! `ALGORITHM.md` in this crate states the guarantees and explains why they hold.
 
 pub mod clock;
+mod compat;
 mod fast_tracker;
 pub mod get;
 pub mod object;
@@ -26,18 +27,22 @@ pub mod outcome;
 pub mod policy;
 pub mod put;
 pub mod repair;
-pub mod roster;
 pub mod tally;
+pub mod tracker;
 
-pub use clock::{Clock, Drift, Stamp};
+pub use clock::{Clock, Drift, Timestamp};
+#[doc(hidden)]
+pub use compat::*;
 pub use get::Get;
-pub use object::{Birth, Collection, Deadline, Object, ObjectError, Under, Version};
-pub use outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError, ReplicaResult, ResultWord};
+pub use object::{
+    Collection, CollectionVersion, Expiry, Object, ObjectError, Version, WriteVersion,
+};
+pub use outcome::{ErrorKind, GetOutcome, PutOutcome, QuorumError, ReplicaResult, ReplicaStatus};
 pub use policy::{Defaults, GetOptions, GetPolicy, PolicyError, PutOptions, PutPolicy};
-pub use put::{Draft, Put};
-pub use rkv_ring::{Place, Preflist};
-pub use roster::{Ask, Refusal};
+pub use put::{Put, WriteOp};
+pub use rkv_ring::{Preflist, ReplicaPosition};
 pub use tally::Role;
+pub use tracker::{Rejection, ReplicaRequestId};
 
 #[cfg(test)]
 mod fast_path_tests;

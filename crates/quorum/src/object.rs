@@ -1,7 +1,7 @@
 //! The stored form of a key's value, and how two versions of it merge.
 //!
 //! An object under the `lww` rule has two registers. The value register holds a value and its
-//! timestamp. The expiry register ([`Deadline`]) holds an expiry time, its own timestamp and the
+//! timestamp. The expiry register ([`Expiry`]) holds an expiry time, its own timestamp and the
 //! timestamp of the value that it applies to. Each register keeps its maximum, so merging is
 //! commutative, associative and idempotent, even if an expiry arrives before its value. The
 //! [`Version`] alone decides a merge; bodies are never compared.
@@ -20,10 +20,13 @@ use std::fmt;
 use bytes::{Buf, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::clock::Stamp;
+use crate::clock::Timestamp;
 
-pub use collection::{Birth, Collection, Under};
+pub use collection::{Collection, CollectionVersion, WriteVersion};
 use collection::{Link, later_link, later_part};
+
+#[doc(hidden)]
+pub use crate::compat::object_names::*;
 
 // Format, the first byte of an encoded object. Releases that know only format 1 drop the others.
 const FORMAT: u8 = 1;
@@ -50,7 +53,7 @@ const TYPE_BITS: u8 = 0b11 << TYPE_SHIFT;
 const HAS_ENDED: u8 = 1 << 7;
 
 /// Maximum length of an encoded object, excluding the body.
-const MAX_HEADER_BYTES: usize = 2 + Stamp::LEN + 8 + 2 * Stamp::LEN + 8 + 8;
+const MAX_HEADER_BYTES: usize = 2 + Timestamp::LEN + 8 + 2 * Timestamp::LEN + 8 + 8;
 
 /// The state of a key's value register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -70,17 +73,17 @@ pub enum Kind {
 
 /// The expiry register of an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Deadline {
+pub struct Expiry {
     /// The expiry time in Unix milliseconds. `None` removes an earlier TTL.
     pub at_ms: Option<u64>,
     /// The timestamp of the write that set this register.
-    pub stamp: Stamp,
+    pub stamp: Timestamp,
     /// The timestamp of the value that this applies to. It has no effect on any other value.
-    pub of: Stamp,
+    pub of: Timestamp,
 }
 
-impl Deadline {
-    fn rank(&self) -> (Stamp, Stamp, Option<u64>) {
+impl Expiry {
+    fn rank(&self) -> (Timestamp, Timestamp, Option<u64>) {
         (self.of, self.stamp, self.at_ms)
     }
 }
@@ -89,10 +92,10 @@ impl Deadline {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Version {
     /// The value register. `None` if only an expiry has arrived so far.
-    value: Option<(Stamp, Kind)>,
+    value: Option<(Timestamp, Kind)>,
     /// The expiry register. It never refers to a value older than the stored one, because such an
     /// expiry can never take effect again.
-    deadline: Option<Deadline>,
+    deadline: Option<Expiry>,
     /// The object's role in a collection.
     link: Link,
 }
@@ -105,10 +108,10 @@ impl Version {
     }
 
     /// Returns the version of a value written together with an optional expiry time.
-    pub fn of_value(stamp: Stamp, at_ms: Option<u64>) -> Version {
+    pub fn of_value(stamp: Timestamp, at_ms: Option<u64>) -> Version {
         Version {
             value: Some((stamp, Kind::Value)),
-            deadline: at_ms.map(|at_ms| Deadline {
+            deadline: at_ms.map(|at_ms| Expiry {
                 at_ms: Some(at_ms),
                 stamp,
                 of: stamp,
@@ -128,7 +131,7 @@ impl Version {
     }
 
     /// Returns the timestamp of the value register.
-    pub fn stamp(&self) -> Option<Stamp> {
+    pub fn stamp(&self) -> Option<Timestamp> {
         self.value.map(|(stamp, _)| stamp)
     }
 
@@ -138,21 +141,21 @@ impl Version {
     }
 
     /// Returns the expiry register, whether or not it applies to the stored value.
-    pub fn deadline(&self) -> Option<&Deadline> {
+    pub fn deadline(&self) -> Option<&Expiry> {
         self.deadline.as_ref()
     }
 
     /// Returns the timestamp of the write that produced this version: that of the expiry if it was
     /// written separately, otherwise the collection version, otherwise that of the value.
-    pub fn written(&self) -> Option<Stamp> {
+    pub fn written(&self) -> Option<Timestamp> {
         let later = self.later_deadline().map(|deadline| deadline.stamp);
-        let born = self.collection().map(Birth::as_stamp);
+        let born = self.collection().map(CollectionVersion::as_stamp);
         later.or(born).or(self.stamp())
     }
 
     /// Returns whether this replica lacks the body of the value that `deadline`, an expiry sent on
     /// its own, applies to.
-    pub fn lacks_value_of(&self, deadline: &Deadline) -> bool {
+    pub fn lacks_value_of(&self, deadline: &Expiry) -> bool {
         if self
             .birth()
             .is_some_and(|birth| birth.as_stamp() >= deadline.of)
@@ -167,8 +170,8 @@ impl Version {
         }
     }
 
-    fn later_deadline(&self) -> Option<Deadline> {
-        let later = |d: &Deadline| self.stamp() != Some(d.of) || d.stamp != d.of;
+    fn later_deadline(&self) -> Option<Expiry> {
+        let later = |d: &Expiry| self.stamp() != Some(d.of) || d.stamp != d.of;
         self.deadline.filter(later)
     }
 
@@ -273,7 +276,7 @@ impl Version {
     ///
     /// Returns the stored timestamp that the put has to exceed, or `None` if the put is accepted.
     /// Repeating the stored write is accepted and changes nothing.
-    pub fn refuses(&self, incoming: &Version) -> Option<Stamp> {
+    pub fn refuses(&self, incoming: &Version) -> Option<Timestamp> {
         match (incoming.value, incoming.later_deadline()) {
             // A new collection version must exceed the delete watermark, and a delete or overwrite
             // must exceed every collection version.
@@ -282,7 +285,9 @@ impl Version {
                 self.stamp().filter(|held| held.time >= time)
             }
             (Some((stamp, _)), None) => {
-                let birth = self.collection().map(|birth| Stamp::last_of(birth.time));
+                let birth = self
+                    .collection()
+                    .map(|birth| Timestamp::last_of(birth.time));
                 self.stamp().max(birth).filter(|&held| held > stamp)
             }
             (_, Some(new)) => {
@@ -369,19 +374,19 @@ pub struct Object {
 
 impl Object {
     /// Creates a value without a TTL.
-    pub fn value(stamp: Stamp, body: Bytes) -> Object {
+    pub fn value(stamp: Timestamp, body: Bytes) -> Object {
         let version = Version::of_value(stamp, None);
         Object { version, body }
     }
 
     /// Creates a value that expires at `at_ms`, with both registers set by the same write.
-    pub fn value_until(stamp: Stamp, body: Bytes, at_ms: u64) -> Object {
+    pub fn value_until(stamp: Timestamp, body: Bytes, at_ms: u64) -> Object {
         let version = Version::of_value(stamp, Some(at_ms));
         Object { version, body }
     }
 
     /// Creates a tombstone.
-    pub fn tombstone(stamp: Stamp) -> Object {
+    pub fn tombstone(stamp: Timestamp) -> Object {
         let value = Some((stamp, Kind::Tombstone));
         Object {
             version: Version {
@@ -393,7 +398,7 @@ impl Object {
     }
 
     /// Creates an object that contains only an expiry, without the value that it applies to.
-    pub fn deadline(deadline: Deadline) -> Object {
+    pub fn deadline(deadline: Expiry) -> Object {
         let deadline = Some(deadline);
         Object {
             version: Version {
@@ -565,14 +570,14 @@ fn parse(encoded: &[u8]) -> Result<(Version, usize), ObjectError> {
         0 => None,
         _ => Some(u64::from_be_bytes(take(&mut rest)?)),
     };
-    let deadline = stamps.map(|(of, stamp)| Deadline { at_ms, stamp, of });
+    let deadline = stamps.map(|(of, stamp)| Expiry { at_ms, stamp, of });
     let link = match format {
         FORMAT => Link::None,
         _ => {
             let of = Collection::of((flags & TYPE_BITS) >> TYPE_SHIFT);
             let of = of.ok_or(ObjectError::Flags(flags))?;
             let time = u64::from_be_bytes(take(&mut rest)?);
-            let (birth, has_ended) = (Birth { time, of }, flags & HAS_ENDED != 0);
+            let (birth, has_ended) = (CollectionVersion { time, of }, flags & HAS_ENDED != 0);
             match format {
                 FORMAT_OF_PART if value.is_none() => return Err(ObjectError::Flags(flags)),
                 FORMAT_OF_PART => Link::Part(birth),
@@ -597,8 +602,8 @@ fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], ObjectError> {
     Ok(*taken)
 }
 
-fn take_stamp(rest: &mut &[u8]) -> Result<Stamp, ObjectError> {
-    take(rest).map(|bytes| Stamp::decode(&bytes))
+fn take_stamp(rest: &mut &[u8]) -> Result<Timestamp, ObjectError> {
+    take(rest).map(|bytes| Timestamp::decode(&bytes))
 }
 
 /// An error from decoding an object.
@@ -624,8 +629,8 @@ mod tests {
 
     use super::*;
 
-    fn stamp(time: u64) -> Stamp {
-        Stamp {
+    fn stamp(time: u64) -> Timestamp {
+        Timestamp {
             time,
             boot: time % 3,
             seq: 0,
@@ -647,7 +652,7 @@ mod tests {
             };
             let at_ms = (at % 3 != 0).then_some(at * 20);
             let stamp_at = stamp(of.max(at));
-            let deadline = Object::deadline(Deadline {
+            let deadline = Object::deadline(Expiry {
                 at_ms,
                 stamp: stamp_at,
                 of: stamp(of),
@@ -732,16 +737,16 @@ mod tests {
     #[test]
     fn plain_value_has_minimal_header_and_decodes_without_copying() {
         let encoded = Bytes::from(Object::value(stamp(4), Bytes::from_static(b"abc")).encode());
-        assert_eq!(encoded.len(), 2 + Stamp::LEN + 3);
+        assert_eq!(encoded.len(), 2 + Timestamp::LEN + 3);
         let body = Object::decode(encoded.clone()).unwrap().body().clone();
         assert_eq!(body.as_ptr(), encoded[22..].as_ptr());
         let timed = Object::value_until(stamp(4), Bytes::new(), 99);
-        assert_eq!(timed.encoded_len(), 2 + Stamp::LEN + 8);
+        assert_eq!(timed.encoded_len(), 2 + Timestamp::LEN + 8);
     }
 
     #[test]
     fn expiry_applies_only_to_its_own_value() {
-        let expire = Object::deadline(Deadline {
+        let expire = Object::deadline(Expiry {
             at_ms: Some(10),
             stamp: stamp(9),
             of: stamp(1),
@@ -762,7 +767,7 @@ mod tests {
         assert!(!stub.shrink(9));
         assert!(stub.shrink(10));
         assert_eq!(stub.digest(), full.digest());
-        let persist = Object::deadline(Deadline {
+        let persist = Object::deadline(Expiry {
             at_ms: None,
             stamp: stamp(2),
             of: stamp(1),
@@ -780,7 +785,7 @@ mod tests {
     fn put_older_than_stored_version_is_rejected() {
         let value = |t| *Object::value(stamp(t), Bytes::new()).version();
         let deadline = |of, t| {
-            *Object::deadline(Deadline {
+            *Object::deadline(Expiry {
                 at_ms: None,
                 stamp: stamp(t),
                 of: stamp(of),
@@ -800,7 +805,7 @@ mod tests {
     #[test]
     fn version_displays_its_timestamps() {
         let value = Object::value_until(stamp(1), Bytes::new(), 7);
-        let later = Object::deadline(Deadline {
+        let later = Object::deadline(Expiry {
             at_ms: None,
             stamp: stamp(2),
             of: stamp(1),

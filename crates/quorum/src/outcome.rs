@@ -6,9 +6,12 @@ use rkv_ring::{NodeName, Partition};
 use serde::{Deserialize, Serialize};
 use smallvec::SmallVec;
 
-use crate::clock::Stamp;
+use crate::clock::Timestamp;
 use crate::object::Object;
 use crate::tally::Role;
+
+#[doc(hidden)]
+pub use crate::compat::outcome_names::*;
 
 /// The replies received when a request was decided, one per replica position, in position order.
 /// Stored inline for up to three.
@@ -29,13 +32,13 @@ pub struct ReplicaResult {
     /// Whether the node acted as an owner or a fallback.
     pub role: Role,
     /// The node's result.
-    pub result: ResultWord,
+    pub result: ReplicaStatus,
 }
 
 /// A summary of one replica's reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
-pub enum ResultWord {
+pub enum ReplicaStatus {
     /// For a put, the write was stored. For a get, the replica stores the returned version, which
     /// is a value (possibly expired).
     Ok,
@@ -52,34 +55,36 @@ pub enum ResultWord {
     Error(String),
 }
 
-impl fmt::Display for ResultWord {
+impl fmt::Display for ReplicaStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            ResultWord::Ok => f.pad("ok"),
-            ResultWord::NotFound => f.pad("notfound"),
-            ResultWord::Stale => f.pad("stale"),
-            ResultWord::Timeout => f.pad("timeout"),
-            ResultWord::Busy => f.pad("busy"),
-            ResultWord::Error(text) => write!(f, "error: {text}"),
+            ReplicaStatus::Ok => f.pad("ok"),
+            ReplicaStatus::NotFound => f.pad("notfound"),
+            ReplicaStatus::Stale => f.pad("stale"),
+            ReplicaStatus::Timeout => f.pad("timeout"),
+            ReplicaStatus::Busy => f.pad("busy"),
+            ReplicaStatus::Error(text) => write!(f, "error: {text}"),
         }
     }
 }
 
-impl From<ResultWord> for String {
-    fn from(word: ResultWord) -> String {
+impl From<ReplicaStatus> for String {
+    fn from(word: ReplicaStatus) -> String {
         word.to_string()
     }
 }
 
-impl From<String> for ResultWord {
-    fn from(text: String) -> ResultWord {
+impl From<String> for ReplicaStatus {
+    fn from(text: String) -> ReplicaStatus {
         match text.as_str() {
-            "ok" => ResultWord::Ok,
-            "notfound" => ResultWord::NotFound,
-            "stale" => ResultWord::Stale,
-            "timeout" => ResultWord::Timeout,
-            "busy" => ResultWord::Busy,
-            other => ResultWord::Error(other.strip_prefix("error: ").unwrap_or(other).to_owned()),
+            "ok" => ReplicaStatus::Ok,
+            "notfound" => ReplicaStatus::NotFound,
+            "stale" => ReplicaStatus::Stale,
+            "timeout" => ReplicaStatus::Timeout,
+            "busy" => ReplicaStatus::Busy,
+            other => {
+                ReplicaStatus::Error(other.strip_prefix("error: ").unwrap_or(other).to_owned())
+            }
         }
     }
 }
@@ -90,7 +95,7 @@ pub struct PutOutcome {
     /// Always [`FINISHED`].
     pub reason: &'static str,
     /// The timestamp stored at w positions. After a restamp it differs from the one first sent.
-    pub stamp: Stamp,
+    pub stamp: Timestamp,
     /// The replies received: at least w and at most n.
     pub replicas: Replicas,
 }
@@ -264,16 +269,16 @@ mod tests {
 
     #[test]
     fn result_word_round_trips_through_string() {
-        let failed = ResultWord::Error("disk full".to_owned());
+        let failed = ReplicaStatus::Error("disk full".to_owned());
         assert_eq!(failed.to_string(), "error: disk full");
         let others = [
-            ResultWord::Ok,
-            ResultWord::NotFound,
-            ResultWord::Stale,
-            ResultWord::Timeout,
+            ReplicaStatus::Ok,
+            ReplicaStatus::NotFound,
+            ReplicaStatus::Stale,
+            ReplicaStatus::Timeout,
         ];
-        for word in others.into_iter().chain([ResultWord::Busy, failed]) {
-            assert_eq!(ResultWord::from(String::from(word.clone())), word);
+        for word in others.into_iter().chain([ReplicaStatus::Busy, failed]) {
+            assert_eq!(ReplicaStatus::from(String::from(word.clone())), word);
         }
     }
 }

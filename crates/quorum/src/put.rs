@@ -12,20 +12,23 @@ use bytes::Bytes;
 use rkv_ring::{NodeName, Preflist, RingId};
 use smallvec::SmallVec;
 
-use crate::clock::{Clock, Stamp};
+use crate::clock::{Clock, Timestamp};
 use crate::fast_tracker::FastTracker;
-use crate::object::{Birth, Collection, Deadline, Object};
-use crate::outcome::{FINISHED, PutOutcome, QuorumError, ResultWord};
+use crate::object::{Collection, CollectionVersion, Expiry, Object};
+use crate::outcome::{FINISHED, PutOutcome, QuorumError, ReplicaStatus};
 use crate::policy::PutPolicy;
-use crate::roster::{Ask, Awaited, Refusal};
 use crate::tally::{Role, Tally};
+use crate::tracker::{PendingRequests, Rejection, ReplicaRequestId};
 
 use full::FullPut;
 pub use full::MAX_RESTAMPS;
 
+#[doc(hidden)]
+pub use crate::compat::put_names::*;
+
 /// The content of a write. It excludes the timestamp, which changes if the write is restamped.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Draft {
+pub enum WriteOp {
     /// A value.
     Value {
         /// The value itself.
@@ -40,7 +43,7 @@ pub enum Draft {
         /// The type of the collection.
         of: Collection,
         /// The delete watermark, which covers every collection version that the writer has seen.
-        floor: Option<Stamp>,
+        floor: Option<Timestamp>,
     },
     /// A new multi-element string (a counter or siblings), versioned with the time of the put's
     /// timestamp.
@@ -51,7 +54,7 @@ pub enum Draft {
     /// A field or member of a collection.
     Part {
         /// The collection version that it is written under.
-        birth: Birth,
+        birth: CollectionVersion,
         /// The element's value. `None` deletes the element.
         body: Option<Bytes>,
     },
@@ -60,27 +63,27 @@ pub enum Draft {
         /// The expiry time in Unix milliseconds. `None` removes the TTL.
         at_ms: Option<u64>,
         /// The timestamp of the value that the expiry applies to.
-        of: Stamp,
+        of: Timestamp,
         /// The value as it was read. Replicas that lack it receive it with its original timestamp,
         /// as in read repair.
         value: Object,
     },
 }
 
-impl Draft {
+impl WriteOp {
     /// Returns the object to write with timestamp `stamp`. For an expiry, this excludes the value.
-    pub fn stamped(&self, stamp: Stamp) -> Object {
+    pub fn stamped(&self, stamp: Timestamp) -> Object {
         match self {
-            Draft::Value { body, at_ms: None } => Object::value(stamp, body.clone()),
-            Draft::Value {
+            WriteOp::Value { body, at_ms: None } => Object::value(stamp, body.clone()),
+            WriteOp::Value {
                 body,
                 at_ms: Some(at_ms),
             } => Object::value_until(stamp, body.clone(), *at_ms),
-            Draft::Tombstone => Object::tombstone(stamp),
-            Draft::Birth { of, floor } => Object::birth(*of, stamp, *floor),
-            Draft::Text { above } => above.begun_above(stamp),
-            Draft::Part { birth, body } => Object::part(*birth, stamp, body.clone()),
-            Draft::Deadline { at_ms, of, .. } => Object::deadline(Deadline {
+            WriteOp::Tombstone => Object::tombstone(stamp),
+            WriteOp::Birth { of, floor } => Object::birth(*of, stamp, *floor),
+            WriteOp::Text { above } => above.begun_above(stamp),
+            WriteOp::Part { birth, body } => Object::part(*birth, stamp, body.clone()),
+            WriteOp::Deadline { at_ms, of, .. } => Object::deadline(Expiry {
                 at_ms: *at_ms,
                 stamp,
                 of: *of,
@@ -91,25 +94,25 @@ impl Draft {
     /// Returns the size of the contained value in bytes.
     pub fn bytes(&self) -> usize {
         match self {
-            Draft::Value { body, .. } => body.len(),
-            Draft::Tombstone | Draft::Birth { .. } | Draft::Part { body: None, .. } => 0,
-            Draft::Part {
+            WriteOp::Value { body, .. } => body.len(),
+            WriteOp::Tombstone | WriteOp::Birth { .. } | WriteOp::Part { body: None, .. } => 0,
+            WriteOp::Part {
                 body: Some(body), ..
             } => body.len(),
-            Draft::Deadline { value, .. } | Draft::Text { above: value } => value.body().len(),
+            WriteOp::Deadline { value, .. } | WriteOp::Text { above: value } => value.body().len(),
         }
     }
 
-    /// Like [`Draft::stamped`], but an expiry includes its value, for replicas that lack it.
-    pub fn whole(&self, stamp: Stamp) -> Object {
+    /// Like [`WriteOp::stamped`], but an expiry includes its value, for replicas that lack it.
+    pub fn whole(&self, stamp: Timestamp) -> Object {
         let mut whole = self.stamped(stamp);
-        if let Draft::Deadline { value, .. } = self {
+        if let WriteOp::Deadline { value, .. } = self {
             whole.merge(value);
         }
         whole
     }
 
-    fn object(&self, stamp: Stamp, extent: Extent) -> Object {
+    fn object(&self, stamp: Timestamp, extent: Extent) -> Object {
         match extent {
             Extent::Draft => self.stamped(stamp),
             Extent::Whole => self.whole(stamp),
@@ -124,15 +127,15 @@ pub enum Answer {
     Stored,
     /// Rejected: the replica stores this timestamp, which is at or above the write's. The stored
     /// version covers the write.
-    Newer(Stamp),
+    Newer(Timestamp),
     /// Rejected: the replica accepts no write at or below this timestamp, because it is catching up
     /// or has reaped a tombstone. It may store nothing newer, so it still lacks the write.
-    Floor(Stamp),
+    Floor(Timestamp),
     /// Not stored: the replica lacks the value that the expiry applies to, or considers the
     /// element's collection version deleted.
     Lacks,
     /// Rejected for another reason.
-    Refused(Refusal),
+    Refused(Rejection),
 }
 
 /// An input to the put state machine.
@@ -145,7 +148,7 @@ pub enum Event {
         /// The replying node.
         node: NodeName,
         /// The ID of the request that this replies to.
-        ask: Ask,
+        ask: ReplicaRequestId,
         /// The reply.
         answer: Answer,
     },
@@ -154,7 +157,7 @@ pub enum Event {
         /// The unreachable node.
         node: NodeName,
         /// The ID of the request.
-        ask: Ask,
+        ask: ReplicaRequestId,
         /// Whether the request may have arrived. `false` only if the connection was refused before
         /// anything was sent.
         sent: bool,
@@ -184,7 +187,7 @@ pub enum Effect {
         /// An owner stores the object in its replica; a fallback stores it as a hint.
         role: Role,
         /// The request ID, which the reply must carry.
-        ask: Ask,
+        ask: ReplicaRequestId,
         /// Which [`Put::object`] to store.
         extent: Extent,
         /// The owners for which the receiver stores a hint, in the same batch as the data. On a
@@ -227,8 +230,8 @@ impl Put {
     pub fn new(
         policy: PutPolicy,
         preflist: &Arc<Preflist>,
-        draft: Draft,
-        stamp: Stamp,
+        draft: WriteOp,
+        stamp: Timestamp,
         me: NodeName,
     ) -> Put {
         let state = match FastTracker::of(preflist, policy.n, policy.timeout_ms) {
@@ -305,9 +308,9 @@ impl Put {
     }
 
     /// Returns the requests that are awaiting a reply.
-    pub fn awaited(&self) -> Awaited<'_> {
+    pub fn awaited(&self) -> PendingRequests<'_> {
         match &self.state {
-            State::Fast(fast) if fast.begun_ms.is_none() => Awaited::new(),
+            State::Fast(fast) if fast.begun_ms.is_none() => PendingRequests::new(),
             State::Fast(fast) => fast.tracker.awaited(),
             State::Full(full) => full.awaited(),
         }
@@ -329,8 +332,8 @@ impl Put {
 struct FastPut {
     tracker: FastTracker,
     policy: PutPolicy,
-    draft: Draft,
-    stamp: Stamp,
+    draft: WriteOp,
+    stamp: Timestamp,
     me: NodeName,
     begun_ms: Option<u64>,
     /// Whether the result was returned to the caller.
@@ -349,7 +352,12 @@ impl FastPut {
         }));
     }
 
-    fn stored(&mut self, node: &NodeName, ask: Ask, effects: &mut Effects) -> Option<PutOutcome> {
+    fn stored(
+        &mut self,
+        node: &NodeName,
+        ask: ReplicaRequestId,
+        effects: &mut Effects,
+    ) -> Option<PutOutcome> {
         if !self.tracker.count(node, ask) {
             return None;
         }
@@ -369,7 +377,7 @@ impl FastPut {
         Some(PutOutcome {
             reason: FINISHED,
             stamp: self.stamp,
-            replicas: self.tracker.results(&ResultWord::Ok),
+            replicas: self.tracker.results(&ReplicaStatus::Ok),
         })
     }
 

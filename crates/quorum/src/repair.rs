@@ -23,12 +23,12 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::clock::Stamp;
-    use crate::object::{Deadline, Object};
+    use crate::clock::Timestamp;
+    use crate::object::{Expiry, Object};
 
     #[test]
     fn only_older_and_missing_replicas_need_repair() {
-        let stamp = |time| Stamp {
+        let stamp = |time| Timestamp {
             time,
             boot: 1,
             seq: 0,
@@ -39,7 +39,7 @@ mod tests {
         stub.shrink(10);
         let mut longer = new.clone();
         let at_ms = Some(20);
-        longer.merge(&Object::deadline(Deadline {
+        longer.merge(&Object::deadline(Expiry {
             at_ms,
             stamp: stamp(3),
             of: stamp(2),

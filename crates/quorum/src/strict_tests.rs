@@ -4,14 +4,14 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use rkv_ring::{ClusterId, Epoch, NodeName, Partition, Place, Preflist, RingId};
+use rkv_ring::{ClusterId, Epoch, NodeName, Partition, Preflist, ReplicaPosition, RingId};
 
-use crate::{Clock, Defaults, Draft, Get, GetOptions, GetPolicy, Object, PolicyError, Put};
-use crate::{PutOptions, PutPolicy, Stamp, get, put};
+use crate::{Clock, Defaults, Get, GetOptions, GetPolicy, Object, PolicyError, Put, WriteOp};
+use crate::{PutOptions, PutPolicy, Timestamp, get, put};
 
 /// The first three own the key, and the others are its fallbacks.
 const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
-const STAMP: Stamp = Stamp {
+const STAMP: Timestamp = Timestamp {
     time: 100,
     boot: 9,
     seq: 0,
@@ -38,7 +38,7 @@ fn splits() -> impl Iterator<Item = (Side, Side)> {
 }
 
 fn preflist(side: &Side) -> Arc<Preflist> {
-    let place = |(replica, node): (u8, &&str)| Place {
+    let place = |(replica, node): (u8, &&str)| ReplicaPosition {
         replica,
         node: (*node).into(),
         up: side.contains(node),
@@ -68,7 +68,7 @@ fn write(side: &Side, defaults: &Defaults) -> Written {
     let mut put = Put::new(
         policy,
         &preflist(side),
-        Draft::Tombstone,
+        WriteOp::Tombstone,
         STAMP,
         side[0].into(),
     );
@@ -99,7 +99,7 @@ fn write(side: &Side, defaults: &Defaults) -> Written {
 
 /// Returns whether a read succeeds and misses the write. All other nodes hold an older version.
 fn is_stale(side: &Side, defaults: &Defaults, written: &Written) -> bool {
-    let old = Object::value(Stamp { time: 1, ..STAMP }, Bytes::from_static(b"old"));
+    let old = Object::value(Timestamp { time: 1, ..STAMP }, Bytes::from_static(b"old"));
     let new = Object::value(STAMP, Bytes::from_static(b"new"));
     let policy = GetPolicy::new(&GetOptions::default(), defaults, 3).unwrap();
     let mut get = Get::new(policy, &preflist(side));

@@ -11,7 +11,7 @@ use noraft::{
 
 use crate::id::Position;
 use crate::members::Members;
-use crate::record::{Base, Vote};
+use crate::record::{SnapshotMeta, Vote};
 
 /// A log entry without its payload, as the core sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -81,7 +81,12 @@ fn entries(before: Position, core_entries: impl IntoIterator<Item = CoreEntry>) 
 }
 
 impl Core {
-    pub(crate) fn open(me: u64, vote: Vote, base: &Base, core_entries: Vec<CoreEntry>) -> Core {
+    pub(crate) fn open(
+        me: u64,
+        vote: Vote,
+        base: &SnapshotMeta,
+        core_entries: Vec<CoreEntry>,
+    ) -> Core {
         let log = Log::new(config(&base.members), entries(base.at, core_entries));
         let candidate = (vote.candidate != 0).then(|| NodeId::new(vote.candidate));
         let node = Node::restart(NodeId::new(me), Term::new(vote.term), candidate, log);
@@ -238,7 +243,7 @@ impl Core {
 
     /// Installs a received snapshot. Returns `false` if the log already covers it.
     #[must_use]
-    pub(crate) fn install(&mut self, base: &Base) -> bool {
+    pub(crate) fn install(&mut self, base: &SnapshotMeta) -> bool {
         self.observe_term(base.at.term);
         base.at.index > self.commit()
             && self

@@ -4,10 +4,13 @@ use rkv_ring::NodeName;
 
 use crate::entry::{Entry, EntryError, Proposal};
 use crate::fault::Fault;
-use crate::id::{ReplicaId, RequestId, Site};
+use crate::id::{ReplicaId, RequestId, StoreAddress};
 use crate::members::Members;
 use crate::message::Message;
-use crate::record::{Base, Record};
+use crate::record::{Record, SnapshotMeta};
+
+#[doc(hidden)]
+pub use crate::compat::event_names::*;
 
 /// An input to a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +46,7 @@ pub enum Event {
     /// The stores to which the ring assigns the group, most preferred first. Pass this to every
     /// replica when it opens and on every change. The leader reconfigures the group one safe step
     /// at a time.
-    Target(Vec<Site>),
+    Target(Vec<StoreAddress>),
     /// Transfers leadership to a voter.
     Transfer {
         /// The new leader.
@@ -71,11 +74,11 @@ pub enum Event {
     },
     /// Bootstraps the group with these voters and an empty state. All initial members must get the
     /// same configuration. A replica with a non-empty log ignores this. Do not pass it to a replica
-    /// that has a tombstone ([`crate::Stone`]).
+    /// that has a tombstone ([`crate::ReplicaTombstone`]).
     Found(Members),
     /// A snapshot from [`Effect::SendSnapshot`] is completely on disk, next to the old state.
     /// Results in [`Record::Install`] or [`Effect::Discard`].
-    Received(Base),
+    Received(SnapshotMeta),
     /// A snapshot transfer has finished, successfully or not.
     SnapshotEnded {
         /// The recipient.
@@ -128,7 +131,7 @@ pub enum Effect {
         /// The request ID.
         request: RequestId,
         /// The reason.
-        why: Refusal,
+        why: Rejection,
     },
     /// Send a snapshot to this member in chunks, with [`crate::Group::head`] of its applied index.
     /// Then report [`Event::SnapshotEnded`].
@@ -144,7 +147,7 @@ pub enum Effect {
     /// The role of this replica changed.
     Role(Role),
     /// The replica was removed from the group. In one batch, delete its data and add its number to
-    /// the group's tombstone ([`crate::Stone`]). It ignores further events.
+    /// the group's tombstone ([`crate::ReplicaTombstone`]). It ignores further events.
     Leave,
     /// The log has an entry that this release cannot read. The replica ignores further events until
     /// it is reopened by a release that can.
@@ -158,7 +161,7 @@ pub enum Effect {
 
 /// The reason why a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// Nothing was appended. Retry at the leader.
     NotLeader {
         /// The leader, if known.

@@ -40,12 +40,12 @@ use rkv_ring::NodeName;
 use crate::clock::LogClock;
 use crate::core::{Core, CoreEntry, EntryKind};
 use crate::entry::{Content, Entry, EntryError, Header, Proposal};
-use crate::event::{Effect, Event, Options, Refusal, Role};
-use crate::id::{Position, ReplicaId, RequestId, Site};
+use crate::event::{Effect, Event, Options, Rejection, Role};
+use crate::id::{Position, ReplicaId, RequestId, StoreAddress};
 use crate::log::Log;
 use crate::members::Members;
 use crate::message::Message;
-use crate::record::{Base, Saved, Vote};
+use crate::record::{PersistentState, SnapshotMeta, Vote};
 use crate::rng::Rng;
 
 use disk::Disk;
@@ -81,7 +81,7 @@ pub struct Group {
     inquired_at: u64,
     pre_vote: Option<PreVoteRound>,
     leading: Option<LeaderState>,
-    target: Vec<Site>,
+    target: Vec<StoreAddress>,
     down: BTreeSet<NodeName>,
     is_asleep: bool,
     /// See [`Group::set_store_full`].
@@ -133,19 +133,20 @@ pub struct Status {
 }
 
 impl Group {
-    /// Opens a replica from its persistent state, which is `Saved::default()` for a new one.
+    /// Opens a replica from its persistent state, which is `PersistentState::default()` for a new
+    /// one.
     ///
     /// `seed` must be truly random, because replica numbers are generated from it. `now` is a
     /// monotonic time in milliseconds. Fails if an entry cannot be decoded or the applied index is
     /// beyond the log.
     pub fn open(
         me: ReplicaId,
-        saved: Saved,
+        saved: PersistentState,
         seed: u64,
         now: u64,
         options: Options,
     ) -> Result<Group, OpenError> {
-        let Saved {
+        let PersistentState {
             vote,
             base,
             entries,
@@ -284,7 +285,7 @@ impl Group {
 
     /// Returns the metadata for a snapshot at applied index `index`. Returns `None` if the log is
     /// compacted past it, or if it has not been emitted for applying yet.
-    pub fn head(&self, index: u64) -> Option<Base> {
+    pub fn head(&self, index: u64) -> Option<SnapshotMeta> {
         let at = self.core.at(index)?;
         (index <= self.last_applied).then(|| self.log.base_at(at))
     }
@@ -338,17 +339,17 @@ impl Group {
 
     /// Returns why a proposal would be rejected now, or `None` if it would be accepted. A leader
     /// that evaluates commands before proposing them checks this first.
-    pub fn refusal(&self) -> Option<Refusal> {
+    pub fn refusal(&self) -> Option<Rejection> {
         let Some(leading) = &self.leading else {
             let leader = self.leader.clone();
-            return Some(Refusal::NotLeader { leader });
+            return Some(Rejection::NotLeader { leader });
         };
         if let Some(transfer) = &leading.transfer {
             let leader = Some(transfer.to.clone());
-            return Some(Refusal::NotLeader { leader });
+            return Some(Rejection::NotLeader { leader });
         }
         let is_full = leading.pending_bytes > self.options.pending_bytes;
-        is_full.then_some(Refusal::Busy)
+        is_full.then_some(Rejection::Busy)
     }
 
     fn propose(&mut self, request: RequestId, proposal: Proposal) {
@@ -421,7 +422,7 @@ impl Group {
 }
 
 /// Builds the in-memory log from the stored entries, and the core's view of them.
-fn read_log(base: Base, entries: Vec<Bytes>) -> Result<(Log, Vec<CoreEntry>), OpenError> {
+fn read_log(base: SnapshotMeta, entries: Vec<Bytes>) -> Result<(Log, Vec<CoreEntry>), OpenError> {
     let mut log = Log::new(base);
     let mut core_entries = Vec::with_capacity(entries.len());
     for bytes in entries {

@@ -5,6 +5,9 @@ use std::fmt;
 use rkv_ring::{ClusterId, NodeName};
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::id_names::*;
+
 /// Identifies a Raft group. Group numbers are never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct GroupId {
@@ -23,7 +26,7 @@ pub struct StoreId(pub u64);
 
 /// The address of a store: a node, and the store that its data directory currently holds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Site {
+pub struct StoreAddress {
     /// The node.
     pub node: NodeName,
     /// Its store.
@@ -38,7 +41,7 @@ pub struct Site {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ReplicaId {
     /// The store that holds the replica.
-    pub site: Site,
+    pub site: StoreAddress,
     /// Its number in the group, never 0.
     pub number: u64,
 }

@@ -17,9 +17,10 @@
 //! - [`record`]: persistent state
 //! - [`members`]: voters and learners
 //! - [`session`]: deduplication of retried commands
-//! - [`stone`]: tombstones of removed replicas
+//! - [`tombstone`]: tombstones of removed replicas
 
 mod clock;
+mod compat;
 mod core;
 pub mod entry;
 pub mod event;
@@ -33,15 +34,17 @@ mod progress;
 pub mod record;
 mod rng;
 pub mod session;
-pub mod stone;
+pub mod tombstone;
 
+#[doc(hidden)]
+pub use compat::*;
 pub use entry::{CommandId, Content, Entry, EntryError, Proposal};
-pub use event::{Effect, Event, Options, Refusal, Role};
+pub use event::{Effect, Event, Options, Rejection, Role};
 pub use fault::Fault;
 pub use group::{Group, OpenError, Status};
-pub use id::{GroupId, Position, ReplicaId, RequestId, Site, StoreId};
+pub use id::{GroupId, Position, ReplicaId, RequestId, StoreAddress, StoreId};
 pub use members::Members;
 pub use message::{Append, Message, TrafficClass};
-pub use record::{Base, Record, Saved, Vote};
-pub use session::{Change, Sessions, Standing};
-pub use stone::{Delivery, Stone};
+pub use record::{PersistentState, Record, SnapshotMeta, Vote};
+pub use session::{Change, DedupResult, Sessions};
+pub use tombstone::{Delivery, ReplicaTombstone};

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use crate::entry::Header;
 use crate::id::Position;
 use crate::members::Members;
-use crate::record::Base;
+use crate::record::SnapshotMeta;
 
 /// The entries after the base.
 #[derive(Debug)]
 pub(crate) struct Log {
-    base: Base,
+    base: SnapshotMeta,
     entries: VecDeque<Bytes>,
     bytes: usize,
     /// The configurations after the base, by log index.
@@ -20,7 +20,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    pub(crate) fn new(base: Base) -> Log {
+    pub(crate) fn new(base: SnapshotMeta) -> Log {
         Log {
             base,
             entries: VecDeque::new(),
@@ -29,7 +29,7 @@ impl Log {
         }
     }
 
-    pub(crate) fn base(&self) -> &Base {
+    pub(crate) fn base(&self) -> &SnapshotMeta {
         &self.base
     }
 
@@ -93,8 +93,8 @@ impl Log {
     }
 
     /// Returns the base that results from compacting up to `at`.
-    pub(crate) fn base_at(&self, at: Position) -> Base {
-        Base {
+    pub(crate) fn base_at(&self, at: Position) -> SnapshotMeta {
+        SnapshotMeta {
             at,
             time_ms: self.time_at(at.index),
             members: self.members_at(at.index).clone(),
@@ -102,7 +102,7 @@ impl Log {
     }
 
     /// Deletes the entries up to and including `base`.
-    pub(crate) fn compact(&mut self, base: Base) {
+    pub(crate) fn compact(&mut self, base: SnapshotMeta) {
         for _ in self.base.at.index..base.at.index {
             self.bytes -= self.entries.pop_front().map_or(0, |entry| entry.len());
         }

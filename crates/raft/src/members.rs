@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{ReplicaId, Site};
+use crate::id::{ReplicaId, StoreAddress};
 
 /// The configuration of a group.
 ///
@@ -54,7 +54,7 @@ impl Members {
     }
 
     /// Returns the member on the store `site`, if any.
-    pub fn at(&self, site: &Site) -> Option<&ReplicaId> {
+    pub fn at(&self, site: &StoreAddress) -> Option<&ReplicaId> {
         self.all().find(|replica| replica.site == *site)
     }
 

@@ -7,6 +7,9 @@ use crate::entry::{Content, Entry, EntryError, Header};
 use crate::id::{Position, ReplicaId};
 use crate::members::Members;
 
+#[doc(hidden)]
+pub use crate::compat::record_names::*;
+
 /// The current term and the vote cast in it (`currentTerm` and `votedFor`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Vote {
@@ -19,7 +22,7 @@ pub struct Vote {
 /// The start of the log, and the metadata of a snapshot. All entries up to it are part of the
 /// applied state.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Base {
+pub struct SnapshotMeta {
     /// The position of the last compacted entry.
     pub at: Position,
     /// The log time at that position.
@@ -34,7 +37,7 @@ pub enum Record {
     /// Replaces the term and vote.
     Vote(Vote),
     /// Replaces the base.
-    Base(Base),
+    Base(SnapshotMeta),
     /// Stores an entry, replacing any at the same index.
     Entry {
         /// The log index.
@@ -59,22 +62,22 @@ pub enum Record {
 
 /// The persistent state from which a replica is opened. The default is that of a new replica.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Saved {
+pub struct PersistentState {
     /// The last term and vote written.
     pub vote: Vote,
     /// The last base written.
-    pub base: Base,
+    pub base: SnapshotMeta,
     /// All entries after the base, in order.
     pub entries: Vec<Bytes>,
     /// The applied index stored with the state.
     pub applied: u64,
 }
 
-impl Saved {
+impl PersistentState {
     /// Returns the initial state of the group's next generation, for a forced recovery from this
     /// replica alone. It keeps all entries, committed or not, and makes `me` the only member. Fails
     /// if the last entry cannot be decoded.
-    pub fn succeeded_by(mut self, me: ReplicaId) -> Result<Saved, EntryError> {
+    pub fn succeeded_by(mut self, me: ReplicaId) -> Result<PersistentState, EntryError> {
         let (term, time_ms) = match self.entries.last() {
             Some(bytes) => Header::read(bytes).map(|header| (header.term, header.time_ms))?,
             None => (self.base.at.term, self.base.time_ms),

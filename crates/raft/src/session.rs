@@ -16,6 +16,9 @@ use rkv_ring::NodeName;
 
 use crate::entry::CommandId;
 
+#[doc(hidden)]
+pub use crate::compat::session_names::*;
+
 /// A group's deduplication state, with one session per coordinator.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Sessions {
@@ -31,7 +34,7 @@ struct Session {
 
 /// The result of checking a command for duplicates.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Standing {
+pub enum DedupResult {
     /// The command is new. Execute it, then call [`Sessions::note`].
     Open,
     /// The command was already executed, with this reply.
@@ -52,18 +55,18 @@ pub struct Change {
 
 impl Sessions {
     /// Checks a command for duplicates, before it is applied from the log or evaluated by a leader.
-    pub fn look(&self, id: &CommandId) -> Standing {
+    pub fn look(&self, id: &CommandId) -> DedupResult {
         let Some(session) = self.by_node.get(&id.node) else {
-            return Standing::Open;
+            return DedupResult::Open;
         };
         if id.boot > session.boot {
-            return Standing::Open;
+            return DedupResult::Open;
         }
         if id.boot < session.boot || id.number < session.lowest_open {
-            return Standing::Closed;
+            return DedupResult::Closed;
         }
         let reply = session.replies.get(&id.number);
-        reply.map_or(Standing::Open, |reply| Standing::Done(reply.clone()))
+        reply.map_or(DedupResult::Open, |reply| DedupResult::Done(reply.clone()))
     }
 
     /// Records the reply of an executed command, and drops the replies that the coordinator no
@@ -257,17 +260,20 @@ mod tests {
     #[test]
     fn retried_command_executes_once() {
         let mut sessions = Sessions::default();
-        assert_eq!(sessions.look(&id(1, 7, 7)), Standing::Open);
+        assert_eq!(sessions.look(&id(1, 7, 7)), DedupResult::Open);
         sessions.note(&id(1, 7, 7), reply("seven"));
-        assert_eq!(sessions.look(&id(1, 7, 7)), Standing::Done(reply("seven")));
+        assert_eq!(
+            sessions.look(&id(1, 7, 7)),
+            DedupResult::Done(reply("seven"))
+        );
         sessions.note(&id(1, 9, 8), reply("nine"));
-        assert_eq!(sessions.look(&id(1, 7, 7)), Standing::Closed);
-        assert_eq!(sessions.look(&id(1, 8, 8)), Standing::Open);
+        assert_eq!(sessions.look(&id(1, 7, 7)), DedupResult::Closed);
+        assert_eq!(sessions.look(&id(1, 8, 8)), DedupResult::Open);
         sessions.note(&id(2, 1, 1), reply("one"));
-        assert_eq!(sessions.look(&id(1, 8, 8)), Standing::Closed);
+        assert_eq!(sessions.look(&id(1, 8, 8)), DedupResult::Closed);
         sessions.end_life(&NodeName::from("a"), 2);
-        assert_eq!(sessions.look(&id(2, 2, 2)), Standing::Closed);
-        assert_eq!(sessions.look(&id(3, 1, 1)), Standing::Open);
+        assert_eq!(sessions.look(&id(2, 2, 2)), DedupResult::Closed);
+        assert_eq!(sessions.look(&id(3, 1, 1)), DedupResult::Open);
     }
 
     #[test]
@@ -276,8 +282,8 @@ mod tests {
         sessions.note(&id(1, 3, 3), reply("three"));
         sessions.note(&id(2, 2, 1), reply("two"));
         assert_eq!(sessions.note(&id(1, 13, 10), reply("late")), []);
-        assert_eq!(sessions.look(&id(2, 2, 1)), Standing::Done(reply("two")));
-        assert_eq!(sessions.look(&id(1, 14, 10)), Standing::Closed);
+        assert_eq!(sessions.look(&id(2, 2, 1)), DedupResult::Done(reply("two")));
+        assert_eq!(sessions.look(&id(1, 14, 10)), DedupResult::Closed);
     }
 
     #[test]
@@ -307,7 +313,7 @@ mod tests {
             }
             assert!(disk.into_iter().eq(all.rows()));
             for id in ours.iter().chain(&theirs) {
-                assert_ne!(all.look(id), Standing::Open, "{id:?}");
+                assert_ne!(all.look(id), DedupResult::Open, "{id:?}");
             }
         }
     }

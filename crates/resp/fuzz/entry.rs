@@ -5,13 +5,13 @@
 //! bug.
 
 use bytes::{Bytes, BytesMut};
-use rkv_resp::answer::ReplyError;
 use rkv_resp::describe::ListFilter;
 use rkv_resp::expire::GetEx;
-use rkv_resp::frame::{Limits, PEEKED_ARGS, Request, RequestParser, write_request};
+use rkv_resp::frame::{Limits, MAX_PEEKED_ARGS, Request, RequestParser, write_request};
 use rkv_resp::glob::matches_ignoring_case;
 use rkv_resp::kill::Kill;
-use rkv_resp::own::Options;
+use rkv_resp::reply_parser::ReplyError;
+use rkv_resp::rkv_options::Options;
 use rkv_resp::set::SetOptions;
 use rkv_resp::slot::SlotKeys;
 use rkv_resp::{CommandError, Name, Protocol, ProtocolError, Reply, ReplyLimits, ReplyParser};
@@ -72,7 +72,7 @@ fn parse_requests(
     for piece in stream.chunks(piece.max(1)) {
         buffer.extend_from_slice(piece);
         loop {
-            let mut args = [&[][..]; PEEKED_ARGS];
+            let mut args = [&[][..]; MAX_PEEKED_ARGS];
             let peeked = parser.peek(&buffer, &mut args).map(|(count, bytes)| {
                 let args = args[..count].iter().map(|arg| Bytes::copy_from_slice(arg));
                 let args = args.collect();

@@ -5,7 +5,7 @@
 
 use crate::error::{shown, shown_within};
 use crate::table::TABLE;
-use crate::{CommandError, Request, refusals};
+use crate::{CommandError, Request, unsupported};
 
 /// Identifies a command or subcommand by its index in the table.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -216,7 +216,7 @@ pub(crate) fn subcommand_of(spec: &Spec, text: &[u8]) -> Option<&'static Spec> {
 
 fn not_served(request: &Request) -> CommandError {
     let name = request.args.first().map_or(&b""[..], |name| name);
-    match refusals::text_for(name) {
+    match unsupported::text_for(name) {
         Some(text) => CommandError::Refused {
             name: shown(name).to_ascii_uppercase(),
             text,

@@ -7,18 +7,18 @@ use bytes::Bytes;
 
 use crate::command::{Keys, Spec, all, by_text, commands};
 use crate::glob::matches_ignoring_case;
-use crate::refusals::{self, Refused};
+use crate::unsupported::{self, UnsupportedCommand};
 use crate::{CommandError, Name, Reply, Request};
 
-/// COMMAND: returns a row for every command, with the [`refusals`] last.
+/// COMMAND: returns a row for every command, with the [`unsupported`] last.
 pub fn table() -> Reply {
-    let refused = refusals::all().iter().map(refused_row);
+    let refused = unsupported::all().iter().map(refused_row);
     Reply::Array(commands().map(row).chain(refused).collect())
 }
 
 /// COMMAND COUNT: returns the number of commands, excluding subcommands.
 pub fn count() -> Reply {
-    let all = commands().count() + refusals::all().len();
+    let all = commands().count() + unsupported::all().len();
     Reply::Integer(i64::try_from(all).unwrap_or(i64::MAX))
 }
 
@@ -33,7 +33,7 @@ pub fn info(names: &[Bytes]) -> Reply {
             .iter()
             .map(|name| match by_text(name) {
                 Some(spec) => row(spec),
-                None => refusals::find(name).map_or(Reply::Null, refused_row),
+                None => unsupported::find(name).map_or(Reply::Null, refused_row),
             })
             .collect(),
     )
@@ -43,20 +43,20 @@ pub fn info(names: &[Bytes]) -> Reply {
 /// commands if `names` is empty.
 pub fn docs(names: &[Bytes]) -> Reply {
     let entry = |spec: &Spec| (Reply::bulk(spec.text), documentation(spec));
-    let refused = |row: &Refused| {
+    let refused = |row: &UnsupportedCommand| {
         let texts = [("summary", row.summary?), ("group", row.group)];
         let texts = texts.map(|(name, text)| (name, Reply::bulk(text)));
         Some((Reply::bulk(row.name), map(texts)))
     };
     Reply::Map(match names {
         [] => {
-            let refused = refusals::all().iter().filter_map(refused);
+            let refused = unsupported::all().iter().filter_map(refused);
             commands().map(entry).chain(refused).collect()
         }
         names => {
             let one = |name: &Bytes| match by_text(name) {
                 Some(spec) => Some(entry(spec)),
-                None => refusals::find(name).and_then(refused),
+                None => unsupported::find(name).and_then(refused),
             };
             names.iter().filter_map(one).collect()
         }
@@ -116,7 +116,7 @@ pub fn list(filter: &ListFilter) -> Reply {
             .filter(|spec| matches_ignoring_case(pattern, spec.text.as_bytes()))
             .collect(),
     };
-    let refused = refusals::all()
+    let refused = unsupported::all()
         .iter()
         .map(|row| row.name)
         .filter(|name| match filter {
@@ -232,8 +232,9 @@ fn row(spec: &Spec) -> Reply {
     ])
 }
 
-/// Builds the row of a [`Refused`] command, with only the fields that a client needs to route it.
-fn refused_row(row: &Refused) -> Reply {
+/// Builds the row of an [`UnsupportedCommand`], with only the fields that a client needs to route
+/// it.
+fn refused_row(row: &UnsupportedCommand) -> Reply {
     let [first, last, step] = row.keys.map(|index| Reply::Integer(index.into()));
     let flags = row.flag.iter().map(|flag| Reply::simple(*flag));
     let none = || Reply::Set(Vec::new());
@@ -354,7 +355,9 @@ mod tests {
         let Reply::Map(docs) = docs(&[]) else {
             panic!("a map")
         };
-        let undocumented = refusals::all().iter().filter(|row| row.summary.is_none());
+        let undocumented = unsupported::all()
+            .iter()
+            .filter(|row| row.summary.is_none());
         assert_eq!(docs.len() + undocumented.count(), rows.len());
     }
 

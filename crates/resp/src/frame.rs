@@ -23,12 +23,15 @@ use thiserror::Error;
 
 use crate::{inline, integer};
 
+#[doc(hidden)]
+pub use crate::compat::frame_names::*;
+
 /// The arguments of a request, starting with the command name. Five are stored inline, enough for
 /// `SET key value EX 10`.
 pub type Args = SmallVec<[Bytes; 5]>;
 
 /// The maximum number of arguments that [`RequestParser::peek`] handles.
-pub const PEEKED_ARGS: usize = 8;
+pub const MAX_PEEKED_ARGS: usize = 8;
 
 /// A parsed request with at least one argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -212,7 +215,7 @@ impl RequestParser {
     pub fn peek<'a>(
         &self,
         buffer: &'a [u8],
-        args: &mut [&'a [u8]; PEEKED_ARGS],
+        args: &mut [&'a [u8]; MAX_PEEKED_ARGS],
     ) -> Option<(usize, usize)> {
         let is_between = matches!(self.state, State::Start) && self.searched == 0;
         if !is_between || self.failed.is_some() {

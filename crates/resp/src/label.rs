@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::command::subcommand_of;
 use crate::names::Names;
 use crate::table::TABLE;
-use crate::{Name, refusals};
+use crate::{Name, unsupported};
 
 /// Identifies a command in statistics.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl Label {
     pub fn text(self) -> &'static str {
         match self.index().checked_sub(TABLE.len()) {
             None => TABLE[self.index()].text,
-            Some(at) => refusals::all()[at].name,
+            Some(at) => unsupported::all()[at].name,
         }
     }
 
@@ -49,7 +49,7 @@ impl Label {
 
 /// Returns all labels in index order.
 pub fn all() -> impl Iterator<Item = Label> {
-    let count = TABLE.len() + refusals::all().len();
+    let count = TABLE.len() + unsupported::all().len();
     let count = u16::try_from(count).expect("the command count fits in u16");
     (0..count).map(Label)
 }

@@ -13,19 +13,19 @@
 //! - [`names`], [`label`]: fast lookup by command name, and labels for statistics.
 //! - [`acl`]: access control rules.
 //! - [`arguments`]: the input of a command handler.
-//! - [`set`], [`expire`], [`range`], [`scan`], [`own`], [`connection`], [`kill`], [`slot`],
+//! - [`set`], [`expire`], [`range`], [`scan`], [`rkv_options`], [`connection`], [`kill`], [`slot`],
 //!   [`node`]: argument parsers for specific commands.
 //! - [`integer`], [`glob`]: Redis's integer syntax and glob patterns.
-//! - [`refusals`]: Redis commands that eventual keyspaces reject.
+//! - [`unsupported`]: Redis commands that eventual keyspaces reject.
 //! - [`error`]: errors for invalid requests.
 //! - [`describe`], [`markdown`]: the COMMAND replies and the command reference.
 //! - [`reply`]: encodes a [`Reply`] in RESP2 or RESP3.
-//! - [`answer`]: parses replies, for clients.
+//! - [`reply_parser`]: parses replies, for clients.
 
 pub mod acl;
-pub mod answer;
 pub mod arguments;
 pub mod command;
+mod compat;
 pub mod connection;
 pub mod describe;
 pub mod error;
@@ -39,19 +39,22 @@ pub mod label;
 pub mod markdown;
 pub mod names;
 pub mod node;
-pub mod own;
 pub mod range;
-pub mod refusals;
 pub mod reply;
+pub mod reply_parser;
+pub mod rkv_options;
 pub mod scan;
 pub mod set;
 pub mod slot;
 pub mod table;
+pub mod unsupported;
 
-pub use answer::{ReplyError, ReplyLimits, ReplyParser};
 pub use arguments::Arguments;
 pub use command::{Name, Spec};
+#[doc(hidden)]
+pub use compat::*;
 pub use error::CommandError;
 pub use frame::{Args, Limits, ProtocolError, Request, RequestParser};
 pub use label::Label;
 pub use reply::{Protocol, Reply};
+pub use reply_parser::{ReplyError, ReplyLimits, ReplyParser};

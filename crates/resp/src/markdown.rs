@@ -6,7 +6,7 @@
 use std::fmt::Write as _;
 
 use crate::command::{Spec, commands};
-use crate::refusals;
+use crate::unsupported;
 
 const HEAD: &str = "\
 # Commands
@@ -272,7 +272,7 @@ pub fn markdown() -> String {
             let notes = [spec.differences, spec.on_strong].map(as_redis);
             row(spec, &notes, &mut text);
         });
-        for refused in refusals::all().iter().filter(|it| it.group == group) {
+        for refused in unsupported::all().iter().filter(|it| it.group == group) {
             let on_strong = match refused.summary {
                 Some(_) => as_redis(refused.differences),
                 None => "rejected",
@@ -327,7 +327,7 @@ fn refused(text: &mut String) {
     text.push_str(
         "\n## Unsupported commands\n\n| command | error text after the command name |\n|---|---|\n",
     );
-    let others = refusals::all().iter();
+    let others = unsupported::all().iter();
     for refused in others.filter(|it| !KEY_GROUPS.contains(&it.group)) {
         let name = refused.name.to_ascii_uppercase();
         let _ = writeln!(text, "| `{name}` | {} |", cell(refused.text));

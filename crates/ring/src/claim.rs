@@ -11,7 +11,7 @@
 //! `ALGORITHM.md` shows why all five can be satisfied together.
 
 use crate::member::NodeName;
-use crate::ring::Row;
+use crate::ring::ReplicaSet;
 use crate::slot::PartitionCount;
 use crate::walk::Walk;
 
@@ -45,8 +45,8 @@ pub fn claim(
     partitions: PartitionCount,
     replicas: u8,
     nodes: &[Claimable],
-    current: &[Row],
-) -> Vec<Row> {
+    current: &[ReplicaSet],
+) -> Vec<ReplicaSet> {
     let problem = Problem::new(partitions, replicas, nodes, current);
     let owners = assign::assign(&problem);
     let rows = order::order(&problem, owners);
@@ -78,7 +78,7 @@ impl<'a> Problem<'a> {
         partitions: PartitionCount,
         replicas: u8,
         claimables: &'a [Claimable],
-        current: &[Row],
+        current: &[ReplicaSet],
     ) -> Problem<'a> {
         let mut nodes: Vec<&Claimable> = claimables.iter().collect();
         nodes.sort_by(|a, b| a.name.cmp(&b.name));
@@ -116,7 +116,7 @@ impl<'a> Problem<'a> {
 }
 
 /// Returns the deduplicated indexes of the nodes of `row` that appear in the sorted `names`.
-fn known(row: &Row, names: &[NodeName]) -> Vec<Node> {
+fn known(row: &ReplicaSet, names: &[NodeName]) -> Vec<Node> {
     let mut nodes = Vec::with_capacity(row.len());
     for node in row.iter().filter_map(|name| names.binary_search(name).ok()) {
         if !nodes.contains(&node) {

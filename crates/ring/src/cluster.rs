@@ -55,13 +55,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::claimant::{Acceptor, Decree};
 use crate::member::{Addresses, Incarnation, Member, NodeName, Status};
-use crate::plan::Refusal;
+use crate::plan::AdminError;
 use crate::ring::{ClusterId, Epoch, RING_VERSION, Ring, RingDigest};
 use crate::slot::{Partition, PartitionCount};
 
 pub use message::{
-    AdminReply, AdminRequest, Body, ClusterMessage, EncodedRing, Facts, JoinRequest, Report,
+    AdminReply, AdminRequest, Body, ClusterMessage, EncodedRing, GossipState, JoinRequest, Report,
 };
+
+#[doc(hidden)]
+pub use crate::compat::cluster_names::*;
 
 /// The identity and configuration of the local node.
 #[derive(Debug, Clone, PartialEq)]
@@ -178,7 +181,7 @@ pub struct Config {
     /// that it is drained.
     pub exit_lost_ms: u64,
     /// Set if this node has a new incarnation and must replace its former one in the ring.
-    pub comeback: Option<Comeback>,
+    pub comeback: Option<Rejoin>,
     /// Seed for the takeover jitter.
     pub seed: u64,
     /// A bug to inject, for testing the checkers.
@@ -204,7 +207,7 @@ impl Default for Config {
 /// Parameters for rejoining after this node's former incarnation was started elsewhere, from a
 /// clone or a later state of its data directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Comeback {
+pub struct Rejoin {
     /// The former incarnation, which the ring lists.
     pub from: Incarnation,
     /// Unix time in milliseconds until which this node's data may be merged, because the tombstones
@@ -238,7 +241,7 @@ pub enum Event {
         /// The node that the gossip is about.
         node: NodeName,
         /// The state that it published.
-        facts: Facts,
+        facts: GossipState,
     },
     /// Gossip about the addresses of `node`.
     Addresses {
@@ -267,7 +270,7 @@ pub enum Event {
         /// A peer address.
         address: String,
         /// The reason.
-        refusal: Refusal,
+        refusal: AdminError,
     },
     /// An operator request to this node.
     Admin {
@@ -329,10 +332,10 @@ pub enum Effect {
         /// The request ID.
         id: u64,
         /// The result.
-        result: Result<AdminReply, Refusal>,
+        result: Result<AdminReply, AdminError>,
     },
     /// Publish this state by gossip, replacing the previously published state.
-    Publish(Facts),
+    Publish(GossipState),
     /// Stop this node, because a chosen ring no longer lists it.
     Left,
     /// Stop this node, because a process started from the same data directory, or from a clone of
@@ -550,8 +553,8 @@ impl Cluster {
     }
 
     /// Returns the state that this node publishes by gossip.
-    pub fn facts(&self) -> Facts {
-        Facts {
+    pub fn facts(&self) -> GossipState {
+        GossipState {
             incarnation: self.me.incarnation,
             boot: self.me.boot,
             cluster: self.stored.ring.cluster,
@@ -630,7 +633,7 @@ impl Cluster {
         let node = self.me.name.clone();
         effects.push(Effect::Answer {
             id,
-            result: Err(Refusal::NotMember { node }),
+            result: Err(AdminError::NotMember { node }),
         });
     }
 }

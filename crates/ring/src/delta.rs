@@ -2,7 +2,7 @@
 //!
 //! An epoch typically changes a few member states and replica sets, while the full document for a
 //! thousand members takes megabytes. A node that supports this format
-//! ([`WITH_DIFFERENCES`](crate::ring::WITH_DIFFERENCES)) receives only the changes. Without a base
+//! ([`WITH_DELTAS`](crate::ring::WITH_DELTAS)) receives only the changes. Without a base
 //! ring, it receives a compact form that contains each name only once. The decoder verifies the
 //! digest of the result.
 //!
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::member::{Member, NodeName, Status};
-use crate::ring::{Move, Ring, RingDigest, RingError, Row};
+use crate::ring::{Move, ReplicaSet, Ring, RingDigest, RingError};
 
 /// The first byte. It is invalid in MessagePack, so older releases cannot mistake a delta for a
 /// ring.
@@ -201,7 +201,7 @@ fn number_of(names: &[&NodeName], node: &NodeName) -> Option<u32> {
     u32::try_from(place).ok()
 }
 
-fn put_row(bytes: &mut Vec<u8>, names: &[&NodeName], replicas: u8, row: &Row) -> Option<()> {
+fn put_row(bytes: &mut Vec<u8>, names: &[&NodeName], replicas: u8, row: &ReplicaSet) -> Option<()> {
     if row.len() != usize::from(replicas) {
         return None;
     }
@@ -345,7 +345,7 @@ impl Reader<'_> {
         self.names.get(number as usize).cloned()
     }
 
-    fn row(&mut self, replicas: u8) -> Option<Row> {
+    fn row(&mut self, replicas: u8) -> Option<ReplicaSet> {
         (0..replicas).map(|_| self.name()).collect()
     }
 }

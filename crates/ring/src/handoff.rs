@@ -5,8 +5,11 @@
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::handoff_names::*;
+
 /// The highest allowed limit on concurrent transfers. Anything higher is effectively unlimited.
-pub const MOST_TRANSFERS: u16 = 1_024;
+pub const MAX_TRANSFERS: u16 = 1_024;
 
 /// The status text of a paused transfer, including the command to resume it.
 pub const PAUSED: &str = "paused: rkv cluster handoff resume";
@@ -19,7 +22,7 @@ pub struct Handoff {
     #[serde(default)]
     pub paused: bool,
     /// Maximum number of concurrent inbound and outbound transfers per node, from 1 to
-    /// [`MOST_TRANSFERS`]. Overrides each node's configuration.
+    /// [`MAX_TRANSFERS`]. Overrides each node's configuration.
     #[serde(default)]
     pub limit: Option<u16>,
 }
@@ -45,7 +48,7 @@ impl Handoff {
     /// Returns whether the limit is unset or in range.
     pub fn is_sound(&self) -> bool {
         self.limit
-            .is_none_or(|limit| (1..=MOST_TRANSFERS).contains(&limit))
+            .is_none_or(|limit| (1..=MAX_TRANSFERS).contains(&limit))
     }
 
     /// Returns the settings after `change`. An out-of-range limit is clamped.
@@ -60,7 +63,7 @@ impl Handoff {
                 ..self
             },
             HandoffChange::Limit(limit) => Handoff {
-                limit: limit.map(|limit| limit.clamp(1, MOST_TRANSFERS)),
+                limit: limit.map(|limit| limit.clamp(1, MAX_TRANSFERS)),
                 ..self
             },
         }

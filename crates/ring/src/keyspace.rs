@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::error::AdminError;
 use crate::member::NodeName;
-use crate::refusal::Refusal;
-use crate::ring::{WITH_STRICT_QUORUMS, WITH_TEXTS};
+use crate::ring::{WITH_COUNTERS, WITH_STRICT_QUORUMS};
 
 pub mod floors;
 pub mod group;
@@ -19,11 +19,14 @@ pub mod policy;
 pub mod properties;
 pub mod shards;
 
-pub use floors::{DROPPED, Floors};
+pub use floors::{DROPPED, FlushWatermarks};
 pub use group::{Group, STRONG_NAME, group_number};
 pub use policy::{Policy, Usage};
 pub use properties::{Properties, Quorum, Rule, Settings};
-pub use shards::{ListedShard, Shard, ShardChange, Shards, Wish};
+pub use shards::{ListedShard, Shard, ShardChange, ShardRequest, Shards};
+
+#[doc(hidden)]
+pub use crate::compat::keyspace_names::*;
 
 /// The number of the default keyspace, which always exists.
 pub const DEFAULT_KEYSPACE: u32 = 0;
@@ -37,7 +40,7 @@ const TABLE_VERSION: u16 = 2;
 /// The first ring version with shards and user-defined state machines.
 const SHARDS_VERSION: u16 = 3;
 /// The first ring version with multi-element strings (counters and siblings).
-const TEXTS_VERSION: u16 = WITH_TEXTS;
+const TEXTS_VERSION: u16 = WITH_COUNTERS;
 /// Maximum length of a keyspace name.
 const MAX_NAME_BYTES: usize = 64;
 
@@ -86,7 +89,7 @@ fn is_one(shards: &Shards) -> bool {
 
 impl Keyspace {
     /// Fails if a keyspace with `rule=siblings` enables collections or counters.
-    fn check_rule(&self) -> Result<(), Refusal> {
+    fn check_rule(&self) -> Result<(), AdminError> {
         let Properties {
             collections,
             counters,
@@ -97,7 +100,7 @@ impl Keyspace {
         }
         let why = "a keyspace with rule=siblings stores only plain values: hashes, sets, sorted sets and \
          counters require rule=lww";
-        Err(Refusal::BadProperty {
+        Err(AdminError::BadProperty {
             why: why.to_owned(),
         })
     }
@@ -264,7 +267,7 @@ impl Keyspaces {
 
     /// Returns the table after `change`, for a ring with the given replica count. Fails if the
     /// change is invalid.
-    pub fn after(&self, change: &KeyspaceChange, replicas: u8) -> Result<Keyspaces, Refusal> {
+    pub fn after(&self, change: &KeyspaceChange, replicas: u8) -> Result<Keyspaces, AdminError> {
         let mut next = self.clone();
         match change {
             KeyspaceChange::Create { name, settings } => next.create(name, settings, replicas)?,
@@ -305,14 +308,14 @@ impl Keyspaces {
         Ok(next)
     }
 
-    fn listed(&self, name: &str) -> Result<(u32, &Keyspace), Refusal> {
-        self.named(name).ok_or_else(|| Refusal::NoSuchKeyspace {
+    fn listed(&self, name: &str) -> Result<(u32, &Keyspace), AdminError> {
+        self.named(name).ok_or_else(|| AdminError::NoSuchKeyspace {
             keyspace: u32::MAX,
             name: name.to_owned(),
         })
     }
 
-    fn create(&mut self, name: &str, settings: &Settings, replicas: u8) -> Result<(), Refusal> {
+    fn create(&mut self, name: &str, settings: &Settings, replicas: u8) -> Result<(), AdminError> {
         let name = self.free(name)?;
         let (rule, settings) = Rule::taken_from(settings)?;
         let (mut properties, mut policy) = (Properties::default(), Policy::default());
@@ -333,12 +336,12 @@ impl Keyspaces {
     }
 
     /// Returns `name` if it is valid and unused.
-    fn free(&self, name: &str) -> Result<String, Refusal> {
+    fn free(&self, name: &str) -> Result<String, AdminError> {
         let name = name.to_owned();
         if !is_name(&name) {
-            return Err(Refusal::BadName { name });
+            return Err(AdminError::BadName { name });
         } else if self.named(&name).is_some() {
-            return Err(Refusal::KeyspaceExists { name });
+            return Err(AdminError::KeyspaceExists { name });
         }
         Ok(name)
     }
@@ -349,12 +352,12 @@ impl Keyspaces {
         self.0.insert(number, created);
     }
 
-    fn remove(&mut self, number: u32) -> Result<(), Refusal> {
+    fn remove(&mut self, number: u32) -> Result<(), AdminError> {
         let listed = &self.0[&number];
         let is_strong = listed.rule == Rule::Strong && listed.name == STRONG_NAME;
         if number == DEFAULT_KEYSPACE || is_strong {
             let name = listed.name.clone();
-            return Err(Refusal::BuiltIn { name });
+            return Err(AdminError::BuiltIn { name });
         }
         let is_highest = number == self.highest();
         self.0.remove(&number);
@@ -391,8 +394,8 @@ impl Keyspaces {
     }
 
     /// Returns the flush watermarks of all keyspaces.
-    pub fn floors(&self) -> Floors {
-        Floors::of_table(&self.0)
+    pub fn floors(&self) -> FlushWatermarks {
+        FlushWatermarks::of_table(&self.0)
     }
 }
 

@@ -18,12 +18,12 @@
 //! - [`change`]: changes that an operator can stage.
 //! - [`plan`]: staging, planning and committing changes.
 //! - [`boot`]: boot IDs, which reveal a rolled-back data directory.
-//! - [`refusal`]: errors of cluster operations.
+//! - [`error`]: errors of cluster operations.
 //! - [`moves`]: ownership handoffs.
 //! - [`resize`]: changing the number of partitions.
 //! - [`claimant`]: Paxos ballots, acceptors and majorities.
 //! - [`cluster`]: the membership state machine that combines all of these.
-//! - [`keeper`]: the driver that performs the state machine's effects in order.
+//! - [`driver`]: the driver that performs the state machine's effects in order.
 //!
 //! `ALGORITHM.md` in this crate explains the design, and `SIZE.md` its scaling limits.
 
@@ -32,15 +32,16 @@ pub mod change;
 pub mod claim;
 pub mod claimant;
 pub mod cluster;
+mod compat;
 mod delta;
+pub mod driver;
+pub mod error;
 pub mod handoff;
-pub mod keeper;
 pub mod keyspace;
 pub mod member;
 pub mod moves;
 pub mod plan;
 pub mod preflist;
-pub mod refusal;
 pub mod resize;
 pub mod ring;
 pub mod slot;
@@ -50,16 +51,18 @@ pub use change::{Change, Removed};
 pub use claim::{Claimable, claim};
 pub use claimant::{Accepted, Acceptor, Ballot, Decree};
 pub use cluster::Cluster;
-pub use handoff::{Handoff, HandoffChange, MOST_TRANSFERS};
-pub use keyspace::{DEFAULT_KEYSPACE, Floors, KeyspaceChange, Keyspaces};
+#[doc(hidden)]
+pub use compat::*;
+pub use error::AdminError;
+pub use handoff::{Handoff, HandoffChange, MAX_TRANSFERS};
+pub use keyspace::{DEFAULT_KEYSPACE, FlushWatermarks, KeyspaceChange, Keyspaces};
 pub use member::{Addresses, Incarnation, Member, NodeName, Status};
 pub use moves::Transfer;
 pub use plan::{MemberShare, Plan};
-pub use preflist::{Place, Preflist, preflist};
-pub use refusal::Refusal;
+pub use preflist::{Preflist, ReplicaPosition, preflist};
 pub use ring::{
-    ClusterId, Epoch, Move, RING_VERSION, Ring, RingDigest, RingId, Row, WITH_COLLECTIONS,
-    WITH_DIFFERENCES, WITH_EVENTS, WITH_RESIZE, WITH_STRICT_QUORUMS, WITH_TEXTS,
+    ClusterId, Epoch, Move, RING_VERSION, ReplicaSet, Ring, RingDigest, RingId, WITH_COLLECTIONS,
+    WITH_COUNTERS, WITH_DELTAS, WITH_EVENTS, WITH_RESIZE, WITH_STRICT_QUORUMS,
 };
 pub use slot::{Partition, PartitionCount, SLOTS, Slot};
 pub use walk::Walk;

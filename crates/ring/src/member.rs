@@ -5,6 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::member_names::*;
+
 /// A node's name, unique in its cluster. Cheap to clone.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -176,11 +179,11 @@ impl Member {
 }
 
 /// Maximum weight of a node. A higher weight would make no practical difference.
-pub const MOST_WEIGHT: f64 = 1_000_000.0;
+pub const MAX_WEIGHT: f64 = 1_000_000.0;
 
-/// Returns whether `weight` is greater than 0 and at most [`MOST_WEIGHT`].
+/// Returns whether `weight` is greater than 0 and at most [`MAX_WEIGHT`].
 pub fn is_weight(weight: f64) -> bool {
-    weight > 0.0 && weight <= MOST_WEIGHT
+    weight > 0.0 && weight <= MAX_WEIGHT
 }
 
 fn one() -> f64 {

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::member::{NodeName, Status};
-use crate::ring::{Move, Ring, Row};
+use crate::ring::{Move, ReplicaSet, Ring};
 use crate::slot::Partition;
 
 /// A replica transfer that is running or waiting.
@@ -42,7 +42,7 @@ pub struct Transfer {
 ///
 /// A replica set that only needs reordering is updated immediately. A handoff in progress is kept
 /// if the new target still requires it.
-pub fn set_target(ring: &mut Ring, target: Vec<Row>) {
+pub fn set_target(ring: &mut Ring, target: Vec<ReplicaSet>) {
     assert_eq!(
         target.len(),
         ring.rows.len(),
@@ -69,7 +69,7 @@ pub fn set_target(ring: &mut Ring, target: Vec<Row>) {
 /// Immediately reassigns the positions of nodes that are no longer members: to their replacements
 /// in `heirs`, or else to nodes in `target`. A new owner can tell from [`Ring::completed`] that it
 /// got its position without a handoff.
-pub fn evict(ring: &mut Ring, target: &[Row], heirs: &BTreeMap<NodeName, NodeName>) {
+pub fn evict(ring: &mut Ring, target: &[ReplicaSet], heirs: &BTreeMap<NodeName, NodeName>) {
     for (partition, target) in ring.partitions.partitions().zip(target) {
         let in_progress = ring.moves.get(&partition);
         let is_gone = |node: &NodeName| !ring.members.contains_key(node);
@@ -169,7 +169,7 @@ pub fn complete(ring: &mut Ring, partition: Partition) -> bool {
 
 /// Gives position `place` to `to`, along with as many of the previous owner's other positions as
 /// `target` requires.
-fn hand_over(row: &mut Row, target: &Row, place: usize, to: &NodeName) {
+fn hand_over(row: &mut ReplicaSet, target: &ReplicaSet, place: usize, to: &NodeName) {
     let from = row[place].clone();
     let most = lacks(row, target, to).min(lacks(target, row, &from));
     row[place] = to.clone();
@@ -212,7 +212,7 @@ pub fn transfers(ring: &Ring) -> Vec<Transfer> {
 }
 
 /// Returns the replica sets as they will be after all transfers.
-pub fn goal(ring: &Ring) -> Vec<Row> {
+pub fn goal(ring: &Ring) -> Vec<ReplicaSet> {
     let row = |partition| {
         ring.next
             .get(&partition)
@@ -228,7 +228,7 @@ pub fn goal(ring: &Ring) -> Vec<Row> {
 /// Leaving nodes give up their positions first, then other nodes that are not in the target, then
 /// nodes with surplus positions. Ties go to the last position, so that the first replica changes as
 /// late as possible.
-fn next_step(ring: &Ring, row: &Row, target: &Row) -> Option<(usize, NodeName)> {
+fn next_step(ring: &Ring, row: &ReplicaSet, target: &ReplicaSet) -> Option<(usize, NodeName)> {
     let to = next_to(row, target)?;
     let leaving = |node: &NodeName| {
         ring.members
@@ -246,14 +246,14 @@ fn next_step(ring: &Ring, row: &Row, target: &Row) -> Option<(usize, NodeName)> 
 }
 
 /// Returns the next node to receive a position, preferring nodes without a replica.
-fn next_to<'a>(row: &Row, target: &'a Row) -> Option<&'a NodeName> {
+fn next_to<'a>(row: &ReplicaSet, target: &'a ReplicaSet) -> Option<&'a NodeName> {
     let has_none = target.iter().find(|node| !row.contains(node));
     has_none.or_else(|| target.iter().find(|node| lacks(row, target, node) > 0))
 }
 
 /// Returns how many more positions `node` has in `target` than in `row`.
-fn lacks(row: &Row, target: &Row, node: &NodeName) -> usize {
-    let places = |row: &Row| row.iter().filter(|other| *other == node).count();
+fn lacks(row: &ReplicaSet, target: &ReplicaSet, node: &NodeName) -> usize {
+    let places = |row: &ReplicaSet| row.iter().filter(|other| *other == node).count();
     places(target).saturating_sub(places(row))
 }
 
@@ -276,7 +276,7 @@ mod tests {
         format!("n{i}").into()
     }
 
-    fn row(nodes: &[usize]) -> Row {
+    fn row(nodes: &[usize]) -> ReplicaSet {
         nodes.iter().map(|&i| name(i)).collect()
     }
 
@@ -394,7 +394,7 @@ mod tests {
         }
     }
 
-    fn any_row() -> impl Strategy<Value = Row> {
+    fn any_row() -> impl Strategy<Value = ReplicaSet> {
         prop::collection::vec(0usize..6, 3).prop_map(|nodes| row(&nodes))
     }
 

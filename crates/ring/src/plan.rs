@@ -18,11 +18,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::change::{Change, Removed};
 use crate::claim::{Claimable, claim};
+pub use crate::error::AdminError;
 use crate::member::{Member, NodeName, Status};
 use crate::moves::{self, Transfer};
-pub use crate::refusal::Refusal;
 use crate::resize;
-use crate::ring::{Ring, Row};
+use crate::ring::{ReplicaSet, Ring};
 
 pub use rejoin::take_back;
 pub(crate) use stage::add_join;
@@ -33,8 +33,11 @@ pub use stage::{
 
 use warnings::Preview;
 
+#[doc(hidden)]
+pub use crate::compat::plan_names::*;
+
 /// Maximum number of force-removed incarnations that a ring records. The oldest are dropped.
-pub const MOST_REMOVED: usize = 256;
+pub const MAX_REMOVED: usize = 256;
 
 /// What a commit would do.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -79,7 +82,7 @@ pub fn shares(ring: &Ring) -> Vec<MemberShare> {
     compare(ring, ring, goal.as_deref())
 }
 
-fn compare(now: &Ring, then: &Ring, goal: Option<&[Row]>) -> Vec<MemberShare> {
+fn compare(now: &Ring, then: &Ring, goal: Option<&[ReplicaSet]>) -> Vec<MemberShare> {
     let (now, goal) = (Ownership::of(&now.rows), goal.map(Ownership::of));
     let share = |(name, member): (&NodeName, &Member)| MemberShare {
         name: name.clone(),
@@ -100,7 +103,7 @@ struct Ownership<'a> {
 }
 
 impl Ownership<'_> {
-    fn of(rows: &[Row]) -> Ownership<'_> {
+    fn of(rows: &[ReplicaSet]) -> Ownership<'_> {
         let mut by_node: BTreeMap<&NodeName, (usize, usize)> = BTreeMap::new();
         for row in rows {
             for (place, node) in row.iter().enumerate() {
@@ -153,13 +156,13 @@ pub fn plan(ring: &Ring) -> Option<Plan> {
 /// in milliseconds.
 ///
 /// Fails if nothing is staged, or if `plan_id` is given and no longer matches the plan.
-pub fn commit(ring: &Ring, plan_id: Option<&str>, wall_ms: u64) -> Result<Ring, Refusal> {
+pub fn commit(ring: &Ring, plan_id: Option<&str>, wall_ms: u64) -> Result<Ring, AdminError> {
     if ring.staged.is_empty() {
-        return Err(Refusal::NothingPlanned);
+        return Err(AdminError::NothingPlanned);
     }
     let outcome = Outcome::of(ring);
     match plan_id {
-        Some(seen) if seen != outcome.id => Err(Refusal::PlanChanged {
+        Some(seen) if seen != outcome.id => Err(AdminError::PlanChanged {
             seen: seen.to_owned(),
             now: outcome.id,
             staged: ring.staged.iter().map(Change::to_string).collect(),
@@ -178,13 +181,13 @@ pub fn without(
     ring: &Ring,
     lost: &[NodeName],
     wall_ms: u64,
-) -> Result<(Ring, Vec<String>), Refusal> {
+) -> Result<(Ring, Vec<String>), AdminError> {
     let mut staged = clear(ring);
     for node in lost {
         staged = stage_remove(&staged, node)?;
     }
     if staged.staged.is_empty() {
-        return Err(Refusal::NothingPlanned);
+        return Err(AdminError::NothingPlanned);
     }
     let outcome = Outcome::of(&staged);
     let goal = moves::goal(&outcome.draft);
@@ -220,7 +223,7 @@ fn remember_removed(ring: &Ring, draft: &mut Ring, at_ms: u64) {
 /// Records an incarnation that is removed without handoff.
 pub(crate) fn remember(draft: &mut Ring, removed: Removed) {
     draft.removed.push(removed);
-    let excess = draft.removed.len().saturating_sub(MOST_REMOVED);
+    let excess = draft.removed.len().saturating_sub(MAX_REMOVED);
     draft.removed.drain(..excess);
 }
 
@@ -373,7 +376,7 @@ fn with_changes_made(ring: &Ring) -> Ring {
 /// Claim is given the result of the pending transfers, so that a plan stays stable while they run.
 /// The current owners follow as secondary candidates, so that undoing a change is cheap. Replaced
 /// nodes are substituted by their replacements.
-fn target(ring: &Ring, replacements: &Replacements) -> Vec<Row> {
+fn target(ring: &Ring, replacements: &Replacements) -> Vec<ReplicaSet> {
     let is_down = |member: &Member| member.status == Status::Down;
     let nodes: Vec<Claimable> = ring
         .members
@@ -387,7 +390,7 @@ fn target(ring: &Ring, replacements: &Replacements) -> Vec<Row> {
         })
         .collect();
     let owner = |node: &NodeName| replacements.get(node).unwrap_or(node).clone();
-    let holders: Vec<Row> = ring
+    let holders: Vec<ReplicaSet> = ring
         .rows
         .iter()
         .zip(moves::goal(ring))
@@ -400,7 +403,7 @@ fn target(ring: &Ring, replacements: &Replacements) -> Vec<Row> {
 }
 
 /// Returns the plan ID: 16 hexadecimal digits of a hash of the sorted changes and the target.
-fn id(staged: &[Change], target: &[Row]) -> String {
+fn id(staged: &[Change], target: &[ReplicaSet]) -> String {
     let mut staged: Vec<&Change> = staged.iter().collect();
     staged.sort_by_key(|change| (change.node(), change.kind()));
     let bytes = rmp_serde::to_vec_named(&(staged, target))

@@ -9,13 +9,16 @@ use crate::ring::{Ring, RingId};
 use crate::slot::Partition;
 use crate::walk::Walk;
 
+#[doc(hidden)]
+pub use crate::compat::preflist_names::*;
+
 /// Maximum number of fallbacks in a preference list. This exceeds the number of simultaneous
 /// failures that any quorum tolerates.
 pub const MAX_FALLBACKS: usize = 16;
 
 /// One replica position of a partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct ReplicaPosition {
     /// The index of the position. 0 is the first replica.
     pub replica: u8,
     /// The owner. With fewer than N nodes, a node owns several positions.
@@ -32,7 +35,7 @@ pub struct Preflist {
     /// The ring that this list was computed from.
     pub ring: RingId,
     /// The N positions, first replica first.
-    pub places: Vec<Place>,
+    pub places: Vec<ReplicaPosition>,
     /// Up to [`MAX_FALLBACKS`] non-owners that are up, in order of preference.
     pub fallbacks: Vec<NodeName>,
 }
@@ -53,7 +56,7 @@ pub fn preflist(
         ring: ring.id(),
         places: (0..)
             .zip(row)
-            .map(|(replica, node)| Place {
+            .map(|(replica, node)| ReplicaPosition {
                 replica,
                 node: node.clone(),
                 up: is_up(node),
@@ -99,7 +102,7 @@ mod tests {
         let list = preflist(ring, &Walk::of(ring), Partition(0), |n| {
             up.contains(n.as_str())
         });
-        let place = |p: &Place| match p.up {
+        let place = |p: &ReplicaPosition| match p.up {
             true => p.node.as_str().to_uppercase(),
             false => p.node.to_string(),
         };

@@ -17,7 +17,7 @@ use std::iter::repeat_n;
 use crate::change::Change;
 use crate::claim::{Claimable, claim};
 use crate::member::NodeName;
-use crate::ring::{Ring, Row};
+use crate::ring::{ReplicaSet, Ring};
 use crate::slot::{Partition, PartitionCount};
 
 /// Returns `ring` with the staged resize applied. A higher count takes effect immediately; a lower
@@ -71,7 +71,7 @@ pub fn join(ring: &mut Ring) -> bool {
         return false;
     };
     let parts = usize::from(ring.partitions.get() / fewer.get());
-    let is_one = |parts: &[Row]| parts.iter().all(|row| *row == parts[0]);
+    let is_one = |parts: &[ReplicaSet]| parts.iter().all(|row| *row == parts[0]);
     let is_ready =
         ring.next.is_empty() && ring.moves.is_empty() && ring.rows.chunks(parts).all(is_one);
     if is_ready {
@@ -91,11 +91,11 @@ pub(crate) fn claim_together(
     ring: &Ring,
     fewer: PartitionCount,
     nodes: &[Claimable],
-    holders: &[Row],
-) -> Vec<Row> {
+    holders: &[ReplicaSet],
+) -> Vec<ReplicaSet> {
     let parts = usize::from(ring.partitions.get() / fewer.get());
     let replicas = usize::from(ring.replicas);
-    let together: Vec<Row> = holders
+    let together: Vec<ReplicaSet> = holders
         .chunks(parts)
         .map(|parts| best_holders(parts, replicas))
         .collect();
@@ -104,7 +104,7 @@ pub(crate) fn claim_together(
 }
 
 /// Returns the nodes that would need the least data transferred to own the merger of `parts`.
-fn best_holders(parts: &[Row], replicas: usize) -> Row {
+fn best_holders(parts: &[ReplicaSet], replicas: usize) -> ReplicaSet {
     // Rank by the number of parts assigned, then the number of parts held, then first appearance.
     let mut shares: BTreeMap<&NodeName, (usize, usize)> = BTreeMap::new();
     let mut order: Vec<&NodeName> = Vec::new();

@@ -23,27 +23,30 @@ use crate::keyspace::{DEFAULT_KEYSPACE, Keyspaces};
 use crate::member::{Incarnation, Member, NodeName, Status};
 use crate::slot::{Partition, PartitionCount, Slot};
 
+#[doc(hidden)]
+pub use crate::compat::ring_names::*;
+
 /// The highest ring version that this release reads and writes.
 ///
 /// 1. Only the keyspace `default` and its flush watermark.
 /// 2. The keyspace table.
 /// 3. Shards, user-defined state machines and collections ([`WITH_COLLECTIONS`]).
-/// 4. Counters and siblings ([`WITH_TEXTS`]).
+/// 4. Counters and siblings ([`WITH_COUNTERS`]).
 /// 5. A changeable partition count ([`WITH_RESIZE`]).
-/// 6. Delta encoding on the network ([`WITH_DIFFERENCES`]). The document is unchanged.
+/// 6. Delta encoding on the network ([`WITH_DELTAS`]). The document is unchanged.
 /// 7. Keyspace events ([`WITH_EVENTS`]). The document is unchanged.
 /// 8. The keyspace property `quorum` ([`WITH_STRICT_QUORUMS`]).
 pub const RING_VERSION: u16 = WITH_STRICT_QUORUMS;
 /// The first version that supports multi-element strings (counters and siblings). Older releases
 /// drop them.
-pub const WITH_TEXTS: u16 = 4;
+pub const WITH_COUNTERS: u16 = 4;
 /// The first version that supports hashes, sets and sorted sets in eventual keyspaces. Older
 /// releases drop them.
 pub const WITH_COLLECTIONS: u16 = 3;
 /// The first version that supports changing the number of partitions.
 pub const WITH_RESIZE: u16 = 5;
 /// The first version that can decode a ring sent as a delta.
-pub const WITH_DIFFERENCES: u16 = 6;
+pub const WITH_DELTAS: u16 = 6;
 /// The first version that can decode messages about keyspace events.
 pub const WITH_EVENTS: u16 = 7;
 /// The first version that enforces `quorum=strict`. Older coordinators would use sloppy quorums.
@@ -137,7 +140,7 @@ impl fmt::Debug for RingDigest {
 
 /// A replica set: the N owners of a partition, first replica first. A node holds several positions
 /// if there are fewer than N nodes, or until the handoffs to additional nodes complete.
-pub type Row = Vec<NodeName>;
+pub type ReplicaSet = Vec<NodeName>;
 
 /// An ownership handoff: replica position `place` passes from `from` to `to` once `to` is ready.
 ///
@@ -183,10 +186,10 @@ pub struct Ring {
     /// All members, by name.
     pub members: BTreeMap<NodeName, Member>,
     /// The current replica set of each partition: Q rows of N nodes.
-    pub rows: Vec<Row>,
+    pub rows: Vec<ReplicaSet>,
     /// The target replica set of each partition that has not reached it yet.
     #[serde(default)]
-    pub next: BTreeMap<Partition, Row>,
+    pub next: BTreeMap<Partition, ReplicaSet>,
     /// The handoff in progress in each such partition.
     #[serde(default)]
     pub moves: BTreeMap<Partition, Move>,
@@ -353,7 +356,7 @@ impl Ring {
     }
 
     /// Returns the owners of `partition`, first replica first.
-    pub fn row(&self, partition: Partition) -> &Row {
+    pub fn row(&self, partition: Partition) -> &ReplicaSet {
         &self.rows[partition.index()]
     }
 

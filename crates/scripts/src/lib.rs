@@ -20,6 +20,7 @@
 //! - [`sha1`]: the digest that identifies a script.
 
 mod bits;
+mod compat;
 mod compile;
 mod convert;
 mod json;
@@ -33,5 +34,7 @@ mod state;
 mod strings;
 mod structure;
 
-pub use scripts::{Ended, Kill, Limits, Script, Scripts, check};
+#[doc(hidden)]
+pub use compat::*;
+pub use scripts::{Aborted, Kill, Limits, Script, Scripts, check};
 pub use sha1::sha1_hex;

@@ -23,6 +23,9 @@ use crate::random::Random;
 use crate::sha1_hex;
 use crate::state::{NAME, Raised, State, text_of};
 
+#[doc(hidden)]
+pub use crate::compat::scripts_names::*;
+
 /// The maximum number of cached compiled scripts.
 const MAX_CACHED_SCRIPTS: usize = 1_000;
 /// If a Lua state uses more memory after a script, it is garbage-collected, and discarded if that
@@ -97,7 +100,7 @@ pub struct Script<'a> {
 
 /// The error message of an aborted script. The caller must discard all of the script's effects.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ended(pub String);
+pub struct Aborted(pub String);
 
 /// Executes a command for a script. An `Err` aborts the script with that message.
 pub type Call<'a> = &'a mut dyn FnMut(Vec<Bytes>) -> Result<Reply, String>;
@@ -180,8 +183,8 @@ impl Scripts {
     }
 
     /// Runs a script. An error that the script raises is returned as a reply, and its earlier
-    /// writes stand, as in Redis. Fails with [`Ended`] if the script is aborted.
-    pub fn run(&mut self, script: Script<'_>, call: Call<'_>) -> Result<Reply, Ended> {
+    /// writes stand, as in Redis. Fails with [`Aborted`] if the script is aborted.
+    pub fn run(&mut self, script: Script<'_>, call: Call<'_>) -> Result<Reply, Aborted> {
         let result = self.run_one(script, call);
         if result.is_err() {
             self.ended = Some(script.source.clone());
@@ -189,12 +192,12 @@ impl Scripts {
         result
     }
 
-    fn run_one(&mut self, script: Script<'_>, call: Call<'_>) -> Result<Reply, Ended> {
+    fn run_one(&mut self, script: Script<'_>, call: Call<'_>) -> Result<Reply, Aborted> {
         let runtime = match self.runtime.take() {
             Some(runtime) => Ok(runtime),
             None => Runtime::new(self.limits, &self.kill),
         };
-        let mut runtime = runtime.map_err(|error| Ended(format!("ERR {}", text_of(&error))))?;
+        let mut runtime = runtime.map_err(|error| Aborted(format!("ERR {}", text_of(&error))))?;
         runtime.meter.begin();
         // mlua panics if it runs out of references. That must not fail the scripts of other
         // clients.
@@ -209,7 +212,7 @@ impl Scripts {
             runtime.meter.out_of_memory();
         }
         if let Some(why) = runtime.meter.abort_reason() {
-            return Err(Ended(why));
+            return Err(Aborted(why));
         }
         match result {
             Ok(reply) => {
@@ -218,7 +221,7 @@ impl Scripts {
                 }
                 Ok(reply)
             }
-            Err(error) => Err(Ended(format!("ERR {}", text_of(&error)))),
+            Err(error) => Err(Aborted(format!("ERR {}", text_of(&error)))),
         }
     }
 }

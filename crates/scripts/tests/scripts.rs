@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use rkv_resp::Reply;
-use rkv_scripts::{Ended, Kill, Limits, Script, Scripts};
+use rkv_scripts::{Aborted, Kill, Limits, Script, Scripts};
 
 #[path = "scripts/sandbox.rs"]
 mod sandbox;
@@ -17,7 +17,7 @@ fn scripts(time_ms: u64) -> Scripts {
     Scripts::new(limits, Kill::default())
 }
 
-fn run(scripts: &mut Scripts, source: &str) -> Result<Reply, Ended> {
+fn run(scripts: &mut Scripts, source: &str) -> Result<Reply, Aborted> {
     let script = Script {
         source: &Bytes::copy_from_slice(source.as_bytes()),
         keys: &["k".into()],
@@ -66,7 +66,7 @@ fn endless_scripts_are_aborted() {
         let ended = run(&mut scripts, source);
         let took = begun.elapsed();
         let text = match &ended {
-            Err(Ended(text)) => text.as_str(),
+            Err(Aborted(text)) => text.as_str(),
             Ok(Reply::Error(text)) => text,
             Ok(other) => panic!("{source} returned {other:?}"),
         };
@@ -98,7 +98,7 @@ fn memory_limit_applies_inside_and_outside_lua() {
     for source in greedy {
         let ended = run(&mut scripts, source);
         let text = match &ended {
-            Err(Ended(text)) => text.as_str(),
+            Err(Aborted(text)) => text.as_str(),
             Ok(Reply::Error(text)) => text,
             Ok(other) => panic!("{source} returned {}", &format!("{other:?}")[..30]),
         };
@@ -154,7 +154,7 @@ fn failed_command_callback_aborts_the_script() {
         "redis.call('end') return 1",
         "pcall(redis.call, 'end') return 1",
     ] {
-        let ended = Err(Ended("ERR callback failed".to_owned()));
+        let ended = Err(Aborted("ERR callback failed".to_owned()));
         assert_eq!(run(&mut scripts, source), ended);
     }
     let caught = "local ok, e = pcall(redis.call, 'fail') return e";
@@ -169,7 +169,7 @@ fn kill_aborts_the_running_script() {
     let thread = std::thread::spawn(move || while !killer.kill() {});
     let mut scripts = Scripts::new(Limits::default(), kill);
     let ended = run(&mut scripts, "while true do end");
-    assert!(matches!(ended, Err(Ended(text)) if text.contains("killed")));
+    assert!(matches!(ended, Err(Aborted(text)) if text.contains("killed")));
     thread.join().unwrap();
     assert_eq!(run(&mut scripts, "return 1"), Ok(Reply::Integer(1)));
 }

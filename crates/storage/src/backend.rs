@@ -7,7 +7,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use crate::error::Error;
-use crate::order::after;
+use crate::key_encoding::after;
 use crate::problem::Problem;
 
 /// An iterator over entries in key order.

@@ -26,19 +26,22 @@ use crate::disk_latency::DiskLatency;
 use crate::error::Error;
 use crate::faults::Faults;
 use crate::problem::Problem;
-use crate::store::{Awaited, Done, Durability, Ended, Job, Listener, Snapshot, Store};
+use crate::store::{Done, Durability, Job, Listener, Snapshot, Store, WriteResult, WriteTicket};
+
+#[doc(hidden)]
+pub use crate::compat::commit_names::*;
 
 /// Maximum number of queued jobs. Further jobs fail with [`Error::Busy`].
-pub const QUEUE_JOBS: usize = 65_536;
+pub const MAX_QUEUE_JOBS: usize = 65_536;
 
 /// Maximum total size of queued jobs in bytes. An empty queue accepts a job of any size.
-pub const QUEUE_BYTES: usize = 256 << 20;
+pub const MAX_QUEUE_BYTES: usize = 256 << 20;
 
 /// Maximum number of jobs in a group.
-pub const GROUP_JOBS: usize = 1024;
+pub const MAX_GROUP_JOBS: usize = 1024;
 
 /// A group accepts no more jobs once it has reached this size in bytes.
-pub const GROUP_BYTES: usize = 16 << 20;
+pub const MAX_GROUP_BYTES: usize = 16 << 20;
 
 /// Maximum size in bytes up to which batches are merged into one engine batch.
 const MAX_MERGE_BYTES: usize = 4 << 20;
@@ -46,7 +49,7 @@ const MAX_MERGE_BYTES: usize = 4 << 20;
 enum Work {
     Write(Job),
     Repeatable(Batch, Done),
-    Awaited(Batch, Awaited),
+    Awaited(Batch, WriteTicket),
     Drop(Bytes, Bytes, Done),
     Snapshot(Bytes, Bytes, Snapshot),
     Sync(Done),
@@ -111,7 +114,7 @@ struct Queue {
 impl Queue {
     /// Returns whether the queue holds at least `jobs` jobs or enough bytes to fill a group.
     fn has(&self, jobs: usize) -> bool {
-        self.work.len() >= jobs || self.bytes >= GROUP_BYTES
+        self.work.len() >= jobs || self.bytes >= MAX_GROUP_BYTES
     }
 }
 
@@ -126,8 +129,8 @@ impl JobQueue {
         let bytes = work.bytes();
         let refusal = {
             let mut queue = self.queue.lock();
-            let is_full = queue.work.len() >= QUEUE_JOBS
-                || (!queue.work.is_empty() && queue.bytes + bytes > QUEUE_BYTES);
+            let is_full = queue.work.len() >= MAX_QUEUE_JOBS
+                || (!queue.work.is_empty() && queue.bytes + bytes > MAX_QUEUE_BYTES);
             if queue.is_closed {
                 Error::Closed
             } else if is_full {
@@ -177,9 +180,9 @@ impl JobQueue {
             }
         }
         queue.wake_at = 0;
-        let mut group = Vec::with_capacity(queue.work.len().min(GROUP_JOBS));
+        let mut group = Vec::with_capacity(queue.work.len().min(MAX_GROUP_JOBS));
         let mut taken = 0;
-        while group.len() < GROUP_JOBS && taken < GROUP_BYTES {
+        while group.len() < MAX_GROUP_JOBS && taken < MAX_GROUP_BYTES {
             let Some((bytes, work)) = queue.work.pop_front() else {
                 break;
             };
@@ -308,7 +311,7 @@ impl Store for Writer {
         self.job_queue.push(Work::Write(job));
     }
 
-    fn submit_awaited(&self, batch: Batch, awaited: Awaited) {
+    fn submit_awaited(&self, batch: Batch, awaited: WriteTicket) {
         self.job_queue.push(Work::Awaited(batch, awaited));
     }
 
@@ -485,7 +488,7 @@ struct Committer {
 /// An executed job whose result has not been delivered yet.
 enum Completion {
     Done(Done, Result<(), Error>),
-    Awaited(Awaited, Result<(), Error>),
+    Awaited(WriteTicket, Result<(), Error>),
     /// Receives only the result of the group's push or sync, not that of any batch.
     Synced(Done),
     /// Like `Synced`, but also fails if the engine's generation has changed.
@@ -511,17 +514,17 @@ impl Completion {
 #[derive(Default)]
 struct ListenerBatch {
     by: Option<Weak<dyn Listener>>,
-    ended: Vec<Ended>,
+    ended: Vec<WriteResult>,
 }
 
 impl ListenerBatch {
-    fn add(&mut self, awaited: Awaited, result: Result<(), Error>) {
-        let Awaited { by, of, number } = awaited;
+    fn add(&mut self, awaited: WriteTicket, result: Result<(), Error>) {
+        let WriteTicket { by, of, number } = awaited;
         if !self.by.as_ref().is_some_and(|to| Weak::ptr_eq(to, &by)) {
             self.deliver();
             self.by = Some(by);
         }
-        self.ended.push(Ended { of, number, result });
+        self.ended.push(WriteResult { of, number, result });
     }
 
     fn deliver(&mut self) {
@@ -609,7 +612,7 @@ impl Committer {
         self.flush(&mut group);
         self.synced_in = None;
         let landed = self.persist(&group);
-        let in_flight = (jobs + self.job_queue.len()).min(GROUP_JOBS);
+        let in_flight = (jobs + self.job_queue.len()).min(MAX_GROUP_JOBS);
         let mut listener_batch = ListenerBatch::default();
         for completion in group.completions {
             match completion {

@@ -34,8 +34,8 @@ use parking_lot::Mutex;
 
 use crate::backend::{Backend, Batch, Op, Scan, Stats};
 use crate::error::Error;
-use crate::healing;
-use crate::logged::{Missing, fail_on_missing};
+use crate::reopen;
+use crate::wal::{DataLossCallback, fail_on_missing};
 
 pub(crate) use journal::remove_torn;
 
@@ -116,7 +116,7 @@ impl Fjall {
     pub fn with_what_is_left(
         memtable_bytes: u64,
         dir: &Path,
-        missing: Missing<'_>,
+        missing: DataLossCallback<'_>,
     ) -> Result<Fjall, Error> {
         format::check(dir)?;
         remove_unfinished(dir).map_err(|error| Error::from_io(&error))?;
@@ -178,8 +178,8 @@ impl Fjall {
             .is_none_or(|at| at.elapsed() > COMPACTION_COOLDOWN);
         let garbage = self.entries.disk_space().saturating_sub(live);
         let has_room = || {
-            let space = healing::space(self.entries.path());
-            space.is_some_and(|(free, total)| free > live + healing::reserve(total) / 2)
+            let space = reopen::space(self.entries.path());
+            space.is_some_and(|(free, total)| free > live + reopen::reserve(total) / 2)
         };
         cooled_down
             && live <= MAX_COMPACTION_BYTES

@@ -5,14 +5,14 @@
 //!
 //! Modules, in reading order:
 //!
-//! - [`order`]: key encoding and sort order.
+//! - [`key_encoding`]: key encoding and sort order.
 //! - [`error`]: error types.
 //! - [`backend`]: the engine interface.
 //! - [`memory`], [`sled`], [`fjall`]: the engines. `preimage` adds snapshots to sled.
 //! - [`cached`]: a cache of recently used entries.
-//! - [`checked`]: value checksums.
-//! - [`logged`]: the WAL and memtables in front of an engine.
-//! - [`healing`]: handling of full disks, and reopening of failed engines.
+//! - [`checksum`]: value checksums.
+//! - [`wal`]: the WAL and memtables in front of an engine.
+//! - [`reopen`]: handling of full disks, and reopening of failed engines.
 //! - [`open`](mod@open): opens a data directory and assembles these layers.
 //! - [`store`]: the interface that the rest of a node uses.
 //! - [`direct`]: the store for volatile engines, without a writer thread.
@@ -28,30 +28,35 @@
 pub mod backend;
 mod backoff;
 pub mod cached;
-pub mod checked;
+pub mod checksum;
 pub mod commit;
 mod commit_wait;
+mod compat;
 pub mod direct;
 mod disk_latency;
 pub mod error;
 pub mod faults;
 pub mod fjall;
-pub mod healing;
-pub mod logged;
+pub mod key_encoding;
 pub mod memory;
 pub mod open;
-pub mod order;
 pub mod prefetch;
 mod preimage;
 pub mod problem;
+pub mod reopen;
 pub mod sled;
 pub mod store;
+pub mod wal;
 
 pub use backend::{Backend, BackendKind, Batch, Op, Scan, Stats};
 pub use backoff::Backoff;
+#[doc(hidden)]
+pub use compat::*;
 pub use error::Error;
 pub use faults::{DiskFault, Faults};
+pub use key_encoding::{Space, StoreKey};
 pub use open::{Opened, Sizes, folders_set_aside, loss_is_known, open, open_sized};
-pub use order::{Space, StoreKey};
 pub use problem::{Problem, ProblemKind};
-pub use store::{Awaited, Done, Durability, Ended, Job, Listener, Snapshot, Store, start};
+pub use store::{
+    Done, Durability, Job, Listener, Snapshot, Store, WriteResult, WriteTicket, start,
+};

@@ -28,7 +28,7 @@ use smallvec::SmallVec;
 
 use crate::backend::{Backend, Batch, Op, Scan, Stats, drop_by_pages};
 use crate::error::Error;
-use crate::order::Space;
+use crate::key_encoding::Space;
 use crate::prefetch;
 use crate::problem::Problem;
 
@@ -507,7 +507,7 @@ impl Backend for Memory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::order::StoreKey;
+    use crate::key_encoding::StoreKey;
 
     #[test]
     fn slot_with_large_collections_matches_ordered_map() {

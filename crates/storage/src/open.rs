@@ -24,13 +24,13 @@ use bytes::Bytes;
 
 use crate::backend::{Backend, BackendKind, Batch};
 use crate::cached::Cached;
-use crate::checked::{Checked, Damage};
+use crate::checksum::{Checksummed, CorruptionLog};
 use crate::error::Error;
 use crate::fjall::{self, Fjall, MEMTABLE_BYTES};
-use crate::healing::{self, Healing, Opener, Space};
-use crate::logged::{LOG_BYTES, Logged, Missing, fail_on_missing};
 use crate::memory::Memory;
+use crate::reopen::{self, DiskSpaceFn, Opener, Reopening};
 use crate::sled::Sled;
+use crate::wal::{DataLossCallback, SEGMENT_BYTES, Wal, fail_on_missing};
 
 /// Format version of the directory, store keys and stored values. Version 1 had no WAL, and
 /// versions 2 and 3 named WAL segments by number only. They are otherwise identical.
@@ -58,7 +58,7 @@ pub struct Sizes {
 impl Default for Sizes {
     fn default() -> Sizes {
         Sizes {
-            log_bytes: LOG_BYTES,
+            log_bytes: SEGMENT_BYTES,
             memtable_bytes: MEMTABLE_BYTES,
         }
     }
@@ -281,7 +281,7 @@ fn open_engine(
     expects_data: bool,
 ) -> Result<(Arc<dyn Backend>, bool), Error> {
     let space = space_of(dir.to_owned());
-    let damage: Arc<Damage> = Arc::default();
+    let damage: Arc<CorruptionLog> = Arc::default();
     let data_dir = dir.to_owned();
     let opener: Opener = Box::new(move |has_failed| {
         // A reopen must not lose writes, because the replicas keep voting. Their state is
@@ -292,7 +292,7 @@ fn open_engine(
         };
         open_raw(kind, &data_dir, sizes, &damage, (has_failed, &missing))
     });
-    let backend = Healing::open(opener, space)?;
+    let backend = Reopening::open(opener, space)?;
     if backend.get(MARK)?.is_some() {
         return Ok((Arc::new(backend), false));
     }
@@ -317,8 +317,8 @@ fn open_raw(
     kind: BackendKind,
     dir: &Path,
     sizes: Sizes,
-    damage: &Arc<Damage>,
-    (has_failed, missing): (bool, Missing<'_>),
+    damage: &Arc<CorruptionLog>,
+    (has_failed, missing): (bool, DataLossCallback<'_>),
 ) -> Result<Box<dyn Backend>, Error> {
     let path = dir.join(kind.as_str());
     // Both engines panic on some kinds of corruption.
@@ -326,7 +326,9 @@ fn open_raw(
         let damage = Arc::clone(damage);
         Ok(match kind {
             BackendKind::Memory => Box::new(Memory::new()),
-            BackendKind::Sled => Box::new(Cached::new(Checked::noting(Sled::open(&path)?, damage))),
+            BackendKind::Sled => {
+                Box::new(Cached::new(Checksummed::noting(Sled::open(&path)?, damage)))
+            }
             BackendKind::Fjall => {
                 let fjall = Fjall::with_what_is_left(sizes.memtable_bytes, &path, missing)?;
                 if has_failed {
@@ -334,9 +336,9 @@ fn open_raw(
                     // flush.
                     fjall.probe()?;
                 }
-                let engine = Cached::new(Checked::noting(fjall, damage));
+                let engine = Cached::new(Checksummed::noting(fjall, damage));
                 let logs = path.with_extension("log");
-                let logged = Logged::with_what_is_left(sizes.log_bytes, engine, &logs, missing)?;
+                let logged = Wal::with_what_is_left(sizes.log_bytes, engine, &logs, missing)?;
                 Box::new(logged)
             }
         })
@@ -356,6 +358,6 @@ fn panicked(kind: BackendKind, panic: &(dyn Any + Send)) -> Error {
     }
 }
 
-fn space_of(dir: PathBuf) -> Space {
-    Box::new(move || healing::space(&dir))
+fn space_of(dir: PathBuf) -> DiskSpaceFn {
+    Box::new(move || reopen::space(&dir))
 }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 use crate::backend::{Batch, Scan};
 use crate::error::Error;
-use crate::order::after;
+use crate::key_encoding::after;
 
 const PAGE_ENTRIES: usize = 256;
 const PAGE_BYTES: usize = 1 << 20;

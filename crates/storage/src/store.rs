@@ -18,6 +18,9 @@ use crate::error::Error;
 use crate::faults::Faults;
 use crate::problem::Problem;
 
+#[doc(hidden)]
+pub use crate::compat::store_names::*;
+
 /// A callback for a job's result. It runs on the thread that executed the job, so it must be short
 /// and must not wait for other jobs.
 pub type Done = Box<dyn FnOnce(Result<(), Error>) + Send>;
@@ -29,11 +32,11 @@ pub type Snapshot = Box<dyn FnOnce(Result<Scan, Error>) + Send>;
 pub trait Listener: Send + Sync {
     /// Called with writes that completed together, in submission order. Runs on the thread that
     /// executed them, like [`Done`].
-    fn landed(&self, ended: Vec<Ended>);
+    fn landed(&self, ended: Vec<WriteResult>);
 }
 
 /// Identifies a write whose result goes to a [`Listener`].
-pub struct Awaited {
+pub struct WriteTicket {
     /// The listener. If it has been dropped, the result is discarded.
     pub by: Weak<dyn Listener>,
     /// The listener's ID for the source of the write.
@@ -43,21 +46,21 @@ pub struct Awaited {
 }
 
 /// The result of an awaited write.
-pub struct Ended {
-    /// Copied from [`Awaited::of`].
+pub struct WriteResult {
+    /// Copied from [`WriteTicket::of`].
     pub of: u64,
-    /// Copied from [`Awaited::number`].
+    /// Copied from [`WriteTicket::number`].
     pub number: u64,
     /// Whether the write succeeded.
     pub result: Result<(), Error>,
 }
 
-impl Awaited {
+impl WriteTicket {
     /// Delivers the result of this write alone to the listener.
     pub fn tell(self, result: Result<(), Error>) {
         if let Some(listener) = self.by.upgrade() {
-            let Awaited { of, number, .. } = self;
-            let ended = Ended { of, number, result };
+            let WriteTicket { of, number, .. } = self;
+            let ended = WriteResult { of, number, result };
             listener.landed(vec![ended]);
         }
     }
@@ -104,7 +107,7 @@ pub trait Store: Send + Sync + 'static {
 
     /// Queues a batch that requests no sync. Its result is delivered to a [`Listener`] together
     /// with those of other writes.
-    fn submit_awaited(&self, batch: Batch, awaited: Awaited) {
+    fn submit_awaited(&self, batch: Batch, awaited: WriteTicket) {
         self.submit(Job {
             batch,
             sync: false,

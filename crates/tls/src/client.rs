@@ -11,7 +11,7 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
-use crate::{Source, Unusable, pem, provider};
+use crate::{Source, TlsFileError, pem, provider};
 
 /// Accepts a server certificate that is signed by a trusted CA, or that is itself in the trusted
 /// list. `openssl req -x509` creates such self-signed CA certificates.
@@ -108,7 +108,7 @@ pub(crate) fn system() -> RootCertStore {
 
 impl Files {
     /// Reads and parses the files, using the system trust store if no CA file is given.
-    pub fn read(&self) -> Result<Trust, Unusable> {
+    pub fn read(&self) -> Result<Trust, TlsFileError> {
         let authorities = match &self.authorities {
             Some(file) => pem::certificates(file, &pem::read(file)?)?,
             None => rustls_native_certs::load_native_certs().certs,
@@ -124,7 +124,7 @@ impl Files {
     }
 
     /// Builds the rustls configuration for new connections.
-    pub fn config(&self) -> Result<Arc<ClientConfig>, Unusable> {
+    pub fn config(&self) -> Result<Arc<ClientConfig>, TlsFileError> {
         let trust = self.read()?;
         let builder = ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
@@ -134,7 +134,7 @@ impl Files {
         Ok(Arc::new(match (trust.own, &self.own) {
             (Some((chain, key)), Some((_, file))) => {
                 let config = builder.with_client_auth_cert(chain, key);
-                config.map_err(|why| Unusable::new(file, format!("cannot be used: {why}")))?
+                config.map_err(|why| TlsFileError::new(file, format!("cannot be used: {why}")))?
             }
             _ => builder.with_no_client_auth(),
         }))

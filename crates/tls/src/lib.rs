@@ -11,6 +11,7 @@
 //! - [`client`]: the TLS configuration of clients
 
 pub mod client;
+mod compat;
 pub mod gate;
 mod pem;
 pub mod server;
@@ -24,6 +25,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
 use rustls::{CertificateError, Error};
 
+#[doc(hidden)]
+pub use compat::*;
 pub use rustls;
 
 /// A file, and the configuration key or flag that names it.
@@ -44,16 +47,16 @@ impl fmt::Display for Source {
 /// The error for a certificate or key file that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{file}: {why}")]
-pub struct Unusable {
+pub struct TlsFileError {
     /// The file.
     pub file: Source,
     /// The cause and, where known, the remedy.
     pub why: String,
 }
 
-impl Unusable {
-    fn new(file: &Source, why: impl Into<String>) -> Unusable {
-        Unusable {
+impl TlsFileError {
+    fn new(file: &Source, why: impl Into<String>) -> TlsFileError {
+        TlsFileError {
             file: file.clone(),
             why: why.into(),
         }

@@ -4,14 +4,14 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{RootCertStore, server};
 
-use crate::{Source, Unusable};
+use crate::{Source, TlsFileError};
 
 /// The UTF-8 byte-order mark, which some editors write at the start of a file.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-pub(crate) fn read(file: &Source) -> Result<Vec<u8>, Unusable> {
+pub(crate) fn read(file: &Source) -> Result<Vec<u8>, TlsFileError> {
     let read = std::fs::read(&file.path);
-    read.map_err(|error| Unusable::new(file, format!("cannot be read: {error}")))
+    read.map_err(|error| TlsFileError::new(file, format!("cannot be read: {error}")))
 }
 
 fn strip_bom(bytes: &[u8]) -> &[u8] {
@@ -27,28 +27,28 @@ fn contains(bytes: &[u8], words: &str) -> bool {
 pub(crate) fn certificates(
     file: &Source,
     bytes: &[u8],
-) -> Result<Vec<CertificateDer<'static>>, Unusable> {
+) -> Result<Vec<CertificateDer<'static>>, TlsFileError> {
     let bytes = strip_bom(bytes);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
-    let found = found.map_err(|why| Unusable::new(file, format!("is corrupt: {why}")))?;
+    let found = found.map_err(|why| TlsFileError::new(file, format!("is corrupt: {why}")))?;
     if let Some(at) = found
         .iter()
         .position(|it| server::ParsedCertificate::try_from(it).is_err())
     {
         let why = format!("certificate number {} is corrupt", at + 1);
-        return Err(Unusable::new(file, why));
+        return Err(TlsFileError::new(file, why));
     }
     match found.is_empty() {
         false => Ok(found),
-        true if contains(bytes, "PRIVATE KEY-----") => Err(Unusable::new(
+        true if contains(bytes, "PRIVATE KEY-----") => Err(TlsFileError::new(
             file,
             "contains a private key and no certificate",
         )),
-        true if bytes.first() == Some(&0x30) => Err(Unusable::new(
+        true if bytes.first() == Some(&0x30) => Err(TlsFileError::new(
             file,
             "is in binary format (DER): convert it with `openssl x509 -inform DER -in FILE -out FILE.pem`",
         )),
-        true => Err(Unusable::new(
+        true => Err(TlsFileError::new(
             file,
             "contains no certificate: expected `-----BEGIN CERTIFICATE-----`",
         )),
@@ -56,7 +56,7 @@ pub(crate) fn certificates(
 }
 
 /// Parses the first private key of a file. Fails if there is none or it is encrypted.
-pub(crate) fn key(file: &Source, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, Unusable> {
+pub(crate) fn key(file: &Source, bytes: &[u8]) -> Result<PrivateKeyDer<'static>, TlsFileError> {
     let bytes = strip_bom(bytes);
     let is_encrypted =
         contains(bytes, "ENCRYPTED PRIVATE KEY") || contains(bytes, "Proc-Type: 4,ENCRYPTED");
@@ -64,22 +64,22 @@ pub(crate) fn key(file: &Source, bytes: &[u8]) -> Result<PrivateKeyDer<'static>,
         "is encrypted with a passphrase, which is not supported: remove it \
          with `openssl pkey -in FILE -out FILE.key`"
     } else if let Some(key) = PrivateKeyDer::pem_slice_iter(bytes).next() {
-        return key.map_err(|why| Unusable::new(file, format!("is corrupt: {why}")));
+        return key.map_err(|why| TlsFileError::new(file, format!("is corrupt: {why}")));
     } else if contains(bytes, "BEGIN CERTIFICATE") {
         "contains a certificate and no private key"
     } else {
         "contains no private key: expected `-----BEGIN PRIVATE KEY-----`"
     };
-    Err(Unusable::new(file, why))
+    Err(TlsFileError::new(file, why))
 }
 
 /// Builds a trust store from the CA certificates in a file.
-pub(crate) fn authorities(file: &Source, bytes: &[u8]) -> Result<RootCertStore, Unusable> {
+pub(crate) fn authorities(file: &Source, bytes: &[u8]) -> Result<RootCertStore, TlsFileError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(file, bytes)? {
         let added = roots.add(certificate);
         added.map_err(|why| {
-            Unusable::new(file, format!("contains an invalid CA certificate: {why}"))
+            TlsFileError::new(file, format!("contains an invalid CA certificate: {why}"))
         })?;
     }
     Ok(roots)

@@ -16,7 +16,10 @@ use rustls::{
     CertificateError, ClientConfig, Error, InconsistentKeys, RootCertStore, ServerConfig,
 };
 
-use crate::{Source, Unusable, client, day, now, pem, provider};
+use crate::{Source, TlsFileError, client, day, now, pem, provider};
+
+#[doc(hidden)]
+pub use crate::compat::server_names::*;
 
 /// How long before its expiry a certificate causes a warning.
 const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(14 * 86_400);
@@ -58,24 +61,24 @@ pub struct Certificates {
     files: Files,
     active: ArcSwap<Active>,
     /// The result of the last poll, if it differed from the contents in use.
-    last_poll: Mutex<Option<Result<Contents, Unusable>>>,
+    last_poll: Mutex<Option<Result<Contents, TlsFileError>>>,
 }
 
 /// The result of polling the files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Look {
+pub enum Reload {
     /// The files are unchanged, or may still be being written.
     Same,
     /// The files changed, and the new certificate is now in use.
     Renewed,
     /// The files changed but are unusable. The previous certificate stays in use.
-    Refused(Unusable),
+    Refused(TlsFileError),
 }
 
 impl Certificates {
     /// Loads the files. Fails if they are unreadable or invalid, but not if the certificate has
     /// expired.
-    pub fn open(files: Files) -> Result<Certificates, Unusable> {
+    pub fn open(files: Files) -> Result<Certificates, TlsFileError> {
         let contents = files.read()?;
         let active = files.build(contents)?;
         Ok(Certificates {
@@ -96,7 +99,7 @@ impl Certificates {
     }
 
     /// Polls the files and reloads them if they have changed. Call this every few seconds.
-    pub fn look(&self) -> Look {
+    pub fn look(&self) -> Reload {
         let read = self.files.read();
         let mut last_poll = self.last_poll.lock();
         if read
@@ -104,28 +107,28 @@ impl Certificates {
             .is_ok_and(|read| *read == self.active.load().contents)
         {
             *last_poll = None;
-            return Look::Same;
+            return Reload::Same;
         }
         if last_poll.as_ref() != Some(&read) {
             *last_poll = Some(read);
-            return Look::Same;
+            return Reload::Same;
         }
         let active = read.and_then(|read| self.files.build(read));
         match active.and_then(|new| self.reject_expired(new)) {
             Ok(new) => {
                 self.active.store(Arc::new(new));
                 *last_poll = None;
-                Look::Renewed
+                Reload::Renewed
             }
-            Err(why) => Look::Refused(why),
+            Err(why) => Reload::Refused(why),
         }
     }
 
     /// Fails if the new certificate has expired.
-    fn reject_expired(&self, new: Active) -> Result<Active, Unusable> {
+    fn reject_expired(&self, new: Active) -> Result<Active, TlsFileError> {
         match new.expiry.filter(|expiry| *expiry < now()) {
             None => Ok(new),
-            Some(expiry) => Err(Unusable::new(
+            Some(expiry) => Err(TlsFileError::new(
                 &self.files.certificate,
                 format!("expired on {}", day(expiry)),
             )),
@@ -133,11 +136,11 @@ impl Certificates {
     }
 
     /// Returns a warning if the certificate in use has expired or expires within 14 days.
-    pub fn ends_soon(&self) -> Option<Unusable> {
+    pub fn ends_soon(&self) -> Option<TlsFileError> {
         self.expiry_warning_at(now())
     }
 
-    fn expiry_warning_at(&self, now: UnixTime) -> Option<Unusable> {
+    fn expiry_warning_at(&self, now: UnixTime) -> Option<TlsFileError> {
         let expiry = self.active.load().expiry?;
         let left = expiry.as_secs().checked_sub(now.as_secs());
         let why = match left {
@@ -147,12 +150,12 @@ impl Certificates {
             }
             Some(_) => return None,
         };
-        Some(Unusable::new(&self.files.certificate, why))
+        Some(TlsFileError::new(&self.files.certificate, why))
     }
 }
 
 impl Files {
-    fn read(&self) -> Result<Contents, Unusable> {
+    fn read(&self) -> Result<Contents, TlsFileError> {
         Ok(Contents {
             certificate: pem::read(&self.certificate)?,
             key: pem::read(&self.key)?,
@@ -160,7 +163,7 @@ impl Files {
         })
     }
 
-    fn build(&self, contents: Contents) -> Result<Active, Unusable> {
+    fn build(&self, contents: Contents) -> Result<Active, TlsFileError> {
         let chain = pem::certificates(&self.certificate, &contents.certificate)?;
         let key = pem::key(&self.key, &contents.key)?;
         let provider = provider();
@@ -181,7 +184,7 @@ impl Files {
                 let verifier =
                     WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
                 let verifier = verifier.build();
-                let verifier = verifier.map_err(|why| Unusable::new(file, why.to_string()))?;
+                let verifier = verifier.map_err(|why| TlsFileError::new(file, why.to_string()))?;
                 builder.with_client_cert_verifier(verifier)
             }
         };
@@ -200,14 +203,14 @@ impl Files {
     }
 
     /// Attributes an error to either the certificate file or the key file.
-    fn attribute_error(&self, error: &Error) -> Unusable {
+    fn attribute_error(&self, error: &Error) -> TlsFileError {
         match error {
-            Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => Unusable::new(
+            Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => TlsFileError::new(
                 &self.key,
                 format!("is not the key of the certificate in {}", self.certificate),
             ),
-            Error::InvalidCertificate(why) => Unusable::new(&self.certificate, why.to_string()),
-            other => Unusable::new(&self.key, format!("cannot be used: {other}")),
+            Error::InvalidCertificate(why) => TlsFileError::new(&self.certificate, why.to_string()),
+            other => TlsFileError::new(&self.key, format!("cannot be used: {other}")),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use made::{Authority, Made, file};
 use rkv_tls::rustls::pki_types::ServerName;
 use rkv_tls::rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
-use rkv_tls::server::{Certificates, Look};
+use rkv_tls::server::{Certificates, Reload};
 use rkv_tls::{Source, client, server, why};
 
 fn source(name: &'static str, path: &Path) -> Source {
@@ -239,21 +239,21 @@ fn changed_files_are_reloaded_only_if_valid() {
     install(dir, &ours.make("db1", 2100));
     let node = Certificates::open(files(dir, false)).unwrap();
     let handshake = |name| handshake(trusting(dir, None), node.config(), name);
-    assert_eq!((node.look(), node.look()), (Look::Same, Look::Same));
+    assert_eq!((node.look(), node.look()), (Reload::Same, Reload::Same));
 
     // Only one of the two files has been replaced so far.
     let new = ours.make("db2", 2100);
     file(dir, "node.pem", &new.certificate);
-    assert_eq!(node.look(), Look::Same);
+    assert_eq!(node.look(), Reload::Same);
     file(dir, "node.key", &new.key);
-    assert_eq!(node.look(), Look::Same);
-    assert_eq!(node.look(), Look::Renewed);
-    assert_eq!((handshake("db2"), node.look()), (Ok(()), Look::Same));
+    assert_eq!(node.look(), Reload::Same);
+    assert_eq!(node.look(), Reload::Renewed);
+    assert_eq!((handshake("db2"), node.look()), (Ok(()), Reload::Same));
 
     let rejected = |words: &str| {
-        assert_eq!(node.look(), Look::Same);
+        assert_eq!(node.look(), Reload::Same);
         for _ in 0..2 {
-            let Look::Refused(error) = node.look() else {
+            let Reload::Refused(error) = node.look() else {
                 panic!("{words}");
             };
             assert!(error.to_string().contains(words), "{error}");
@@ -267,7 +267,7 @@ fn changed_files_are_reloaded_only_if_valid() {
     std::fs::remove_file(dir.join("node.pem")).unwrap();
     rejected("cannot be read");
     install(dir, &new);
-    assert_eq!(node.look(), Look::Same);
+    assert_eq!(node.look(), Reload::Same);
     assert_eq!(node.ends_soon(), None);
 }
 

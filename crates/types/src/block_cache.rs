@@ -10,14 +10,14 @@ use bytes::Bytes;
 
 use crate::Write;
 use crate::blocks::Block;
-use crate::place::{Stem, Tag, is_part};
+use crate::key_layout::{Stem, Tag, is_part};
 
 /// The number of blocks at which the cache is cleared. This covers a few million members.
 const MAX_BLOCKS: usize = 8192;
 
 /// A cache of recently read or written blocks, consistent with the table.
 #[derive(Debug, Clone, Default)]
-pub struct KnownBlocks {
+pub struct BlockCache {
     sets: BTreeMap<Stem, Set>,
     count: usize,
 }
@@ -44,7 +44,7 @@ fn score_of(rank: &[u8]) -> u64 {
     u64::from_be_bytes(rank.first_chunk().copied().unwrap_or_else(padded))
 }
 
-impl KnownBlocks {
+impl BlockCache {
     /// Updates the cache with writes that were applied to the table.
     pub fn follow(&mut self, writes: &[Write]) {
         for (key, value) in writes.iter().filter(|(key, _)| is_part(key, Tag::Block)) {
@@ -60,7 +60,7 @@ impl KnownBlocks {
 
     /// Clears the cache. Call this when the table is replaced.
     pub fn clear(&mut self) {
-        *self = KnownBlocks::default();
+        *self = BlockCache::default();
     }
 
     /// Returns the cached block that contains `rank`.
@@ -116,7 +116,7 @@ mod tests {
 
     #[test]
     fn block_includes_its_start_and_excludes_its_end() {
-        let (mut known, stem) = (KnownBlocks::default(), Stem::default());
+        let (mut known, stem) = (BlockCache::default(), Stem::default());
         let rank = |member: &str| Bytes::from(format!("onescore{member}"));
         for (start, end, count) in [("h", "k", 3), ("b", "d", 1), ("d", "f", 2)] {
             let (start, end) = (rank(start), rank(end));

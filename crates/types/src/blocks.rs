@@ -16,7 +16,7 @@ use bytes::{Buf, Bytes};
 
 use crate::changes::after;
 use crate::error::Result;
-use crate::place::{Stem, joined};
+use crate::key_layout::{Stem, joined};
 use crate::ranking::{END, under};
 use crate::{Changes, Entry, Evaluation, Table};
 

@@ -9,9 +9,9 @@ use std::ops::Bound;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::place::slot_of;
+use crate::key_layout::slot_of;
 use crate::table::between;
-use crate::{Entry, Place, Table, Unreadable, WriteIndex};
+use crate::{Entry, KeyPrefix, ReadError, Table, WriteIndex};
 
 /// The size of the allocations that short keys and values share.
 const BUFFER_BYTES: usize = 1024;
@@ -146,14 +146,14 @@ impl<'t> Changes<'t> {
 }
 
 impl Table for Changes<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         match self.written(key) {
             Some(written) => Ok(written.clone()),
             None => self.table.get(key),
         }
     }
 
-    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Unreadable> {
+    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), ReadError> {
         match self.written(key) {
             Some(written) => see(written.as_deref()),
             None => return self.table.see(key, see),
@@ -161,7 +161,7 @@ impl Table for Changes<'_> {
         Ok(())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, ReadError> {
         let sorted = self.sorted();
         let written = |from: &[u8], to: &[u8]| self.within(&sorted, between(from, to));
         range_over(self.table, written, (from, to), max_count)
@@ -172,13 +172,13 @@ impl Table for Changes<'_> {
         from: &[u8],
         to: &[u8],
         max_count: usize,
-    ) -> Result<Vec<Entry>, Unreadable> {
+    ) -> Result<Vec<Entry>, ReadError> {
         let sorted = self.sorted();
         let written = |from: &[u8], to: &[u8]| self.within(&sorted, between(from, to));
         range_back_over(self.table, written, (from, to), max_count)
     }
 
-    fn next_slot(&self, place: Place, slot: u16) -> Result<Option<u16>, Unreadable> {
+    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
         let below = self.table.next_slot(place, slot)?;
         let (from, _) = place.heads(slot, 0);
         let sorted = self.sorted();
@@ -196,7 +196,7 @@ pub fn range_over<'a, I: Iterator<Item = (&'a Bytes, &'a Option<Bytes>)>>(
     written: impl Fn(&[u8], &[u8]) -> I,
     (from, to): (&[u8], &[u8]),
     max_count: usize,
-) -> Result<Vec<Entry>, Unreadable> {
+) -> Result<Vec<Entry>, ReadError> {
     let (mut found, mut from) = (Vec::new(), Bytes::copy_from_slice(from));
     while found.len() < max_count && from[..] < *to {
         let wanted = max_count - found.len();
@@ -222,7 +222,7 @@ pub fn range_back_over<'a, I: DoubleEndedIterator<Item = (&'a Bytes, &'a Option<
     written: impl Fn(&[u8], &[u8]) -> I,
     (from, to): (&[u8], &[u8]),
     max_count: usize,
-) -> Result<Vec<Entry>, Unreadable> {
+) -> Result<Vec<Entry>, ReadError> {
     let (mut found, mut to) = (Vec::new(), Bytes::copy_from_slice(to));
     while found.len() < max_count && *from < to[..] {
         let wanted = max_count - found.len();

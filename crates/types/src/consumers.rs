@@ -10,9 +10,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::changes::after;
 use crate::error::Result;
-use crate::place::Tag;
+use crate::key_layout::Tag;
 use crate::stream::{Id, Stream};
-use crate::{Evaluation, Table, Unreadable};
+use crate::{Evaluation, ReadError, Table};
 
 /// The number of entries per range read.
 const PAGE: usize = 1_000;
@@ -52,8 +52,8 @@ pub(crate) struct Pending {
     pub(crate) count: u64,
 }
 
-fn corrupt() -> Unreadable {
-    Unreadable("corrupt consumer group".into())
+fn corrupt() -> ReadError {
+    ReadError("corrupt consumer group".into())
 }
 
 /// Returns the store key prefix of a group's entries with this tag.

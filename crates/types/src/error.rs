@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use rkv_resp::CommandError;
 
-use crate::Unreadable;
+use crate::ReadError;
 
 /// The result of a step of a command.
 pub(crate) type Result<T, E = Stop> = std::result::Result<T, E>;
@@ -15,7 +15,7 @@ pub(crate) enum Stop {
     /// An error reply for the client, starting with its code.
     Rejected(Cow<'static, str>),
     /// A storage read failed. The evaluation is aborted without a reply.
-    Unreadable(Unreadable),
+    Unreadable(ReadError),
 }
 
 /// This text and the following ones match Redis 7 byte for byte.
@@ -32,8 +32,8 @@ pub(crate) fn reject<T>(text: impl Into<Cow<'static, str>>) -> Result<T> {
     Err(Stop::Rejected(text.into()))
 }
 
-impl From<Unreadable> for Stop {
-    fn from(error: Unreadable) -> Stop {
+impl From<ReadError> for Stop {
+    fn from(error: ReadError) -> Stop {
         Stop::Unreadable(error)
     }
 }

@@ -19,18 +19,18 @@ use bytes::{BufMut, Bytes};
 use rkv_resp::{CommandError, Reply, integer};
 use rkv_ring::Slot;
 
-use crate::block_cache::KnownBlocks;
+use crate::block_cache::BlockCache;
 use crate::command::Keys;
 use crate::error::{Result, Stop, WRONG_TYPE, reject};
 use crate::head::{Body, Head};
-use crate::place::{Tag, is_of, slot_of};
-use crate::{Changes, Place, Spec, Table, Unreadable, Write, command};
+use crate::key_layout::{Tag, is_of, slot_of};
+use crate::{Changes, KeyPrefix, ReadError, Spec, Table, Write, command};
 
 /// The inputs of an evaluation, other than the table.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Context {
     /// The store key prefix of the replica's data.
-    pub place: Place,
+    pub place: KeyPrefix,
     /// The log entry's time in Unix milliseconds, shared by all its commands.
     pub now_ms: u64,
     /// The seed for random selection. Should differ for each log entry.
@@ -102,14 +102,14 @@ pub struct Evaluation<'t> {
     /// Bytes of metadata records that were overwritten before they were flushed to `changes`.
     replaced: usize,
     /// Cached rank index blocks, which consecutive commands often share.
-    pub(crate) blocks: RefCell<KnownBlocks>,
+    pub(crate) blocks: RefCell<BlockCache>,
     /// Whether replies go directly to a client, and so may be [`Reply::Written`] where RESP2 and
     /// RESP3 agree.
     pub(crate) may_write_replies: bool,
     moved: Vec<(u16, i64)>,
     keys: i64,
     /// A read error from a method that cannot return one. Reported when the command finishes.
-    unreadable: Option<Unreadable>,
+    unreadable: Option<ReadError>,
 }
 
 /// A write-back cache of the most recently used metadata record. Most commands access it several
@@ -164,7 +164,7 @@ impl<'t> Evaluation<'t> {
         }
     }
 
-    /// Passes in the store key ([`Place::head`]) that the next command probably needs, to avoid
+    /// Passes in the store key ([`KeyPrefix::head`]) that the next command probably needs, to avoid
     /// computing it again.
     pub fn expect(&mut self, place: Bytes) {
         self.expected = Some(place);
@@ -176,13 +176,13 @@ impl<'t> Evaluation<'t> {
     }
 
     /// Installs a block cache, which must be consistent with the table.
-    pub fn knows_blocks(&mut self, blocks: KnownBlocks) {
+    pub fn knows_blocks(&mut self, blocks: BlockCache) {
         *self.blocks.get_mut() = blocks;
     }
 
     /// Takes the block cache, which is consistent with the table once this evaluation's writes are
     /// applied.
-    pub fn take_blocks(&mut self) -> KnownBlocks {
+    pub fn take_blocks(&mut self) -> BlockCache {
         self.blocks.take()
     }
 
@@ -195,9 +195,9 @@ impl<'t> Evaluation<'t> {
     /// Executes a command and returns its reply, which may be an error reply. `args` start with the
     /// command name.
     ///
-    /// After [`Unreadable`] the caller must drop the evaluation, because it may hold a partial
+    /// After [`ReadError`] the caller must drop the evaluation, because it may hold a partial
     /// update.
-    pub fn run(&mut self, args: &[Bytes]) -> Result<Reply, Unreadable> {
+    pub fn run(&mut self, args: &[Bytes]) -> Result<Reply, ReadError> {
         match command::find(args) {
             Ok(spec) => self.run_found(spec, args),
             Err(error) => Ok(error.into()),
@@ -206,7 +206,7 @@ impl<'t> Evaluation<'t> {
 
     /// Like [`Evaluation::run`], for a command that has already been looked up and checked for
     /// arity.
-    pub fn run_found(&mut self, spec: &Spec, args: &[Bytes]) -> Result<Reply, Unreadable> {
+    pub fn run_found(&mut self, spec: &Spec, args: &[Bytes]) -> Result<Reply, ReadError> {
         self.next_args = None;
         let reply = self.execute(spec, args);
         match (self.unreadable.take(), reply) {
@@ -347,13 +347,13 @@ impl<'t> Evaluation<'t> {
     }
 
     /// Returns a key's metadata record, even if the key has expired.
-    fn stored_head(&mut self, key: &[u8]) -> Result<Option<Head>, Unreadable> {
+    fn stored_head(&mut self, key: &[u8]) -> Result<Option<Head>, ReadError> {
         let place = self.context.place.head(key);
         self.table().get(&place)?.map(Head::decode).transpose()
     }
 
     /// Deletes a key if it has expired, before a write command runs. Returns whether it had.
-    pub(crate) fn remove_if_expired(&mut self, key: &[u8]) -> Result<bool, Unreadable> {
+    pub(crate) fn remove_if_expired(&mut self, key: &[u8]) -> Result<bool, ReadError> {
         let ended = self.stored_head(key)?.filter(|head| self.has_expired(head));
         if let Some(head) = &ended {
             self.writes = true;
@@ -364,7 +364,7 @@ impl<'t> Evaluation<'t> {
 
     /// Returns the number of separately stored elements of a key, or `None` if it has no metadata
     /// record.
-    pub(crate) fn size(&mut self, key: &[u8]) -> Result<Option<u64>, Unreadable> {
+    pub(crate) fn size(&mut self, key: &[u8]) -> Result<Option<u64>, ReadError> {
         Ok(self.stored_head(key)?.map(|head| match head.body {
             Body::Inline(_) => 0,
             Body::Split(split) => split.count,
@@ -383,7 +383,7 @@ impl<'t> Evaluation<'t> {
     }
 
     /// Loads a key's metadata record into the cache.
-    fn load(&mut self, key: &[u8]) -> Result<(), Unreadable> {
+    fn load(&mut self, key: &[u8]) -> Result<(), ReadError> {
         if self.is_cached(key) {
             return Ok(());
         }
@@ -420,7 +420,7 @@ impl<'t> Evaluation<'t> {
     }
 
     /// Returns whether a key is missing or satisfies [`Head::is_plain`], without copying its value.
-    fn is_plain(&mut self, key: &[u8]) -> Result<bool, Unreadable> {
+    fn is_plain(&mut self, key: &[u8]) -> Result<bool, ReadError> {
         if let Some(cached) = self.cached.as_ref().filter(|_| self.is_cached(key)) {
             return Ok(match &cached.contents {
                 CachedValue::Head(head) => {
@@ -434,7 +434,7 @@ impl<'t> Evaluation<'t> {
     }
 
     /// Calls `see` on a key's encoded metadata record without copying it, and returns the result.
-    fn seen<T>(&mut self, key: &[u8], see: impl Fn(Option<&[u8]>) -> T) -> Result<T, Unreadable> {
+    fn seen<T>(&mut self, key: &[u8], see: impl Fn(Option<&[u8]>) -> T) -> Result<T, ReadError> {
         self.flush_cached();
         let place = self.head_key(key);
         let (mut exists, mut seen) = (false, None);

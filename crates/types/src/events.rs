@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use rkv_resp::Reply;
 
-use crate::{Evaluation, Spec, Unreadable};
+use crate::{Evaluation, ReadError, Spec};
 
 pub use classes::EventClasses;
 
@@ -35,7 +35,7 @@ impl Evaluation<'_> {
         args: &[Bytes],
         classes: EventClasses,
         events: &mut Vec<KeyEvent>,
-    ) -> Result<Reply, Unreadable> {
+    ) -> Result<Reply, ReadError> {
         let keys = spec.named_keys_of(args);
         let (before, after) = (Sizes::new(), Sizes::new());
         let mut report = Report {

@@ -13,7 +13,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use rkv_resp::integer;
 
-use crate::{Changes, Unreadable};
+use crate::{Changes, ReadError};
 
 const FORMAT: u8 = 2;
 const TYPE: u8 = 0x0f;
@@ -197,9 +197,9 @@ impl Head {
         changes.join(&[&[FORMAT, flags], expires_at, text])
     }
 
-    pub(crate) fn decode(bytes: Bytes) -> Result<Head, Unreadable> {
+    pub(crate) fn decode(bytes: Bytes) -> Result<Head, ReadError> {
         parse(bytes).ok_or_else(|| {
-            Unreadable("a key's metadata record is corrupt or from a later version".into())
+            ReadError("a key's metadata record is corrupt or from a later version".into())
         })
     }
 }
@@ -380,7 +380,7 @@ mod tests {
                 ..Head::string(number.to_string().into())
             };
             let bytes =
-                Head::encode_number(number, expires_at_ms, &mut Changes::new(&crate::Nothing));
+                Head::encode_number(number, expires_at_ms, &mut Changes::new(&crate::EmptyTable));
             assert_eq!(bytes, head.encode());
             assert_eq!(Head::number(&bytes), Some((number, expires_at_ms)));
         }

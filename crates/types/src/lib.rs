@@ -18,14 +18,14 @@
 //! assert_eq!(reply, rkv_resp::Reply::Integer(1));
 //! let outcome = evaluation.finish();
 //! rkv_types::apply(&mut table, outcome.writes);
-//! # Ok::<(), rkv_types::Unreadable>(())
+//! # Ok::<(), rkv_types::ReadError>(())
 //! ```
 //!
 //! Modules, in reading order:
 //!
 //! - [`table`]: the read interface to the store.
 //! - [`changes`], `index`: buffered writes over a table, and their index.
-//! - [`place`]: the layout of store keys.
+//! - [`key_layout`]: the layout of store keys.
 //! - [`evaluation`]: evaluates the commands of one log entry.
 //! - [`command`], `error`: command lookup, and the ways in which a command can fail.
 //! - `head`, `pack`: a key's metadata record, and the encoding of small collections.
@@ -43,6 +43,7 @@ mod blocks;
 pub mod changes;
 pub mod command;
 mod commands;
+mod compat;
 mod consumers;
 mod decimal;
 mod error;
@@ -52,10 +53,10 @@ mod geo;
 mod head;
 mod hyperloglog;
 mod index;
+pub mod key_layout;
 mod list;
 mod members;
 mod pack;
-pub mod place;
 mod ranking;
 mod score;
 mod sorted_set;
@@ -63,13 +64,15 @@ mod stream;
 mod sweep;
 pub mod table;
 
-pub use block_cache::KnownBlocks;
+pub use block_cache::BlockCache;
 pub use changes::{Changes, Write, apply, range_back_over, range_over};
 pub use command::Spec;
-pub use commands::walk::{Ended, scan_from, scan_slot};
+pub use commands::walk::{ExpiryScan, scan_from, scan_slot};
+#[doc(hidden)]
+pub use compat::*;
 pub use evaluation::{Context, Evaluation, Limits, Outcome};
 pub use events::{EventClasses, KeyEvent};
 pub use index::WriteIndex;
-pub use place::Place;
+pub use key_layout::KeyPrefix;
 pub use sweep::{ended, notes, sweep};
-pub use table::{Entry, Nothing, Table, Unreadable};
+pub use table::{EmptyTable, Entry, ReadError, Table};

@@ -14,8 +14,8 @@ use rkv_ring::Slot;
 use crate::changes::after;
 use crate::error::{Result, WRONG_TYPE, reject};
 use crate::head::{Body, Ends, Head, Split, Type};
+use crate::key_layout::Tag;
 use crate::pack::{pack, packed_bytes, unpack};
-use crate::place::Tag;
 use crate::{Entry, Evaluation, Table};
 
 /// The distance between the positions of pushed elements.

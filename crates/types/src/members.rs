@@ -11,8 +11,8 @@ use rkv_ring::Slot;
 use crate::changes::after;
 use crate::error::{Result, WRONG_TYPE, reject};
 use crate::head::{Body, Ends, Head, Split, Type};
+use crate::key_layout::{HASH_BYTES, ID, Tag, hash};
 use crate::pack::{pack, packed_bytes, unpack};
-use crate::place::{HASH_BYTES, ID, Tag, hash};
 use crate::{Entry, Evaluation, Table};
 
 /// The number of entries per range read.

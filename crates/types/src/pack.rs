@@ -6,7 +6,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::{Entry, Unreadable};
+use crate::{Entry, ReadError};
 
 /// Returns the packed size of the elements in bytes.
 pub(crate) fn packed_bytes(parts: &[Entry]) -> usize {
@@ -26,7 +26,7 @@ pub(crate) fn pack(parts: &[Entry]) -> Bytes {
     bytes.freeze()
 }
 
-pub(crate) fn unpack(mut bytes: Bytes) -> Result<Vec<Entry>, Unreadable> {
+pub(crate) fn unpack(mut bytes: Bytes) -> Result<Vec<Entry>, ReadError> {
     let mut parts = Vec::new();
     while !bytes.is_empty() {
         let part = take(&mut bytes).zip(take(&mut bytes));
@@ -36,7 +36,7 @@ pub(crate) fn unpack(mut bytes: Bytes) -> Result<Vec<Entry>, Unreadable> {
 }
 
 /// Returns only the values, without copying them.
-pub(crate) fn values(mut bytes: &[u8]) -> Result<Vec<&[u8]>, Unreadable> {
+pub(crate) fn values(mut bytes: &[u8]) -> Result<Vec<&[u8]>, ReadError> {
     // Estimate the count by assuming short values.
     let mut values = Vec::with_capacity(bytes.len() / 8);
     while !bytes.is_empty() {
@@ -46,8 +46,8 @@ pub(crate) fn values(mut bytes: &[u8]) -> Result<Vec<&[u8]>, Unreadable> {
     Ok(values)
 }
 
-fn corrupt() -> Unreadable {
-    Unreadable("corrupt packed collection".into())
+fn corrupt() -> ReadError {
+    ReadError("corrupt packed collection".into())
 }
 
 fn put_length(mut length: usize, bytes: &mut BytesMut) {

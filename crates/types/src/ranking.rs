@@ -11,7 +11,7 @@ use crate::blocks::{Block, Blocks};
 use crate::changes::after;
 use crate::error::Result;
 use crate::head::{Ends, Split};
-use crate::place::{Stem, Tag};
+use crate::key_layout::{Stem, Tag};
 use crate::{Entry, Evaluation, Table};
 
 /// An upper bound on all rank keys.

@@ -6,8 +6,8 @@ use bytes::{Buf, BufMut, Bytes};
 
 use crate::error::Result;
 use crate::head::{Ends, Split, Type};
+use crate::key_layout::joined;
 use crate::members::{Members, Parts};
-use crate::place::joined;
 use crate::ranking::{Ranking, Window, is_at_an_end};
 use crate::score::{decode, encode};
 use crate::{Entry, Evaluation};

@@ -8,8 +8,8 @@ use rkv_ring::Slot;
 use crate::changes::after;
 use crate::error::{Result, WRONG_TYPE, reject};
 use crate::head::{Body, Ends, Head, Split, Type};
+use crate::key_layout::Tag;
 use crate::pack::{pack, unpack};
-use crate::place::Tag;
 use crate::{Entry, Evaluation, Table};
 
 /// A stream entry ID: milliseconds in the upper 64 bits, and a sequence number in the lower 64.

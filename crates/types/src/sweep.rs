@@ -7,14 +7,14 @@
 use bytes::Bytes;
 
 use crate::changes::after;
-use crate::commands::walk::{self, Ended};
+use crate::commands::walk::{self, ExpiryScan};
 use crate::error::Stop;
-use crate::place::{ID, Tag};
-use crate::{Context, Evaluation, Place, Table, Unreadable, Write};
+use crate::key_layout::{ID, Tag};
+use crate::{Context, Evaluation, KeyPrefix, ReadError, Table, Write};
 
 /// Returns the half-open store key range of a slot's drop markers. A new leader scans it for work
 /// that its predecessor left unfinished.
-pub fn notes(place: Place, slot: u16) -> (Bytes, Bytes) {
+pub fn notes(place: KeyPrefix, slot: u16) -> (Bytes, Bytes) {
     let from = place.parts(slot, 0, Tag::Dropped).freeze();
     let to = place.parts(slot, 1, Tag::Dropped).freeze();
     (from, to)
@@ -27,7 +27,7 @@ pub fn ended(
     now_ms: u64,
     position: u64,
     max_count: usize,
-) -> Result<Ended, Unreadable> {
+) -> Result<ExpiryScan, ReadError> {
     let context = Context {
         now_ms,
         ..Context::default()
@@ -35,14 +35,14 @@ pub fn ended(
     let mut evaluation = Evaluation::new(table, context);
     walk::ended(&mut evaluation, position, max_count).map_err(|stop| match stop {
         Stop::Unreadable(error) => error,
-        Stop::Rejected(text) => Unreadable(text.into_owned()),
+        Stop::Rejected(text) => ReadError(text.into_owned()),
     })
 }
 
 /// Returns the writes that delete the next `max_count` elements of the collection with the drop
 /// marker `note`. They also update the marker, or delete it after the last page. Returns no writes
 /// if the marker no longer exists.
-pub fn sweep(table: &dyn Table, note: &Bytes, max_count: usize) -> Result<Vec<Write>, Unreadable> {
+pub fn sweep(table: &dyn Table, note: &Bytes, max_count: usize) -> Result<Vec<Write>, ReadError> {
     let Some(reached) = table.get(note)? else {
         return Ok(Vec::new());
     };

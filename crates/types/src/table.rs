@@ -6,7 +6,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 use rkv_ring::slot::SLOTS;
 
-use crate::{Place, place};
+use crate::{KeyPrefix, key_layout};
+
+#[doc(hidden)]
+pub use crate::compat::table_names::*;
 
 /// A store key and its value.
 pub type Entry = (Bytes, Bytes);
@@ -14,38 +17,34 @@ pub type Entry = (Bytes, Bytes);
 /// A storage read failed or returned corrupt data. The evaluation must be aborted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the store cannot be read: {0}")]
-pub struct Unreadable(pub String);
+pub struct ReadError(pub String);
 
 /// An ordered key-value table. It must not change while an evaluation reads it.
 pub trait Table {
     /// Returns the value of `key`.
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable>;
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
 
     /// Calls `see` with the value of `key`, without copying it if the table allows.
-    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), Unreadable> {
+    fn see(&self, key: &[u8], see: &mut dyn FnMut(Option<&[u8]>)) -> Result<(), ReadError> {
         see(self.get(key)?.as_deref());
         Ok(())
     }
 
     /// Returns the first `max_count` entries in `from..to`, in order. A shorter result means that
     /// there are no more.
-    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable>;
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, ReadError>;
 
     /// Returns the last `max_count` entries in `from..to`, in reverse order. A shorter result means
     /// that there are no more.
     ///
     /// It is only called for short ranges of a few hundred entries, so an engine that only iterates
     /// forwards may read the whole range.
-    fn range_back(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        max_count: usize,
-    ) -> Result<Vec<Entry>, Unreadable>;
+    fn range_back(&self, from: &[u8], to: &[u8], max_count: usize)
+    -> Result<Vec<Entry>, ReadError>;
 
     /// Returns the first slot at or after `slot` that may have keys, or `None` if there is none.
     /// Key scans use it to skip empty slots.
-    fn next_slot(&self, place: Place, slot: u16) -> Result<Option<u16>, Unreadable> {
+    fn next_slot(&self, place: KeyPrefix, slot: u16) -> Result<Option<u16>, ReadError> {
         let mut slot = slot;
         while slot < SLOTS {
             let (from, _) = place.heads(slot, 0);
@@ -53,7 +52,7 @@ pub trait Table {
             let Some((first, _)) = self.range(&from, &end, 1)?.pop() else {
                 return Ok(None);
             };
-            let (found, is_head) = place::slot_of(&first);
+            let (found, is_head) = key_layout::slot_of(&first);
             if is_head {
                 return Ok(Some(found));
             }
@@ -64,28 +63,28 @@ pub trait Table {
 }
 
 /// An empty table.
-pub struct Nothing;
+pub struct EmptyTable;
 
-impl Table for Nothing {
-    fn get(&self, _: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+impl Table for EmptyTable {
+    fn get(&self, _: &[u8]) -> Result<Option<Bytes>, ReadError> {
         Ok(None)
     }
 
-    fn range(&self, _: &[u8], _: &[u8], _: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, _: &[u8], _: &[u8], _: usize) -> Result<Vec<Entry>, ReadError> {
         Ok(Vec::new())
     }
 
-    fn range_back(&self, _: &[u8], _: &[u8], _: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range_back(&self, _: &[u8], _: &[u8], _: usize) -> Result<Vec<Entry>, ReadError> {
         Ok(Vec::new())
     }
 }
 
 impl Table for BTreeMap<Bytes, Bytes> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         Ok(BTreeMap::get(self, key).cloned())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, ReadError> {
         if from >= to {
             return Ok(Vec::new());
         }
@@ -98,7 +97,7 @@ impl Table for BTreeMap<Bytes, Bytes> {
         from: &[u8],
         to: &[u8],
         max_count: usize,
-    ) -> Result<Vec<Entry>, Unreadable> {
+    ) -> Result<Vec<Entry>, ReadError> {
         if from >= to {
             return Ok(Vec::new());
         }

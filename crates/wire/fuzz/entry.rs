@@ -11,8 +11,8 @@ use rkv_messages::items::{ItemsWriter, read_items};
 use rkv_ring::Incarnation;
 use rkv_ring::cluster::Body;
 use rkv_ring::slot::SLOTS;
+use rkv_wire::encryption::Exchange;
 use rkv_wire::handshake::{Handshake, Identity, Purpose, Remote, Role, Secrets, Step};
-use rkv_wire::seal::Exchange;
 use rkv_wire::{Envelope, Message};
 
 /// Flag in the header length of a fuzz input: the header uses the compact layout.

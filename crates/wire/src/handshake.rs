@@ -21,9 +21,9 @@
 //! loopback address.
 //!
 //! With a secret, both opening messages also carry a public key, and the rest of the connection is
-//! encrypted ([`crate::seal`]). A version without encryption omits its key, and the connection
-//! stays in plaintext. A man in the middle cannot force this downgrade, because the MACs cover the
-//! keys. The handshake itself is not encrypted and reveals names, addresses and versions.
+//! encrypted ([`crate::encryption`]). A version without encryption omits its key, and the
+//! connection stays in plaintext. A man in the middle cannot force this downgrade, because the MACs
+//! cover the keys. The handshake itself is not encrypted and reveals names, addresses and versions.
 //!
 //! A client may log in as an ACL user instead of proving the secret: see [`crate::login`].
 //!
@@ -40,8 +40,8 @@ use rkv_ring::{Incarnation, NodeName};
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
+use crate::encryption::{End, Exchange, Keys};
 use crate::login::{Credentials, Verifier};
-use crate::seal::{End, Exchange, Keys};
 use rkv_messages::codec::read_header;
 use rkv_messages::message::Lane;
 

@@ -8,16 +8,16 @@
 //! In reading order:
 //!
 //! - [`handshake`]: mutual authentication; [`login`]: its variant for ACL users
-//! - [`seal`]: encryption of the connection after the handshake
+//! - [`encryption`]: encryption of the connection after the handshake
 //! - [`transport`]: the interface between a node and its transport
 //! - [`tcp`]: the TCP transport
 //! - [`faults`]: fault injection on links
 
 mod compat;
+pub mod encryption;
 pub mod faults;
 pub mod handshake;
 pub mod login;
-pub mod seal;
 pub mod tcp;
 pub mod transport;
 

@@ -42,7 +42,7 @@ use tokio::time::timeout;
 
 pub use self::handshake::ConnectError;
 pub use self::inbound::{MAX_CLIENT_CONNECTIONS, MAX_HANDSHAKES, MAX_PEER_CONNECTIONS};
-pub use self::queue::{BATCH_BYTES, BATCH_MESSAGES, QUEUE_BYTES, QUEUE_MESSAGES};
+pub use self::queue::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES, MAX_QUEUE_BYTES, MAX_QUEUE_MESSAGES};
 pub use self::stream::Tls;
 
 use self::inbound::Inbound;
@@ -51,6 +51,9 @@ use crate::faults::FaultSwitch;
 use crate::handshake::{Identity, PeerInfo, Purpose, Secrets};
 use crate::transport::{Handler, Peer};
 use rkv_messages::message::{Envelope, Lane, Message};
+
+#[doc(hidden)]
+pub use crate::compat::tcp_names::*;
 
 /// The first protocol version that accepts [`Purpose::Control`].
 const MIN_CONTROL_VERSION: u16 = 3;

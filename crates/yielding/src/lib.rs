@@ -10,8 +10,13 @@
 //! parked thread would be woken immediately. Each thread therefore measures its yields, and stops
 //! yielding for a while if they are slow on average. All statistics are per thread.
 
+mod compat;
+
 use std::cell::Cell;
 use std::time::{Duration, Instant};
+
+#[doc(hidden)]
+pub use compat::*;
 
 /// Minimum number of requests between two parks that indicates concurrency. Neither a single
 /// synchronous client nor handoff traffic reaches it.
@@ -114,7 +119,7 @@ pub fn client_has_a_turn(last: &mut u64, requests: usize) {
 
 /// Yields before the thread parks, if recent traffic suggests that more requests will follow.
 /// Intended for tokio's `on_thread_park` hook.
-pub fn let_others_go() {
+pub fn yield_before_park() {
     let mut stats = STATS.get();
     if let Some(spin) = stats.take_spin_time() {
         let began = Instant::now();
@@ -232,7 +237,7 @@ mod tests {
         std::thread::spawn(|| assert_eq!(STATS.get().requests, 0))
             .join()
             .unwrap();
-        let_others_go();
+        yield_before_park();
         assert_eq!(STATS.get().requests, 0);
     }
 }

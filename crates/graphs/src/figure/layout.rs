@@ -6,6 +6,9 @@
 use super::scale::Tick;
 use super::{Color, Figure, Mark, Panel, Shape};
 
+#[doc(hidden)]
+pub use crate::compat::figure_layout_names::*;
+
 /// Width and height of a chart in pixels.
 pub const SIZE: (u32, u32) = (1600, 900);
 
@@ -62,7 +65,7 @@ impl Area {
 
 /// A positioned text.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Word {
+pub struct Label {
     /// The text.
     pub text: String,
     /// The x coordinate of its left edge.
@@ -77,7 +80,7 @@ pub struct Entry {
     /// The x coordinate of the swatch's left edge.
     pub x: f64,
     /// The name of the series.
-    pub word: Word,
+    pub word: Label,
     /// The index of the series in the first panel.
     pub series: usize,
 }
@@ -94,14 +97,14 @@ pub struct PanelLayout {
     /// The x coordinate of the rotated y axis title.
     pub y_title_x: f64,
     /// The x coordinate and label of each event within the axis range.
-    pub marks: Vec<(f64, Word)>,
+    pub marks: Vec<(f64, Label)>,
 }
 
 /// The layout of a chart.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Layout {
     /// The title, followed by the subtitles.
-    pub headings: Vec<Word>,
+    pub headings: Vec<Label>,
     /// The legend.
     pub legend: Vec<Entry>,
     /// The panels, in the same order as in the chart.
@@ -132,13 +135,13 @@ pub fn layout(figure: &Figure, measure: Measure<'_>) -> Layout {
     }
 }
 
-fn headings(figure: &Figure, width: f64, measure: Measure<'_>) -> (Vec<Word>, f64) {
+fn headings(figure: &Figure, width: f64, measure: Measure<'_>) -> (Vec<Label>, f64) {
     let mut below = TOP;
     let mut words = Vec::new();
     let titles = std::iter::once((&figure.title, size::TITLE));
     let subtitles = figure.subtitles.iter().map(|text| (text, size::SUBTITLE));
     for (text, size) in titles.chain(subtitles) {
-        words.push(Word {
+        words.push(Label {
             text: truncate(text, size, width - LEFT - RIGHT, measure),
             x: LEFT,
             baseline: below + 0.75 * size,
@@ -177,7 +180,7 @@ fn legend(figure: &Figure, width: f64, top: f64, measure: Measure<'_>) -> (Vec<E
         if x > LEFT && x + wide > width - RIGHT {
             (x, baseline) = (LEFT, baseline + row);
         }
-        let word = Word {
+        let word = Label {
             text: shown.name.clone(),
             x: x + swatch + GAP,
             baseline,
@@ -242,7 +245,7 @@ fn layout_marks(
     plot: Area,
     end: f64,
     measure: Measure<'_>,
-) -> (Vec<(f64, Word)>, usize) {
+) -> (Vec<(f64, Label)>, usize) {
     let mut taken: Vec<f64> = Vec::new();
     let mut words = Vec::new();
     for (x, mark) in shown {
@@ -254,7 +257,7 @@ fn layout_marks(
             taken.push(0.0);
         }
         taken[row] = first + wide;
-        let word = Word {
+        let word = Label {
             text: mark.label.clone(),
             x: first,
             baseline: plot.top + (row as f64 * 1.15 + 0.8) * size::MARK,

@@ -2,7 +2,7 @@
 
 use plotters::prelude::DrawingBackend;
 
-use super::layout::{Area, Layout, PanelLayout, Word, size, swatch_colors, swatch_width};
+use super::layout::{Area, Label, Layout, PanelLayout, size, swatch_colors, swatch_width};
 use super::pen::{Align, Pen};
 use super::{Color, Figure, Panel, Series, Shape, Stroke, shade};
 use crate::error::Error;
@@ -184,7 +184,7 @@ fn axes<DB: DrawingBackend>(
     }
 }
 
-fn headings<DB: DrawingBackend>(pen: &Pen<'_, DB>, words: &[Word]) -> Result<(), Error> {
+fn headings<DB: DrawingBackend>(pen: &Pen<'_, DB>, words: &[Label]) -> Result<(), Error> {
     for (at, word) in words.iter().enumerate() {
         let (size, color) = match at {
             0 => (size::TITLE, INK),

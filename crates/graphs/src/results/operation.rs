@@ -5,13 +5,16 @@ use std::path::Path;
 use super::rows::{self, Fields};
 use crate::error::Error;
 
+#[doc(hidden)]
+pub use crate::compat::results_operation_names::*;
+
 /// The results of one operation type. A list is empty if its file is missing.
 #[derive(Debug, Clone, Default)]
 pub struct Operation {
     /// `put`, `get`, `get-own-puts`, `read`, ...
     pub name: String,
     /// The first operations of the run, individually.
-    pub single: Vec<Single>,
+    pub single: Vec<Sample>,
     /// The per-second statistics.
     pub windows: Vec<Window>,
     /// The percentile curve, as percentile (0 to 100) and latency in microseconds.
@@ -20,7 +23,7 @@ pub struct Operation {
 
 /// One operation of the run.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Single {
+pub struct Sample {
     /// The completion time in Unix microseconds.
     pub at_us: i64,
     /// The latency in microseconds.
@@ -77,10 +80,10 @@ impl Operation {
     }
 }
 
-fn single(fields: &mut Fields<'_>) -> Result<Single, String> {
+fn single(fields: &mut Fields<'_>) -> Result<Sample, String> {
     let at = fields.number("timestamp")?;
     let unit = rows::unit(fields.text("unit")?)?;
-    Ok(Single {
+    Ok(Sample {
         at_us: unit.microseconds(at),
         latency_us: non_negative(fields.number("microseconds")?, "microseconds")?,
     })

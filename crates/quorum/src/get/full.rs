@@ -12,11 +12,11 @@ use rkv_ring::{NodeName, Preflist, RingId};
 
 use super::{Answer, Effect, Effects, Event, HEDGE_MS};
 use crate::object::{Kind, Object, Version};
-use crate::outcome::{ErrorKind, FINISHED, GetOutcome, QuorumError, ResultWord};
+use crate::outcome::{ErrorKind, FINISHED, GetOutcome, QuorumError, ReplicaStatus};
 use crate::policy::{GetPolicy, majority};
 use crate::repair::behind;
-use crate::roster::{Ask, Awaited, ReplicaState, ReplicaTracker, Status};
 use crate::tally::Role;
+use crate::tracker::{PendingRequests, ReplicaRequestId, ReplicaState, ReplicaTracker, Status};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -79,7 +79,7 @@ impl FullGet {
         self.hedge_at_ms.is_some()
     }
 
-    pub(crate) fn awaited(&self) -> Awaited<'_> {
+    pub(crate) fn awaited(&self) -> PendingRequests<'_> {
         self.tracker.pending()
     }
 
@@ -189,7 +189,13 @@ impl FullGet {
         }
     }
 
-    fn on_reply(&mut self, node: &NodeName, ask: Ask, object: Option<Object>, catching_up: bool) {
+    fn on_reply(
+        &mut self,
+        node: &NodeName,
+        ask: ReplicaRequestId,
+        object: Option<Object>,
+        catching_up: bool,
+    ) {
         let Some(state) = self.tracker.awaited(node, ask) else {
             return;
         };
@@ -317,14 +323,14 @@ impl FullGet {
         effects.push(Effect::Finished);
     }
 
-    fn word(&self, view: &View) -> ResultWord {
+    fn word(&self, view: &View) -> ReplicaStatus {
         let covers = |v: &Version| self.merged.as_ref().is_none_or(|m| v.covers(m.version()));
         match &view.version {
-            _ if view.catching_up => ResultWord::Error("catching up".to_owned()),
-            None => ResultWord::NotFound,
-            Some(version) if !covers(version) => ResultWord::Stale,
-            Some(version) if version.kind() == Some(Kind::Value) => ResultWord::Ok,
-            Some(_) => ResultWord::NotFound,
+            _ if view.catching_up => ReplicaStatus::Error("catching up".to_owned()),
+            None => ReplicaStatus::NotFound,
+            Some(version) if !covers(version) => ReplicaStatus::Stale,
+            Some(version) if version.kind() == Some(Kind::Value) => ReplicaStatus::Ok,
+            Some(_) => ReplicaStatus::NotFound,
         }
     }
 }

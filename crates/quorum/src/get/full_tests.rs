@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use rkv_ring::{ClusterId, Epoch, Partition, Place};
+use rkv_ring::{ClusterId, Epoch, Partition, ReplicaPosition};
 
 use super::*;
-use crate::clock::Stamp;
-use crate::roster::Refusal;
+use crate::clock::Timestamp;
+use crate::tracker::Rejection;
 
 fn ring(epoch: u64) -> RingId {
     RingId {
@@ -21,7 +21,7 @@ fn ring(epoch: u64) -> RingId {
 /// Builds a preference list with one letter per node. Upper case means that the node is down.
 fn preflist(epoch: u64, places: &str, fallbacks: &str) -> Preflist {
     let name = |c: char| NodeName::from(c.to_ascii_lowercase().to_string());
-    let place = |(replica, c): (u8, char)| Place {
+    let place = |(replica, c): (u8, char)| ReplicaPosition {
         replica,
         node: name(c),
         up: c.is_lowercase(),
@@ -46,7 +46,7 @@ fn policy(n: u8, r: u8, pr: u8) -> GetPolicy {
 
 fn value(time: u64) -> Object {
     Object::value(
-        Stamp {
+        Timestamp {
             time,
             boot: 1,
             seq: 0,
@@ -66,7 +66,7 @@ fn time_of(object: &Object) -> u64 {
 struct Script {
     get: FullGet,
     now_ms: u64,
-    asks: BTreeMap<NodeName, Ask>,
+    asks: BTreeMap<NodeName, ReplicaRequestId>,
 }
 
 fn outcome(decided: Result<GetOutcome, QuorumError>) -> String {
@@ -128,7 +128,7 @@ impl Script {
         })
     }
 
-    fn refuses(&mut self, node: &str, refusal: Refusal) -> String {
+    fn refuses(&mut self, node: &str, refusal: Rejection) -> String {
         self.reply(node, Answer::Refused(refusal))
     }
 
@@ -187,7 +187,7 @@ fn newest_version_wins_and_stale_replicas_are_repaired() {
 
 #[test]
 fn tombstone_counts_as_found_and_overrides_older_value() {
-    let tombstone = Object::tombstone(Stamp {
+    let tombstone = Object::tombstone(Timestamp {
         time: 9,
         boot: 1,
         seq: 0,
@@ -296,7 +296,7 @@ fn fails_immediately_if_quorum_is_unreachable() {
     );
     let mut t = Script::of(policy(3, 3, 0), "abc", "");
     t.begin();
-    let failed = Refusal::Failed {
+    let failed = Rejection::Failed {
         message: "broken".to_owned(),
         maybe_applied: false,
     };
@@ -326,10 +326,10 @@ fn fails_at_deadline() {
 fn busy_replica_is_retried_after_backoff() {
     let mut t = Script::of(policy(1, 1, 0), "a", "");
     t.begin();
-    assert_eq!(t.refuses("a", Refusal::Busy), "");
+    assert_eq!(t.refuses("a", Rejection::Busy), "");
     assert_eq!(t.get.next_tick_ms(), Some(5010));
     assert_eq!(t.at(10), "a");
-    t.refuses("a", Refusal::Busy);
+    t.refuses("a", Rejection::Busy);
     assert_eq!(t.at(1000), "BUSY 0 of 1 answered, end");
 }
 
@@ -338,8 +338,8 @@ fn newer_ring_reroutes_rejected_requests() {
     let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
     t.reply("a", found(7));
-    t.refuses("b", Refusal::NotOwner(ring(2)));
-    assert_eq!(t.refuses("c", Refusal::NotOwner(ring(2))), "");
+    t.refuses("b", Rejection::NotOwner(ring(2)));
+    assert_eq!(t.refuses("c", Rejection::NotOwner(ring(2))), "");
     assert_eq!(t.step(Event::Preflist(preflist(2, "dbe", ""))), "b, d, e");
     assert_eq!(t.reply("b", found(7)), "", "a is no longer an owner");
     assert_eq!(t.reply("e", found(7)), "7 [b1:ok e2:ok]");
@@ -367,11 +367,11 @@ fn deferred_owner_is_queried_when_others_cannot_reach_r() {
     type Step = fn(&mut Script) -> String;
     let steps: [(&str, Step); 6] = [
         ("lost", |t| t.lost("a")),
-        ("busy", |t| t.refuses("a", Refusal::Busy)),
-        ("behind", |t| t.refuses("a", Refusal::Behind)),
+        ("busy", |t| t.refuses("a", Rejection::Busy)),
+        ("behind", |t| t.refuses("a", Rejection::Behind)),
         ("emptied", |t| t.reply("a", Answer::CatchingUp(None))),
         ("slow", |t| t.at(HEDGE_MS)),
-        ("moved", |t| t.refuses("a", Refusal::NotOwner(ring(2)))),
+        ("moved", |t| t.refuses("a", Rejection::NotOwner(ring(2)))),
     ];
     for (why, step) in steps {
         let mut t = sparing(0);
@@ -429,7 +429,7 @@ proptest! {
         if let Some(turn) = spares {
             get.spare(&"b".into(), turn, |node| node.as_str() == "c");
         }
-        let mut in_flight: Vec<(NodeName, Role, Ask)> = Vec::new();
+        let mut in_flight: Vec<(NodeName, Role, ReplicaRequestId)> = Vec::new();
         let mut counted: BTreeSet<(NodeName, Role)> = BTreeSet::new();
         let mut absent: BTreeSet<NodeName> = BTreeSet::new();
         let mut newest = None;
@@ -473,8 +473,8 @@ proptest! {
                     let answer = match kind {
                         2 => Answer::NotFound,
                         3 => Answer::CatchingUp(ms.is_multiple_of(2).then(|| value(ms))),
-                        4 => Answer::Refused(Refusal::Busy),
-                        5 => Answer::Refused(Refusal::NotOwner(ring(2))),
+                        4 => Answer::Refused(Rejection::Busy),
+                        5 => Answer::Refused(Rejection::NotOwner(ring(2))),
                         6 | 7 => {
                             let lost = Event::Unreachable { node, ask };
                             decided = get.step(now_ms, lost, &mut effects);

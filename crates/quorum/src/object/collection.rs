@@ -7,11 +7,11 @@
 //! ```
 //!
 //! The key's own object is the collection's metadata record. It has one extra register, the highest
-//! collection version ([`Birth`]). Each field or member is a separate object that records the
-//! collection version it was written under. The metadata record's value register acts as the delete
-//! watermark ("floor"): versions at or below its time are deleted, together with all their
-//! elements. Versions and watermarks compare by time only, and a writer that has seen one writes
-//! the next at least a tick later.
+//! collection version ([`CollectionVersion`]). Each field or member is a separate object that
+//! records the collection version it was written under. The metadata record's value register acts
+//! as the delete watermark ("floor"): versions at or below its time are deleted, together with all
+//! their elements. Versions and watermarks compare by time only, and a writer that has seen one
+//! writes the next at least a tick later.
 //!
 //! A multi-element string ("text") is a counter incremented on several nodes, or a set of siblings.
 //! The value written by SET is its base value and stays in the metadata record's value register.
@@ -21,8 +21,8 @@
 //! Every register is thus a maximum, and an element's visibility depends only on the version that
 //! it records. Metadata records and elements can arrive in any order and any number of times.
 
-use super::{Deadline, Kind, Object, Version};
-use crate::clock::Stamp;
+use super::{Expiry, Kind, Object, Version};
+use crate::clock::Timestamp;
 
 /// The type of a collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -64,18 +64,18 @@ impl Collection {
 /// A collection version: the time at which the collection was created, and its type. The type
 /// breaks ties, so that all replicas choose the same version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Birth {
+pub struct CollectionVersion {
     /// Hybrid time.
     pub time: u64,
     /// The type of the collection.
     pub of: Collection,
 }
 
-impl Birth {
+impl CollectionVersion {
     /// Returns the timestamp by which an expiry refers to this collection version. No write has
     /// this timestamp.
-    pub fn as_stamp(self) -> Stamp {
-        Stamp {
+    pub fn as_stamp(self) -> Timestamp {
+        Timestamp {
             time: self.time,
             boot: 0,
             seq: 0,
@@ -92,22 +92,22 @@ pub(super) enum Link {
     /// The collection's metadata record.
     Head {
         /// The highest collection version seen, whether live or deleted.
-        birth: Birth,
+        birth: CollectionVersion,
         /// Whether the stored expiry time has passed and this replica has purged the element
         /// values. This is local state and is excluded from the digest.
         has_ended: bool,
     },
     /// A field or member, written under this collection version.
-    Part(Birth),
+    Part(CollectionVersion),
 }
 
 /// The collection version to write elements under, based on a quorum read of the key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Under {
+pub enum WriteVersion {
     /// The collection exists and has this version.
-    Birth(Birth),
+    Birth(CollectionVersion),
     /// A new version is needed, with this delete watermark. `None` if the key had no stored state.
-    New(Option<Stamp>),
+    New(Option<Timestamp>),
     /// The key is a string or a collection of another type.
     Other,
 }
@@ -115,8 +115,8 @@ pub enum Under {
 impl Version {
     /// Returns the metadata record of a collection created at the time of `stamp`, with the delete
     /// watermark `floor`.
-    pub fn of_birth(of: Collection, stamp: Stamp, floor: Option<Stamp>) -> Version {
-        let birth = Birth {
+    pub fn of_birth(of: Collection, stamp: Timestamp, floor: Option<Timestamp>) -> Version {
+        let birth = CollectionVersion {
             time: stamp.time,
             of,
         };
@@ -132,7 +132,7 @@ impl Version {
 
     /// Returns the highest collection version in a metadata record, or the version that an element
     /// was written under.
-    pub fn birth(&self) -> Option<Birth> {
+    pub fn birth(&self) -> Option<CollectionVersion> {
         match self.link {
             Link::None => None,
             Link::Head { birth, .. } | Link::Part(birth) => Some(birth),
@@ -145,7 +145,7 @@ impl Version {
     }
 
     /// Returns the key's collection version if it is above the delete watermark. Ignores expiry.
-    pub fn collection(&self) -> Option<Birth> {
+    pub fn collection(&self) -> Option<CollectionVersion> {
         match self.link {
             Link::Head { birth, .. } if birth.time > self.floor() => Some(birth),
             _ => None,
@@ -154,7 +154,7 @@ impl Version {
 
     /// Like [`Version::collection`], but returns `None` if the collection has expired at `now_ms`.
     /// The collection may be empty; only its elements can show that.
-    pub fn collection_at(&self, now_ms: u64) -> Option<Birth> {
+    pub fn collection_at(&self, now_ms: u64) -> Option<CollectionVersion> {
         let has_ended = |at_ms: u64| at_ms <= now_ms;
         self.collection()
             .filter(|_| !self.ends_ms().is_some_and(has_ended))
@@ -178,11 +178,11 @@ impl Version {
 
     /// Returns the expiry if it applies to a collection version above the delete watermark. A
     /// multi-element string also inherits the expiry of its base value.
-    fn deadline_of_births(&self) -> Option<&Deadline> {
-        let is_beneath = |of: Stamp| {
+    fn deadline_of_births(&self) -> Option<&Expiry> {
+        let is_beneath = |of: Timestamp| {
             self.is_text() && self.stamp() == Some(of) && self.kind() != Some(Kind::Tombstone)
         };
-        let lives = |deadline: &&Deadline| match deadline.is_for_birth() {
+        let lives = |deadline: &&Expiry| match deadline.is_for_birth() {
             true => deadline.of.time > self.floor(),
             false => is_beneath(deadline.of),
         };
@@ -192,14 +192,14 @@ impl Version {
     /// Returns the time up to which collection versions expire with `deadline`. For a multi-element
     /// string this includes every version seen: concurrent creators share one string, and a writer
     /// that recreates it raises the watermark above them.
-    fn ends_up_to(&self, deadline: &Deadline) -> u64 {
+    fn ends_up_to(&self, deadline: &Expiry) -> u64 {
         let joined = self.collection().filter(|_| self.is_text());
         let joined = joined.map_or(0, |birth| birth.time);
         deadline.stamp.time.max(joined)
     }
 
     /// Returns the expiry of the current collection, or `None` if the collection was created later.
-    pub(super) fn deadline_of_collection(&self) -> Option<&Deadline> {
+    pub(super) fn deadline_of_collection(&self) -> Option<&Expiry> {
         let birth = self.collection()?;
         self.deadline_of_births()
             .filter(|deadline| birth.time <= self.ends_up_to(deadline))
@@ -207,7 +207,7 @@ impl Version {
 
     /// Returns the time at or below which collection versions are deleted or expired at `now_ms`.
     pub fn buries(&self, now_ms: u64) -> u64 {
-        let passed = |deadline: &&Deadline| deadline.at_ms.is_some_and(|at_ms| at_ms <= now_ms);
+        let passed = |deadline: &&Expiry| deadline.at_ms.is_some_and(|at_ms| at_ms <= now_ms);
         let ended = self.deadline_of_births().filter(passed);
         self.floor()
             .max(ended.map_or(0, |deadline| self.ends_up_to(deadline)))
@@ -215,7 +215,7 @@ impl Version {
 
     /// Returns the Unix time in milliseconds at which version `birth` was deleted or expired, or
     /// `None` if it is still live at `now_ms`.
-    pub fn buried_ms(&self, birth: Birth, now_ms: u64) -> Option<u64> {
+    pub fn buried_ms(&self, birth: CollectionVersion, now_ms: u64) -> Option<u64> {
         if birth.time <= self.floor() {
             return self.stamp().map(|floor| floor.wall_ms());
         }
@@ -256,33 +256,33 @@ impl Version {
 
     /// Returns whether an element written under `birth` must be rejected at `now_ms`, because that
     /// version is deleted, expired or superseded by a live collection of another type.
-    pub fn rejects(&self, birth: Birth, now_ms: u64) -> bool {
-        let is_other = |whole: Birth| whole.of != birth.of && whole > birth;
+    pub fn rejects(&self, birth: CollectionVersion, now_ms: u64) -> bool {
+        let is_other = |whole: CollectionVersion| whole.of != birth.of && whole > birth;
         birth.time <= self.buries(now_ms) || self.collection_at(now_ms).is_some_and(is_other)
     }
 
     /// Returns the version under which to write elements of type `of`. `self` must be the metadata
     /// record returned by a quorum read.
-    pub fn under(&self, of: Collection, now_ms: u64) -> Under {
+    pub fn under(&self, of: Collection, now_ms: u64) -> WriteVersion {
         match self.collection_at(now_ms) {
-            Some(birth) if birth.of == of => Under::Birth(birth),
-            Some(_) => Under::Other,
-            None if self.is_live(now_ms) => Under::Other,
-            None => Under::New(self.all_seen()),
+            Some(birth) if birth.of == of => WriteVersion::Birth(birth),
+            Some(_) => WriteVersion::Other,
+            None if self.is_live(now_ms) => WriteVersion::Other,
+            None => WriteVersion::New(self.all_seen()),
         }
     }
 
     /// Returns the lowest delete watermark that deletes everything this record refers to.
-    pub fn all_seen(&self) -> Option<Stamp> {
-        let birth = self.birth().map(|birth| Stamp::last_of(birth.time));
+    pub fn all_seen(&self) -> Option<Timestamp> {
+        let birth = self.birth().map(|birth| Timestamp::last_of(birth.time));
         let ended = self.deadline_of_births();
-        let ended = ended.map(|deadline| Stamp::last_of(deadline.stamp.time));
+        let ended = ended.map(|deadline| Timestamp::last_of(deadline.stamp.time));
         self.stamp().max(birth).max(ended)
     }
 
     /// Returns the timestamp that a new expiry for the current value or collection must refer to,
     /// or `None` if there is nothing to expire.
-    pub fn ending(&self) -> Option<Stamp> {
+    pub fn ending(&self) -> Option<Timestamp> {
         match self.collection() {
             Some(birth) => Some(birth.as_stamp()),
             None => self.stamp(),
@@ -292,7 +292,7 @@ impl Version {
 
 impl Object {
     /// Creates the metadata record of a new collection. See [`Version::of_birth`].
-    pub fn birth(of: Collection, stamp: Stamp, floor: Option<Stamp>) -> Object {
+    pub fn birth(of: Collection, stamp: Timestamp, floor: Option<Timestamp>) -> Object {
         Object {
             version: Version::of_birth(of, stamp, floor),
             body: bytes::Bytes::new(),
@@ -302,8 +302,8 @@ impl Object {
     /// Creates the metadata record of a multi-element string at the time of `stamp`, with the value
     /// of `self` as its base value. An expiry that was written separately from that value is not
     /// copied; it stays on the replicas that store it.
-    pub fn begun_above(&self, stamp: Stamp) -> Object {
-        let own = |deadline: &Deadline| Some(deadline.of) == self.version.stamp();
+    pub fn begun_above(&self, stamp: Timestamp) -> Object {
+        let own = |deadline: &Expiry| Some(deadline.of) == self.version.stamp();
         let deadline = self.version.deadline.filter(own);
         let deadline = deadline.filter(|deadline| deadline.stamp == deadline.of);
         Object {
@@ -317,7 +317,7 @@ impl Object {
     }
 
     /// Creates an element of collection version `birth`, or its tombstone if `body` is `None`.
-    pub fn part(birth: Birth, stamp: Stamp, body: Option<bytes::Bytes>) -> Object {
+    pub fn part(birth: CollectionVersion, stamp: Timestamp, body: Option<bytes::Bytes>) -> Object {
         let kind = match body {
             Some(_) => Kind::Value,
             None => Kind::Tombstone,
@@ -347,7 +347,7 @@ impl Object {
     }
 }
 
-impl Deadline {
+impl Expiry {
     /// Returns whether this expiry applies to a collection and not to a plain value.
     fn is_for_birth(&self) -> bool {
         (self.of.boot, self.of.seq) == (0, 0)

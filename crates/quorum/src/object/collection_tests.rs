@@ -8,8 +8,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn at(time: u64) -> Stamp {
-    Stamp {
+fn at(time: u64) -> Timestamp {
+    Timestamp {
         time,
         boot: 1,
         seq: 0,
@@ -26,9 +26,9 @@ fn hash(time: u64) -> Object {
     Object::birth(Collection::Hash, at(time), None)
 }
 
-fn birth(time: u64) -> Birth {
+fn birth(time: u64) -> CollectionVersion {
     let of = Collection::Hash;
-    Birth { time, of }
+    CollectionVersion { time, of }
 }
 
 fn field(birth_at: u64, stamp: u64) -> Object {
@@ -36,7 +36,7 @@ fn field(birth_at: u64, stamp: u64) -> Object {
 }
 
 fn ending(of: u64, stamp: u64, at_ms: Option<u64>) -> Object {
-    Object::deadline(Deadline {
+    Object::deadline(Expiry {
         at_ms,
         stamp: at(stamp),
         of: birth(of).as_stamp(),
@@ -149,15 +149,18 @@ fn rule_1_element_visibility_depends_on_its_own_version() {
 fn rule_2_new_version_deletes_all_versions_seen() {
     let under = |head: &Object, of| head.version().under(of, 100);
     let lives = hash(5);
-    assert_eq!(under(&lives, Collection::Hash), Under::Birth(birth(5)));
-    assert_eq!(under(&lives, Collection::Set), Under::Other);
+    assert_eq!(
+        under(&lives, Collection::Hash),
+        WriteVersion::Birth(birth(5))
+    );
+    assert_eq!(under(&lives, Collection::Set), WriteVersion::Other);
     assert_eq!(
         under(&Object::value(at(6), Bytes::new()), Collection::Hash),
-        Under::Other
+        WriteVersion::Other
     );
     // It expired at 50, together with all versions up to time 9.
     let ended = merged(&lives, &ending(5, 9, Some(50)));
-    let Under::New(floor) = under(&ended, Collection::Hash) else {
+    let WriteVersion::New(floor) = under(&ended, Collection::Hash) else {
         panic!("the collection should have expired");
     };
     let anew = merged(&ended, &Object::birth(Collection::Hash, at(10), floor));
@@ -167,7 +170,7 @@ fn rule_2_new_version_deletes_all_versions_seen() {
     let set = Object::birth(Collection::Set, at(5), None);
     let next = Object::birth(Collection::Hash, at(7), set.version().all_seen());
     let again = Object::birth(Collection::Set, at(9), next.version().all_seen());
-    let member = Birth {
+    let member = CollectionVersion {
         time: 5,
         of: Collection::Set,
     };
@@ -181,7 +184,7 @@ fn rule_3_delete_and_expiry_are_ordered_after_the_version() {
     for kills in [Object::tombstone(at(4)), Object::value(at(4), Bytes::new())] {
         assert_eq!(
             lives.version().refuses(kills.version()),
-            Some(Stamp::last_of(9))
+            Some(Timestamp::last_of(9))
         );
     }
     assert_eq!(
@@ -225,7 +228,7 @@ fn rule_4_replica_rejects_elements_of_deleted_versions() {
 #[test]
 fn rule_5_versions_and_watermarks_compare_by_time_only() {
     let floor = |boot| {
-        Object::tombstone(Stamp {
+        Object::tombstone(Timestamp {
             time: 5,
             boot,
             seq: 0,
@@ -334,12 +337,12 @@ impl Simulation {
         by: usize,
         seen: u64,
         part: Option<u8>,
-        make: impl Fn(Stamp) -> Object,
-    ) -> Option<Stamp> {
+        make: impl Fn(Timestamp) -> Object,
+    ) -> Option<Timestamp> {
         let two = self.two();
         self.clocks[by] = self.clocks[by].max(seen) + 1;
         'again: loop {
-            let stamp = Stamp {
+            let stamp = Timestamp {
                 time: self.clocks[by],
                 boot: by as u64 + 1,
                 seq: 0,
@@ -394,17 +397,17 @@ impl Simulation {
             let (is_empty, head) = (self.model().of.is_none(), self.read().head);
             let head = head.map(|head| *head.version()).unwrap_or_default();
             let under = match head.under(of, self.now_ms) {
-                Under::Other if is_empty => Under::New(head.all_seen()),
+                WriteVersion::Other if is_empty => WriteVersion::New(head.all_seen()),
                 under => under,
             };
             let birth = match under {
-                Under::Birth(birth) => birth,
-                Under::Other => return,
-                Under::New(floor) => {
+                WriteVersion::Birth(birth) => birth,
+                WriteVersion::Other => return,
+                WriteVersion::New(floor) => {
                     let seen = floor.map_or(0, |floor| floor.time);
                     let begun = self.put(by, seen, None, |stamp| Object::birth(of, stamp, floor));
                     let time = begun.expect("only parts are rejected").time;
-                    Birth { time, of }
+                    CollectionVersion { time, of }
                 }
             };
             let body = Bytes::copy_from_slice(&[value]);
@@ -427,7 +430,7 @@ impl Simulation {
                 return;
             };
             let time = self.clocks[by].max(seen.time) + 1;
-            let birth = Birth { time, ..birth };
+            let birth = CollectionVersion { time, ..birth };
             let make = |stamp| Object::part(birth, stamp, None);
             if self.put(by, time, Some(part), make).is_some() {
                 return;
@@ -503,7 +506,7 @@ impl Simulation {
         let seen = head.version().newest();
         let ends = |stamp| {
             let of = of.as_stamp();
-            merged(&head, &Object::deadline(Deadline { at_ms, stamp, of }))
+            merged(&head, &Object::deadline(Expiry { at_ms, stamp, of }))
         };
         self.put(by, seen, None, ends);
     }

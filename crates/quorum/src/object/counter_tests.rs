@@ -53,7 +53,7 @@ impl Simulation {
                     };
                     let begun = self.put(by, seen.map_or(0, |seen| seen.time), None, make);
                     let time = begun.expect("only parts are rejected").time;
-                    Birth { time, of: TEXT }
+                    CollectionVersion { time, of: TEXT }
                 }
             };
             let make = |stamp| Object::part(birth, stamp, Some(bytes_of(sum)));
@@ -68,7 +68,7 @@ impl Simulation {
         let Some(head) = self.read().head else { return };
         let of = head.version().ending().unwrap();
         let seen = head.version().newest();
-        let ends = |stamp| merged(&head, &Object::deadline(Deadline { at_ms, stamp, of }));
+        let ends = |stamp| merged(&head, &Object::deadline(Expiry { at_ms, stamp, of }));
         self.put(by, seen, None, ends);
     }
 }
@@ -134,13 +134,13 @@ fn set_replaces_all_counter_elements() {
         (version.ends_ms(), counted.body()),
         (Some(50), value.body())
     );
-    let birth = |time| Birth { time, of: TEXT };
+    let birth = |time| CollectionVersion { time, of: TEXT };
     let part = |born, stamp| Object::part(birth(born), at(stamp), Some(bytes_of(1)));
     assert!(version.holds(part(5, 6).version(), 49) && !version.holds(part(5, 6).version(), 50));
     assert!(!version.rejects(birth(5), 49) && version.rejects(birth(5), 50));
     assert_eq!(
         version.refuses(Object::tombstone(at(4)).version()),
-        Some(Stamp::last_of(5))
+        Some(Timestamp::last_of(5))
     );
     let set = merged(&counted, &Object::value(at(8), bytes_of(2)));
     assert!(set.version().is_live(60) && !set.version().holds(part(5, 9).version(), 0));

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::collection::Link;
 use super::{Kind, Object, Version};
-use crate::clock::Stamp;
+use crate::clock::Timestamp;
 
 impl Version {
     /// Returns the registers above the hybrid time `floor`, or `None` if there are none.
@@ -61,7 +61,7 @@ impl Object {
     /// Restamps an encoded object with `stamp` if it was written at or below `floor`. This
     /// preserves data that the flush did not apply to, such as that of a joining node. Returns
     /// `None` if there is no readable value to preserve.
-    pub fn lifted(encoded: &Bytes, floor: u64, stamp: Stamp) -> Option<Bytes> {
+    pub fn lifted(encoded: &Bytes, floor: u64, stamp: Timestamp) -> Option<Bytes> {
         let mut object = Object::decode(encoded.clone()).ok()?;
         if object.version.is_part() || object.version.collection().is_some() {
             return object.lifted_with_birth(floor, stamp);
@@ -85,7 +85,7 @@ impl Object {
 
     /// Maps all collection versions at or below `floor` to one version at the time of `stamp`. A
     /// metadata record loses its value register.
-    fn lifted_with_birth(mut self, floor: u64, stamp: Stamp) -> Option<Bytes> {
+    fn lifted_with_birth(mut self, floor: u64, stamp: Timestamp) -> Option<Bytes> {
         let is_part = self.version.is_part();
         if is_part && self.version.kind() != Some(Kind::Value) {
             return None;
@@ -99,7 +99,7 @@ impl Object {
         birth.time = stamp.time;
         let of = birth.as_stamp();
         if is_part {
-            let lifted = |(old, kind): (Stamp, Kind)| (old.max(stamp), kind);
+            let lifted = |(old, kind): (Timestamp, Kind)| (old.max(stamp), kind);
             self.version.value = self.version.value.map(lifted);
         } else {
             self.version.value = None;
@@ -116,10 +116,10 @@ impl Object {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::object::{Collection, Deadline};
+    use crate::object::{Collection, Expiry};
 
-    fn at(time: u64) -> Stamp {
-        Stamp {
+    fn at(time: u64) -> Timestamp {
+        Timestamp {
             time,
             boot: 1,
             seq: 0,
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn expiry_is_flushed_only_with_its_value() {
-        let deadline = Deadline {
+        let deadline = Expiry {
             at_ms: Some(99),
             stamp: at(9),
             of: at(7),

@@ -19,13 +19,15 @@
 
 use rkv_ring::{NodeName, Preflist, RingId};
 
-use super::{Answer, Draft, Effect, Effects, Event, Extent};
-use crate::clock::{Clock, Stamp};
+use super::{Answer, Effect, Effects, Event, Extent, WriteOp};
+use crate::clock::{Clock, Timestamp};
 use crate::object::Object;
-use crate::outcome::{ErrorKind, FINISHED, PutOutcome, QuorumError, ResultWord};
+use crate::outcome::{ErrorKind, FINISHED, PutOutcome, QuorumError, ReplicaStatus};
 use crate::policy::{PutPolicy, majority};
-use crate::roster::{Ask, Awaited, Refusal, ReplicaState, ReplicaTracker, Status};
 use crate::tally::{Role, Tally};
+use crate::tracker::{
+    PendingRequests, Rejection, ReplicaRequestId, ReplicaState, ReplicaTracker, Status,
+};
 
 /// Maximum number of times that a put is restamped before it fails. Only a concurrent write can
 /// make another round necessary.
@@ -67,8 +69,8 @@ struct Hint {
 pub(crate) struct FullPut {
     policy: PutPolicy,
     me: NodeName,
-    draft: Draft,
-    stamp: Stamp,
+    draft: WriteOp,
+    stamp: Timestamp,
     tracker: ReplicaTracker<Reply>,
     hints: Vec<Hint>,
     /// Nodes that lack the value that the expiry applies to.
@@ -90,8 +92,8 @@ impl FullPut {
     pub(crate) fn new(
         policy: PutPolicy,
         preflist: &Preflist,
-        draft: Draft,
-        stamp: Stamp,
+        draft: WriteOp,
+        stamp: Timestamp,
         me: NodeName,
     ) -> FullPut {
         FullPut {
@@ -116,7 +118,7 @@ impl FullPut {
         self.tracker.ring
     }
 
-    pub(crate) fn awaited(&self) -> Awaited<'_> {
+    pub(crate) fn awaited(&self) -> PendingRequests<'_> {
         self.tracker.pending()
     }
 
@@ -211,7 +213,14 @@ impl FullPut {
     }
 
     /// Handles a reply. A reply to a superseded request is for an earlier timestamp and is ignored.
-    fn on_reply(&mut self, now_ms: u64, node: &NodeName, ask: Ask, answer: Answer, clock: &Clock) {
+    fn on_reply(
+        &mut self,
+        now_ms: u64,
+        node: &NodeName,
+        ask: ReplicaRequestId,
+        answer: Answer,
+        clock: &Clock,
+    ) {
         let (reply, superseded_by) = match answer {
             Answer::Stored => (Reply::Stored, None),
             Answer::Newer(held) if held == self.stamp => (Reply::Stored, None),
@@ -230,8 +239,8 @@ impl FullPut {
     }
 
     /// Handles [`Answer::Lacks`] by resending an expiry once, together with its value.
-    fn lacks(&mut self, now_ms: u64, node: &NodeName, ask: Ask) {
-        if matches!(self.draft, Draft::Part { .. }) {
+    fn lacks(&mut self, now_ms: u64, node: &NodeName, ask: ReplicaRequestId) {
+        if matches!(self.draft, WriteOp::Part { .. }) {
             // The replica's state covers the write. No fallback may store it instead; the caller
             // has to read the key again.
             if let Some(state) = self.tracker.awaited(node, ask) {
@@ -241,7 +250,7 @@ impl FullPut {
             return;
         }
         if self.lacking.contains(node) {
-            let refusal = Refusal::Failed {
+            let refusal = Rejection::Failed {
                 message: "the replica still lacks the value after it was resent".to_owned(),
                 maybe_applied: false,
             };
@@ -254,7 +263,7 @@ impl FullPut {
     }
 
     /// Restamps the write above `held` and resends it, even to replicas that stored the older one.
-    fn restamp(&mut self, held: Stamp, clock: &Clock) {
+    fn restamp(&mut self, held: Timestamp, clock: &Clock) {
         if self.phase != Phase::Collecting || self.fail_at_ms.is_some() {
             return;
         }
@@ -513,11 +522,11 @@ fn is_stored(state: &ReplicaState<Reply>) -> bool {
     state.answer() == Some(&Reply::Stored)
 }
 
-fn word(reply: &Reply) -> ResultWord {
+fn word(reply: &Reply) -> ReplicaStatus {
     match reply {
-        Reply::Stored => ResultWord::Ok,
-        Reply::Newer => ResultWord::Stale,
-        Reply::Floor => ResultWord::Error("catching up".to_owned()),
+        Reply::Stored => ReplicaStatus::Ok,
+        Reply::Newer => ReplicaStatus::Stale,
+        Reply::Floor => ReplicaStatus::Error("catching up".to_owned()),
     }
 }
 

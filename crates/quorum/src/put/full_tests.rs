@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use rkv_ring::{ClusterId, Epoch, Partition, Place};
+use rkv_ring::{ClusterId, Epoch, Partition, ReplicaPosition};
 
 use super::*;
-use crate::object::Birth;
+use crate::object::CollectionVersion;
 
 fn ring(epoch: u64) -> RingId {
     RingId {
@@ -20,7 +20,7 @@ fn ring(epoch: u64) -> RingId {
 /// Builds a preference list with one letter per node. Upper case means that the node is down.
 fn preflist(epoch: u64, places: &str, fallbacks: &str) -> Preflist {
     let name = |c: char| NodeName::from(c.to_ascii_lowercase().to_string());
-    let place = |(replica, c): (u8, char)| Place {
+    let place = |(replica, c): (u8, char)| ReplicaPosition {
         replica,
         node: name(c),
         up: c.is_lowercase(),
@@ -42,8 +42,8 @@ fn policy(n: u8, w: u8, pw: u8) -> PutPolicy {
     }
 }
 
-fn stamp(time: u64) -> Stamp {
-    Stamp {
+fn stamp(time: u64) -> Timestamp {
+    Timestamp {
         time,
         boot: 9,
         seq: 0,
@@ -54,7 +54,7 @@ struct Script {
     put: FullPut,
     clock: Clock,
     now_ms: u64,
-    asks: BTreeMap<NodeName, Vec<Ask>>,
+    asks: BTreeMap<NodeName, Vec<ReplicaRequestId>>,
 }
 
 fn outcome(decided: Result<PutOutcome, QuorumError>) -> String {
@@ -71,7 +71,7 @@ fn outcome(decided: Result<PutOutcome, QuorumError>) -> String {
 impl Script {
     /// Node `a` coordinates.
     fn of(policy: PutPolicy, places: &str, fallbacks: &str) -> Script {
-        let draft = Draft::Value {
+        let draft = WriteOp::Value {
             body: Bytes::from_static(b"x"),
             at_ms: None,
         };
@@ -127,7 +127,7 @@ impl Script {
         }
     }
 
-    fn ask(&self, node: &str, back: usize) -> Ask {
+    fn ask(&self, node: &str, back: usize) -> ReplicaRequestId {
         let asks = &self.asks[&NodeName::from(node)];
         asks[asks.len() - 1 - back]
     }
@@ -146,14 +146,14 @@ impl Script {
         self.reply(node, Answer::Stored)
     }
 
-    fn refuses(&mut self, node: &str, refusal: Refusal) -> String {
+    fn refuses(&mut self, node: &str, refusal: Rejection) -> String {
         self.reply(node, Answer::Refused(refusal))
     }
 
     fn fails(&mut self, node: &str, maybe_applied: bool) -> String {
         self.refuses(
             node,
-            Refusal::Failed {
+            Rejection::Failed {
                 message: "disk full".to_owned(),
                 maybe_applied,
             },
@@ -368,14 +368,14 @@ fn busy_replica_is_retried_with_backoff_and_without_fallback() {
     t.begin();
     t.stored("a");
     t.stored("c");
-    assert_eq!(t.refuses("b", Refusal::Busy), "");
+    assert_eq!(t.refuses("b", Rejection::Busy), "");
     assert_eq!(t.put.next_tick_ms(), Some(5010));
     assert_eq!(t.at(9), "");
     assert_eq!(t.at(10), "b@100");
-    assert_eq!(t.refuses("b", Refusal::Busy), "");
+    assert_eq!(t.refuses("b", Rejection::Busy), "");
     assert_eq!(t.put.next_tick_ms(), Some(5030));
     assert_eq!(t.at(30), "b@100");
-    assert_eq!(t.refuses("b", Refusal::Behind), "");
+    assert_eq!(t.refuses("b", Rejection::Behind), "");
     assert_eq!(t.put.next_tick_ms(), Some(5070));
     assert_eq!(t.at(70), "b@100");
     assert_eq!(t.stored("b"), "ok@100 [a0:ok b1:ok c2:ok], end");
@@ -392,7 +392,7 @@ fn busy_is_returned_only_if_write_was_never_retried() {
         "",
     );
     t.begin();
-    t.refuses("a", Refusal::Busy);
+    t.refuses("a", Rejection::Busy);
     assert_eq!(
         t.at(5),
         "BUSY 0 of 1 answered; the write was not applied, end"
@@ -406,9 +406,9 @@ fn busy_is_returned_only_if_write_was_never_retried() {
         "",
     );
     twice.begin();
-    twice.refuses("a", Refusal::Busy);
+    twice.refuses("a", Rejection::Busy);
     twice.at(10);
-    twice.refuses("a", Refusal::Busy);
+    twice.refuses("a", Rejection::Busy);
     let unknown = "UNKNOWN 0 of 1 answered; the write may have been applied";
     assert_eq!(twice.at(15), format!("{unknown}, end"), "it was sent twice");
 }
@@ -418,7 +418,7 @@ fn newer_ring_reroutes_rejected_requests() {
     let mut t = Script::of(policy(3, 2, 0), "abc", "");
     t.begin();
     assert_eq!(t.stored("c"), "");
-    assert_eq!(t.refuses("a", Refusal::NotOwner(ring(2))), "");
+    assert_eq!(t.refuses("a", Rejection::NotOwner(ring(2))), "");
     assert_eq!(t.lost("b", true), "", "a newer ring may add owners");
     assert_eq!(
         t.step(Event::Preflist(preflist(2, "bda", ""))),
@@ -472,7 +472,7 @@ fn not_applied_is_reported_only_if_certain() {
                 "sent" => t.lost(node, true),
                 "failed" => t.fails(node, false),
                 "torn" => t.fails(node, true),
-                "moved" => t.refuses(node, Refusal::NotOwner(ring(2))),
+                "moved" => t.refuses(node, Rejection::NotOwner(ring(2))),
                 _ => String::new(),
             };
             if !output.is_empty() {
@@ -550,14 +550,14 @@ fn hint_moves_to_another_node_if_its_holder_fails() {
 fn drafts_produce_matching_objects() {
     let s = stamp(7);
     let body = Bytes::from_static(b"x");
-    let value = Draft::Value {
+    let value = WriteOp::Value {
         body: body.clone(),
         at_ms: Some(3),
     }
     .stamped(s);
     assert_eq!(value, Object::value_until(s, body, 3));
-    assert_eq!(Draft::Tombstone.stamped(s), Object::tombstone(s));
-    let deadline = Draft::Deadline {
+    assert_eq!(WriteOp::Tombstone.stamped(s), Object::tombstone(s));
+    let deadline = WriteOp::Deadline {
         at_ms: None,
         of: stamp(1),
         value: Object::value(stamp(1), Bytes::from_static(b"x")),
@@ -575,7 +575,7 @@ fn drafts_produce_matching_objects() {
 
 #[test]
 fn expiry_includes_value_only_for_replicas_that_lack_it() {
-    let draft = Draft::Deadline {
+    let draft = WriteOp::Deadline {
         at_ms: Some(5),
         of: stamp(7),
         value: Object::value(stamp(7), Bytes::from_static(b"x")),
@@ -618,8 +618,8 @@ fn expiry_includes_value_only_for_replicas_that_lack_it() {
 #[test]
 fn element_of_deleted_version_is_not_sent_to_fallbacks() {
     let of = crate::object::Collection::Hash;
-    let draft = Draft::Part {
-        birth: Birth { time: 50, of },
+    let draft = WriteOp::Part {
+        birth: CollectionVersion { time: 50, of },
         body: None,
     };
     let part = || {
@@ -649,12 +649,12 @@ fn element_of_deleted_version_is_not_sent_to_fallbacks() {
 #[derive(Default)]
 struct World {
     /// In-flight requests: destination, role, request ID, timestamp and hinted owners.
-    in_flight: Vec<(NodeName, Role, Ask, Stamp, Vec<NodeName>)>,
+    in_flight: Vec<(NodeName, Role, ReplicaRequestId, Timestamp, Vec<NodeName>)>,
     /// Writes acknowledged to the state machine: node, role and timestamp.
-    acknowledged: BTreeSet<(NodeName, Role, Stamp)>,
+    acknowledged: BTreeSet<(NodeName, Role, Timestamp)>,
     /// Writes stored, whether or not they were acknowledged.
-    on_disk: BTreeSet<(NodeName, Role, Stamp)>,
-    hinted: BTreeSet<(NodeName, Stamp)>,
+    on_disk: BTreeSet<(NodeName, Role, Timestamp)>,
+    hinted: BTreeSet<(NodeName, Timestamp)>,
     done: Vec<Result<PutOutcome, QuorumError>>,
     finished: usize,
 }
@@ -688,22 +688,22 @@ impl World {
     fn answer(&mut self, at: usize, kind: u8, ms: u64) -> Event {
         let (node, role, ask, stamp, hint_for) = self.in_flight.remove(at);
         let here = (node.clone(), role, stamp);
-        let above = Stamp {
+        let above = Timestamp {
             time: ms * 50 + 7,
             ..stamp
         };
         let answer = match kind {
             2 => Answer::Newer(above),
             3 => Answer::Floor(above),
-            4 => Answer::Refused(Refusal::Busy),
-            5 => Answer::Refused(Refusal::NotOwner(ring(2))),
+            4 => Answer::Refused(Rejection::Busy),
+            5 => Answer::Refused(Rejection::NotOwner(ring(2))),
             6 => {
                 let maybe_applied = ms.is_multiple_of(2);
                 if maybe_applied {
                     self.on_disk.insert(here);
                 }
                 let message = "broken".to_owned();
-                Answer::Refused(Refusal::Failed {
+                Answer::Refused(Rejection::Failed {
                     message,
                     maybe_applied,
                 })
@@ -747,7 +747,7 @@ proptest! {
         let mut put = FullPut::new(
             policy(3, w, pw),
             &preflist(1, &alike(&places), &fallbacks),
-            Draft::Tombstone,
+            WriteOp::Tombstone,
             stamp(100),
             "a".into(),
         );
@@ -789,7 +789,7 @@ proptest! {
                     world.acknowledged.contains(&(node.clone(), role, outcome.stamp))
                 };
                 let good: Vec<_> = outcome.replicas.iter()
-                    .filter(|r| r.result == ResultWord::Ok)
+                    .filter(|r| r.result == ReplicaStatus::Ok)
                     .collect();
                 prop_assert!(good.len() >= usize::from(w) && outcome.replicas.len() <= 3);
                 prop_assert!(good.iter().all(|r| holds(&r.node, r.role)));

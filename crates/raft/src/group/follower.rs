@@ -9,7 +9,7 @@ use crate::event::Effect;
 use crate::id::{Position, ReplicaId};
 use crate::members::Members;
 use crate::message::{Append, Message};
-use crate::record::{Base, Record};
+use crate::record::{Record, SnapshotMeta};
 
 impl Group {
     pub(super) fn handle_append(&mut self, from: ReplicaId, append: Append) {
@@ -111,7 +111,7 @@ impl Group {
     pub(super) fn bootstrap(&mut self, members: Members) {
         if self.core.last() == Position::default() {
             let at = Position { term: 1, index: 1 };
-            let base = Base {
+            let base = SnapshotMeta {
                 at,
                 time_ms: 0,
                 members,
@@ -126,7 +126,7 @@ impl Group {
 
     /// Replaces the state with the received snapshot at `base`, or discards the snapshot if it is
     /// obsolete.
-    pub(super) fn install(&mut self, base: Base) {
+    pub(super) fn install(&mut self, base: SnapshotMeta) {
         let index = base.at.index;
         let is_old = self.leading.is_some() || index <= self.last_applied;
         if is_old || !self.core.install(&base) {
@@ -142,7 +142,7 @@ impl Group {
     }
 
     /// Makes `base` the start of the log. Later entries are kept if they are consistent with it.
-    fn reset_base(&mut self, base: Base) {
+    fn reset_base(&mut self, base: SnapshotMeta) {
         self.last_applied = base.at.index;
         self.synced = base.at.index;
         let first = self.log.base().at.index + 1;

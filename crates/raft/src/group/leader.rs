@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::Group;
 use super::reads::Reads;
-use crate::event::{Effect, Refusal};
+use crate::event::{Effect, Rejection};
 use crate::id::{Position, ReplicaId, RequestId};
 use crate::message::{Append, Message};
 use crate::progress::{Progress, ProgressState};
@@ -62,11 +62,11 @@ impl Group {
         self.is_asleep = false;
         self.inquired_at = self.now;
         for (_, request) in leading.requests {
-            let why = Refusal::Unsure;
+            let why = Rejection::Unsure;
             self.out.push(Effect::Refused { request, why });
         }
         for request in leading.reads.requests() {
-            let why = Refusal::NotLeader { leader: None };
+            let why = Rejection::NotLeader { leader: None };
             self.out.push(Effect::Refused { request, why });
         }
         self.discard_own_removal();

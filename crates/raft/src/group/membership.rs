@@ -6,7 +6,7 @@ use super::Group;
 use crate::entry::Content;
 use crate::event::Effect;
 use crate::fault::Fault;
-use crate::id::{ReplicaId, Site};
+use crate::id::{ReplicaId, StoreAddress};
 use crate::members::Members;
 
 /// Maximum number of entries by which a member may lag and still count as caught up.
@@ -16,7 +16,7 @@ const MAX_CAUGHT_UP_LAG: u64 = 256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Step {
     /// Make exactly these stores the learners.
-    SetLearners(BTreeSet<Site>),
+    SetLearners(BTreeSet<StoreAddress>),
     /// Make exactly these replicas the voters.
     SetVoters(BTreeSet<ReplicaId>),
     /// Transfer leadership to a voter that remains in the group.
@@ -32,14 +32,16 @@ enum Step {
 /// 4. The voters change only if a majority of the new set is caught up.
 fn next_step(
     members: &Members,
-    target: &[Site],
+    target: &[StoreAddress],
     leader: &ReplicaId,
     is_caught_up: impl Fn(&ReplicaId) -> bool,
 ) -> Option<Step> {
     let is_wanted = |id: &ReplicaId| target.contains(&id.site);
-    let votes = |site: &&Site| members.voters.iter().any(|id| id.site == **site);
-    let missing: BTreeSet<Site> = target.iter().filter(|site| !votes(site)).cloned().collect();
-    let learning: BTreeSet<Site> = members.learners.iter().map(|id| id.site.clone()).collect();
+    let votes = |site: &&StoreAddress| members.voters.iter().any(|id| id.site == **site);
+    let missing: BTreeSet<StoreAddress> =
+        target.iter().filter(|site| !votes(site)).cloned().collect();
+    let learning: BTreeSet<StoreAddress> =
+        members.learners.iter().map(|id| id.site.clone()).collect();
     if missing != learning {
         return Some(Step::SetLearners(missing));
     }
@@ -69,7 +71,7 @@ impl Group {
         self.log.members_index() <= self.last_applied && !self.log.members().is_joint()
     }
 
-    pub(super) fn set_target(&mut self, target: Vec<Site>) {
+    pub(super) fn set_target(&mut self, target: Vec<StoreAddress>) {
         if self.target != target {
             let is_first = self.target.is_empty();
             self.target = target;
@@ -131,13 +133,13 @@ impl Group {
     pub fn is_placed(&self) -> bool {
         let members = self.log.members();
         let is_settled = self.is_settled() && members.learners.is_empty();
-        let sites: BTreeSet<&Site> = members.voters.iter().map(|id| &id.site).collect();
+        let sites: BTreeSet<&StoreAddress> = members.voters.iter().map(|id| &id.site).collect();
         self.leading.is_some() && is_settled && sites == self.target.iter().collect()
     }
 
     /// Proposes `sites` as the learners. Each new learner gets a fresh replica number, even if its
     /// store was a member before.
-    fn set_learners(&mut self, sites: BTreeSet<Site>) {
+    fn set_learners(&mut self, sites: BTreeSet<StoreAddress>) {
         let mut members = self.log.members().clone();
         members.learners.retain(|id| sites.contains(&id.site));
         for site in sites {

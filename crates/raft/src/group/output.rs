@@ -6,7 +6,7 @@ use crate::event::Effect;
 use crate::id::RequestId;
 use crate::members::Members;
 use crate::progress::ProgressState;
-use crate::record::{Base, Record};
+use crate::record::{Record, SnapshotMeta};
 
 /// Each compaction costs a write, so it waits until the log reaches `keep_bytes` divided by this.
 const COMPACTION_DIVISOR: usize = 16;
@@ -118,7 +118,7 @@ impl Group {
         kept.min().unwrap_or(u64::MAX)
     }
 
-    pub(super) fn compact_to(&mut self, base: Base) {
+    pub(super) fn compact_to(&mut self, base: SnapshotMeta) {
         let first = self.log.base().at.index + 1;
         let last = base.at.index.min(self.log.last());
         if first <= last {

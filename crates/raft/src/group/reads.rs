@@ -2,7 +2,7 @@
 //! reads.
 
 use super::Group;
-use crate::event::{Effect, Refusal};
+use crate::event::{Effect, Rejection};
 use crate::fault::Fault;
 use crate::id::{ReplicaId, RequestId};
 use crate::message::Message;
@@ -52,7 +52,7 @@ impl Group {
             Some(leading) => leading.reads.waiting.push(Reader::Request(request)),
             None => {
                 let leader = self.leader.clone();
-                let why = Refusal::NotLeader { leader };
+                let why = Rejection::NotLeader { leader };
                 self.out.push(Effect::Refused { request, why });
             }
         }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use rkv_raft::{
-    Append, Base, Content, Effect, Entry, Event, Group, Members, Message, Options, Position,
-    Proposal, Refusal, ReplicaId, RequestId, Role, Saved, Site, StoreId, Vote,
+    Append, Content, Effect, Entry, Event, Group, Members, Message, Options, PersistentState,
+    Position, Proposal, Rejection, ReplicaId, RequestId, Role, SnapshotMeta, StoreAddress, StoreId,
+    Vote,
 };
 use rkv_ring::NodeName;
 
 fn replica(name: &str, number: u64) -> ReplicaId {
-    let site = Site {
+    let site = StoreAddress {
         node: NodeName::from(name),
         store: StoreId(number),
     };
@@ -24,7 +25,7 @@ struct Cluster {
     groups: BTreeMap<ReplicaId, Group>,
     applied: BTreeMap<ReplicaId, Vec<Bytes>>,
     completed: Vec<RequestId>,
-    refused: Vec<(RequestId, Refusal)>,
+    refused: Vec<(RequestId, Rejection)>,
     leaders: Vec<ReplicaId>,
     stopped: Vec<ReplicaId>,
     options: Options,
@@ -41,14 +42,14 @@ impl Cluster {
     fn of(voters: &[ReplicaId]) -> Cluster {
         let mut cluster = Cluster::default();
         for voter in voters {
-            cluster.open(voter, Saved::default());
+            cluster.open(voter, PersistentState::default());
             let members = Members::of(voters.iter().cloned());
             cluster.step(voter, Event::Found(members));
         }
         cluster
     }
 
-    fn open(&mut self, id: &ReplicaId, saved: Saved) {
+    fn open(&mut self, id: &ReplicaId, saved: PersistentState) {
         let options = self.options.clone();
         let group = Group::open(id.clone(), saved, id.number, self.now, options);
         self.groups.insert(id.clone(), group.unwrap());
@@ -174,7 +175,7 @@ fn follower_redirects_to_the_leader() {
     let leader = Some(leader);
     assert_eq!(
         cluster.refused,
-        [(RequestId(1), Refusal::NotLeader { leader })]
+        [(RequestId(1), Rejection::NotLeader { leader })]
     );
 }
 
@@ -198,7 +199,7 @@ fn read_waits_for_a_majority() {
     );
     assert_eq!(cluster.completed, [RequestId(1)]);
     cluster.wait(|cluster| !cluster.refused.is_empty());
-    let why = Refusal::NotLeader { leader: None };
+    let why = Rejection::NotLeader { leader: None };
     assert_eq!(cluster.refused, [(RequestId(2), why)]);
 }
 
@@ -316,12 +317,12 @@ fn leader_with_uncommitted_self_removal_can_campaign() {
     let entries: Vec<Bytes> = contents.map(|content| entry(content).encode()).into();
     let mut cluster = Cluster::default();
     for (id, has) in [(&a, 2), (&c, 3), (&d, 2)] {
-        let saved = Saved {
+        let saved = PersistentState {
             vote: Vote {
                 term: 2,
                 candidate: c.number,
             },
-            base: Base {
+            base: SnapshotMeta {
                 at: Position { term: 1, index: 1 },
                 time_ms: 0,
                 members: old.clone(),
@@ -362,12 +363,12 @@ fn forced_recovery_keeps_the_survivors_whole_log() {
         };
         entry.encode()
     });
-    let saved = Saved {
+    let saved = PersistentState {
         vote: Vote {
             term: 5,
             candidate: 2,
         },
-        base: Base {
+        base: SnapshotMeta {
             at: Position { term: 1, index: 1 },
             time_ms: 0,
             members: old,
@@ -412,7 +413,7 @@ fn learner_is_promoted_only_after_catching_up() {
     cluster.propose(&leader, 1, b"one");
     let gone = cluster.groups.keys().find(|id| **id != leader).unwrap();
     let stay = cluster.groups.keys().filter(|id| *id != gone);
-    let mut target: Vec<Site> = stay.map(|id| id.site.clone()).collect();
+    let mut target: Vec<StoreAddress> = stay.map(|id| id.site.clone()).collect();
     target.push(replica("d", 4).site);
     let before = cluster.groups[&leader].status().members.voters;
     cluster.step(&leader, Event::Target(target));
@@ -425,7 +426,7 @@ fn learner_is_promoted_only_after_catching_up() {
         "the unresponsive learner is not promoted"
     );
     let new = members.learners.first().unwrap().clone();
-    cluster.open(&new, Saved::default());
+    cluster.open(&new, PersistentState::default());
     // Wake the quiesced group.
     cluster.propose(&leader, 2, b"two");
     cluster.wait(|cluster| {
@@ -444,7 +445,7 @@ fn uncommitted_proposals_are_bounded() {
     cluster.options.pending_bytes = 1_000;
     let all = [replica("a", 1), replica("b", 2), replica("c", 3)];
     for id in &all {
-        cluster.open(id, Saved::default());
+        cluster.open(id, PersistentState::default());
         cluster.step(id, Event::Found(Members::of(all.iter().cloned())));
     }
     let leader = cluster.leader();
@@ -453,6 +454,6 @@ fn uncommitted_proposals_are_bounded() {
         cluster.propose(&leader, number, &[0; 100]);
     }
     let refused = cluster.refused.iter();
-    let busy = refused.filter(|(_, why)| *why == Refusal::Busy).count();
+    let busy = refused.filter(|(_, why)| *why == Rejection::Busy).count();
     assert!((85..100).contains(&busy), "{busy} of 100 were rejected");
 }

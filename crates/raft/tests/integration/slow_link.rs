@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use rkv_raft::{
-    Effect, Event, Group, Members, Message, Options, Proposal, ReplicaId, RequestId, Saved, Site,
-    StoreId, TrafficClass,
+    Effect, Event, Group, Members, Message, Options, PersistentState, Proposal, ReplicaId,
+    RequestId, StoreAddress, StoreId, TrafficClass,
 };
 
 /// 10 Mbit/s.
@@ -38,7 +38,7 @@ struct Cluster {
 impl Cluster {
     fn new() -> Cluster {
         let replica = |number: u64| ReplicaId {
-            site: Site {
+            site: StoreAddress {
                 node: format!("n{number}").into(),
                 store: StoreId(number),
             },
@@ -48,7 +48,7 @@ impl Cluster {
         let open = |id: &ReplicaId| {
             Group::open(
                 id.clone(),
-                Saved::default(),
+                PersistentState::default(),
                 id.number,
                 0,
                 Options::default(),

@@ -140,11 +140,11 @@ pub(super) fn resolve(args: &[Bytes]) -> Result<usize, CommandError> {
 mod tests {
     use super::*;
     use crate::command::tests::request;
-    use crate::refusals;
+    use crate::unsupported;
 
     #[test]
     fn every_command_has_an_acl_category() {
-        for refused in refusals::all() {
+        for refused in unsupported::all() {
             assert!(!named(refused.name).is_empty(), "{}", refused.name);
         }
         assert_eq!(BY_TEXT.len(), ALL.len(), "duplicate command");

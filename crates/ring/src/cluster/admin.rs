@@ -9,7 +9,7 @@ use super::message::{AdminReply, AdminRequest, Body};
 use super::proposal::{Operation, Origin, Pending};
 use super::{Cluster, Effect, RESEND_MS, Target};
 use crate::claimant;
-use crate::plan::{self, Refusal};
+use crate::plan::{self, AdminError};
 use crate::ring::Epoch;
 
 /// An operator request received by this node.
@@ -29,7 +29,7 @@ enum State {
     Forwarded,
     /// The claimant has replied; waiting for this node to adopt the ring of `epoch`.
     Answered {
-        result: Result<AdminReply, Refusal>,
+        result: Result<AdminReply, AdminError>,
         epoch: Epoch,
     },
 }
@@ -94,7 +94,7 @@ impl Cluster {
                     let result = match call.request {
                         // The local plan is useful even without a claimant.
                         AdminRequest::Plan => Ok(self.present_plan()),
-                        _ => Err(Refusal::NoMajority),
+                        _ => Err(AdminError::NoMajority),
                     };
                     self.finish(id, result, effects);
                 }
@@ -175,7 +175,7 @@ impl Cluster {
         &mut self,
         sender: &Sender,
         id: u64,
-        (result, epoch): (Result<AdminReply, Refusal>, Epoch),
+        (result, epoch): (Result<AdminReply, AdminError>, Epoch),
         effects: &mut Vec<Effect>,
     ) {
         if sender.name == self.stored.ring.claimant {
@@ -222,7 +222,7 @@ impl Cluster {
     pub(super) fn finish(
         &mut self,
         id: u64,
-        result: Result<AdminReply, Refusal>,
+        result: Result<AdminReply, AdminError>,
         effects: &mut Vec<Effect>,
     ) {
         if self.admin_calls.remove(&id).is_some() {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use super::Cluster;
 use super::message::EncodedRing;
 use crate::member::{Incarnation, NodeName};
-use crate::ring::{Epoch, Ring, RingDigest, WITH_DIFFERENCES};
+use crate::ring::{Epoch, Ring, RingDigest, WITH_DELTAS};
 
 /// A ring and its digest.
 type Known = (Arc<Ring>, RingDigest);
@@ -63,6 +63,6 @@ impl Cluster {
     /// Returns whether this incarnation of `node`, a member or joiner, is known to support deltas.
     pub(super) fn supports_deltas(&self, node: &NodeName, incarnation: Incarnation) -> bool {
         let known = self.learner.reads.get(node);
-        known.is_some_and(|(known, reads)| *known == incarnation && *reads >= WITH_DIFFERENCES)
+        known.is_some_and(|(known, reads)| *known == incarnation && *reads >= WITH_DELTAS)
     }
 }

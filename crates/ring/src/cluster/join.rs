@@ -18,7 +18,7 @@ use super::{Cluster, Effect, Joining, RESEND_MS, Target};
 use crate::change::Change;
 use crate::claimant;
 use crate::member::{Member, NodeName, Status};
-use crate::plan::Refusal;
+use crate::plan::AdminError;
 use crate::ring::{RING_VERSION, Ring, RingDigest, RingId};
 
 /// Time that a joiner waits for a reply in addition to the claimant's own timeout.
@@ -65,9 +65,9 @@ impl Cluster {
         effects: &mut Vec<Effect>,
     ) {
         let refusal = if peer == self.me.addresses.peer {
-            Some(Refusal::SelfJoin)
+            Some(AdminError::SelfJoin)
         } else if self.stored.ring.members.len() > 1 || self.is_bound() {
-            Some(Refusal::NotSingleNode)
+            Some(AdminError::NotSingleNode)
         } else {
             None
         };
@@ -75,7 +75,7 @@ impl Cluster {
             let result = Err(refusal);
             return effects.push(Effect::Answer { id, result });
         }
-        self.finish_join_call(Err(Refusal::NoMajority), effects);
+        self.finish_join_call(Err(AdminError::NoMajority), effects);
         self.joiner.asks += 1;
         let ask = JoinCall {
             id,
@@ -110,7 +110,11 @@ impl Cluster {
         self.send(to, Body::JoinRequest(Box::new(request)), effects);
     }
 
-    fn finish_join_call(&mut self, result: Result<AdminReply, Refusal>, effects: &mut Vec<Effect>) {
+    fn finish_join_call(
+        &mut self,
+        result: Result<AdminReply, AdminError>,
+        effects: &mut Vec<Effect>,
+    ) {
         if let Some(JoinCall { id, .. }) = self.joiner.ask.take() {
             effects.push(Effect::Answer { id, result });
         }
@@ -120,7 +124,7 @@ impl Cluster {
     pub(super) fn on_connection_rejected(
         &mut self,
         address: &str,
-        refusal: Refusal,
+        refusal: AdminError,
         effects: &mut Vec<Effect>,
     ) {
         let ask = self.joiner.ask.as_ref();
@@ -171,8 +175,8 @@ impl Cluster {
         if let Some(mut ask) = self.joiner.ask.take() {
             if now >= ask.deadline {
                 let result = Err(match self.stored.joining {
-                    Some(_) => Refusal::NoMajority,
-                    None => Refusal::NotReachable {
+                    Some(_) => AdminError::NoMajority,
+                    None => AdminError::NotReachable {
                         node: ask.peer.as_str().into(),
                     },
                 });
@@ -277,13 +281,13 @@ impl Cluster {
         now: u64,
         sender: &Sender,
         number: u64,
-        result: Result<RingId, Refusal>,
+        result: Result<RingId, AdminError>,
         effects: &mut Vec<Effect>,
     ) {
         if self.is_rejoining() {
             return self.on_rejoin_reply(now, result, effects);
         }
-        let is_duplicate = matches!(result, Err(Refusal::DuplicateName { .. }));
+        let is_duplicate = matches!(result, Err(AdminError::DuplicateName { .. }));
         let ask = self.joiner.ask.as_ref();
         let Some(ask) = ask.filter(|ask| ask.number == number) else {
             // The node learns from the ring that its join was dropped.
@@ -311,7 +315,7 @@ impl Cluster {
                 }
             }
             // The outcome is unknown: the ring that lists this node may still be chosen.
-            Err(Refusal::NoMajority) => {}
+            Err(AdminError::NoMajority) => {}
             Err(_) => {
                 self.withdraw_join(effects);
             }
@@ -471,7 +475,7 @@ impl Cluster {
         for change in back {
             if let Change::Rejoin { node, member } = change {
                 let (peer, ask) = (member.addresses.peer, REVOKED);
-                let refusal = Refusal::DuplicateName { node };
+                let refusal = AdminError::DuplicateName { node };
                 self.send_result(Origin::Joiner { peer, ask }, Err(refusal), effects);
             }
         }
@@ -489,10 +493,10 @@ impl Cluster {
             return JoinCheck::Listed;
         }
         if request.cluster == ring.cluster || ring.members.keys().any(same_incarnation) {
-            return refused(Refusal::SelfJoin);
+            return refused(AdminError::SelfJoin);
         }
         if request.cluster_name != ring.cluster_name {
-            return refused(Refusal::DifferentClusterName {
+            return refused(AdminError::DifferentClusterName {
                 ours: ring.cluster_name.clone(),
                 theirs: request.cluster_name.clone(),
             });
@@ -507,7 +511,7 @@ impl Cluster {
             (u16::from(ring.replicas), u16::from(request.replicas)),
         ];
         if let Some(&(ours, theirs)) = sizes.iter().find(|(ours, theirs)| ours != theirs) {
-            return refused(Refusal::DifferentRingSizes { ours, theirs });
+            return refused(AdminError::DifferentRingSizes { ours, theirs });
         }
         if let Some(refusal) = self.joins_too_old(request) {
             return refused(refusal);
@@ -515,13 +519,13 @@ impl Cluster {
         // Only the claimant decides whether the listed member with that name is still alive.
         let is_other = ring.members.contains_key(&request.name);
         if is_other && self.is_claimant() && !self.is_lost(ring, &request.name) {
-            return refused(Refusal::DuplicateName {
+            return refused(AdminError::DuplicateName {
                 node: request.name.clone(),
             });
         }
         // Two nodes that join each other would both wait forever.
         if self.joiner.ask.is_some() || self.stored.joining.is_some() {
-            return refused(Refusal::NotReachable {
+            return refused(AdminError::NotReachable {
                 node: self.me.name.clone(),
             });
         }
@@ -540,7 +544,7 @@ pub(super) fn rejoining(ring: &Ring) -> impl Iterator<Item = (&NodeName, &Member
 /// The result of validating a join request.
 enum JoinCheck {
     /// The request is invalid.
-    Refused(Refusal),
+    Refused(AdminError),
     /// The node is already in the ring, so an earlier reply was lost.
     Listed,
     /// The request can go into a proposal.

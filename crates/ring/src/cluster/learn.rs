@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::encodings::Encodings;
-use super::message::{Body, ClusterMessage, EncodedRing, Facts};
+use super::message::{Body, ClusterMessage, EncodedRing, GossipState};
 use super::{Cluster, Effect, Fault, Membership, RESEND_MS, Target};
 use crate::boot;
 use crate::claimant::Acceptor;
@@ -28,7 +28,7 @@ pub(super) struct Learner {
     /// Members whose listed incarnation was reported alive and has not been suspected since.
     pub(super) heard: BTreeSet<NodeName>,
     /// The gossiped state of members in this cluster and lineage.
-    facts: BTreeMap<NodeName, Facts>,
+    facts: BTreeMap<NodeName, GossipState>,
     /// The highest ring version that each node supports, with the incarnation that reported it.
     pub(super) reads: BTreeMap<NodeName, (Incarnation, u16)>,
     /// The addresses that members advertise.
@@ -169,7 +169,7 @@ impl Cluster {
         &mut self,
         now: u64,
         node: NodeName,
-        facts: Facts,
+        facts: GossipState,
         effects: &mut Vec<Effect>,
     ) {
         if node == self.me.name {
@@ -337,7 +337,7 @@ impl Cluster {
             return;
         }
         let mine = &self.stored.ring;
-        let is_ahead = |facts: &Facts| {
+        let is_ahead = |facts: &GossipState| {
             let is_later = facts.lineage == mine.lineage && facts.epoch > mine.epoch;
             is_later || outranks(facts.lineage, mine.lineage)
         };

@@ -13,7 +13,7 @@ use crate::delta;
 use crate::handoff::HandoffChange;
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Addresses, Incarnation, Member, NodeName};
-use crate::plan::{Plan, Refusal};
+use crate::plan::{AdminError, Plan};
 use crate::ring::{ClusterId, Epoch, Ring, RingDigest, RingError, RingId};
 use crate::slot::{Partition, PartitionCount};
 
@@ -104,7 +104,7 @@ pub enum Body {
         /// The request's number.
         ask: u64,
         /// The ID of the ring in which the join is staged, or an error.
-        result: Result<RingId, Refusal>,
+        result: Result<RingId, AdminError>,
     },
     /// An operator request, forwarded to the claimant.
     Admin {
@@ -118,7 +118,7 @@ pub enum Body {
         /// The request ID.
         id: u64,
         /// The result.
-        result: Result<AdminReply, Refusal>,
+        result: Result<AdminReply, AdminError>,
         /// The epoch that reflects the result. The receiver adopts it before replying to the
         /// operator.
         epoch: Epoch,
@@ -221,7 +221,7 @@ pub struct JoinRequest {
     /// This takes effect without staging, unless the claimant is too old to know this field.
     #[serde(default)]
     pub returns: bool,
-    /// See [`Facts::reads`].
+    /// See [`GossipState::reads`].
     #[serde(default = "first_version")]
     pub reads: u16,
 }
@@ -336,7 +336,7 @@ pub enum AdminReply {
 
 /// The state that a node publishes by gossip.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Facts {
+pub struct GossipState {
     /// The incarnation of its data directory.
     pub incarnation: Incarnation,
     /// Its boot ID.
@@ -515,7 +515,7 @@ mod tests {
         };
         let decree = Decree::after(&stored.ring);
         let ring = EncodedRing::of(&stored.ring);
-        let refusal = Refusal::DifferentRingSizes {
+        let refusal = AdminError::DifferentRingSizes {
             ours: 8,
             theirs: 16,
         };

@@ -14,7 +14,7 @@ use super::{Cluster, Effect, Fault, RESEND_MS, Target};
 use crate::claimant;
 use crate::member::{Incarnation, Member, NodeName, Status};
 use crate::moves;
-use crate::plan::{self, Refusal};
+use crate::plan::{self, AdminError};
 use crate::resize;
 use crate::ring::{Epoch, Ring, RingDigest};
 
@@ -215,7 +215,7 @@ impl Cluster {
                 effects,
             );
             for pending in granted {
-                self.send_result(pending.origin, Err(Refusal::NoMajority), effects);
+                self.send_result(pending.origin, Err(AdminError::NoMajority), effects);
             }
             return None;
         }
@@ -321,7 +321,7 @@ impl Cluster {
             .partition(|pending| now < pending.deadline);
         self.backlog.pending = live;
         for Pending { origin, .. } in late {
-            self.send_result(origin, Err(Refusal::NoMajority), effects);
+            self.send_result(origin, Err(AdminError::NoMajority), effects);
         }
     }
 
@@ -329,7 +329,7 @@ impl Cluster {
     pub(super) fn send_result(
         &mut self,
         origin: Origin,
-        result: Result<AdminReply, Refusal>,
+        result: Result<AdminReply, AdminError>,
         effects: &mut Vec<Effect>,
     ) {
         match origin {
@@ -378,7 +378,7 @@ impl Cluster {
             };
             match node.cloned() {
                 Some(node) => {
-                    let refusal = Refusal::NotReachable { node };
+                    let refusal = AdminError::NotReachable { node };
                     self.send_result(pending.origin, Err(refusal), effects);
                 }
                 None => rest.push(pending),
@@ -407,7 +407,7 @@ impl Cluster {
                 // The outcome is unknown: their ring may be among the epochs that this node
                 // skipped.
                 for pending in granted {
-                    self.send_result(pending.origin, Err(Refusal::NoMajority), effects);
+                    self.send_result(pending.origin, Err(AdminError::NoMajority), effects);
                 }
             }
         }
@@ -443,7 +443,7 @@ impl Cluster {
     }
 
     /// Applies a request to `ring`. On error, `ring` is unchanged.
-    fn grant(&self, ring: &mut Ring, operation: &Operation) -> Result<(), Refusal> {
+    fn grant(&self, ring: &mut Ring, operation: &Operation) -> Result<(), AdminError> {
         *ring = match operation {
             Operation::Join(request) => {
                 let is_lost = self.is_lost(ring, &request.name);
@@ -459,7 +459,7 @@ impl Cluster {
     }
 
     /// Returns `ring` with an operator request applied.
-    fn grant_operator(&self, ring: &Ring, request: &AdminRequest) -> Result<Ring, Refusal> {
+    fn grant_operator(&self, ring: &Ring, request: &AdminRequest) -> Result<Ring, AdminError> {
         match request {
             AdminRequest::Leave { node } => plan::stage_leave(ring, node),
             AdminRequest::Remove { node } => plan::stage_remove(ring, node),
@@ -479,7 +479,7 @@ impl Cluster {
                     Ok(draft)
                 } else {
                     let (keyspace, name) = (*keyspace, String::new());
-                    Err(Refusal::NoSuchKeyspace { keyspace, name })
+                    Err(AdminError::NoSuchKeyspace { keyspace, name })
                 }
             }
             AdminRequest::Keyspace(change) => self.change_keyspaces(ring, change),

@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 use super::message::{AdminReply, Body};
 use super::{Cluster, Effect, Target};
 use crate::claimant;
+use crate::error::AdminError;
 use crate::member::NodeName;
 use crate::plan;
-use crate::refusal::Refusal;
 use crate::ring::{Epoch, Ring, lineage_after};
 
 impl Cluster {
@@ -30,7 +30,7 @@ impl Cluster {
     ) {
         let result = match self.recovered(lost, wall_ms) {
             Err(refusal) => Err(refusal),
-            Ok((_, losses)) if !accepted => Err(Refusal::DataLoss { losses }),
+            Ok((_, losses)) if !accepted => Err(AdminError::DataLoss { losses }),
             Ok((ring, _)) => {
                 let digest = ring.digest();
                 let before = self.stored.ring.clone();
@@ -44,20 +44,24 @@ impl Cluster {
     }
 
     /// Returns the ring without `lost`, and descriptions of the data that may be lost.
-    fn recovered(&self, lost: &[NodeName], wall_ms: u64) -> Result<(Ring, Vec<String>), Refusal> {
+    fn recovered(
+        &self,
+        lost: &[NodeName],
+        wall_ms: u64,
+    ) -> Result<(Ring, Vec<String>), AdminError> {
         let ring = &self.stored.ring;
         for node in lost {
             if !ring.members.contains_key(node) {
-                return Err(Refusal::NotMember { node: node.clone() });
+                return Err(AdminError::NotMember { node: node.clone() });
             }
             if !self.is_lost(ring, node) {
-                return Err(Refusal::NodeIsUp { node: node.clone() });
+                return Err(AdminError::NodeIsUp { node: node.clone() });
             }
         }
         let there = |node: &&NodeName| !self.is_suspected(node);
         let voters: BTreeSet<NodeName> = ring.electorate().filter(there).cloned().collect();
         if claimant::is_majority(ring, &voters) {
-            return Err(Refusal::MajorityIsThere);
+            return Err(AdminError::MajorityIsThere);
         }
         let (mut draft, losses) = plan::without(ring, lost, wall_ms)?;
         draft.lineage = lineage_after(ring, self.me.incarnation, wall_ms);
@@ -72,11 +76,11 @@ impl Cluster {
         if !claimant::is_majority(&draft, &left) {
             let missing = draft.electorate().find(|node| !left.contains(*node));
             let node = missing.unwrap_or(&self.me.name).clone();
-            return Err(Refusal::NotReachable { node });
+            return Err(AdminError::NotReachable { node });
         }
         match Ring::decode(&draft.encode()) {
             Ok(_) => Ok((draft, losses)),
-            Err(_) => Err(Refusal::NoMajority),
+            Err(_) => Err(AdminError::NoMajority),
         }
     }
 

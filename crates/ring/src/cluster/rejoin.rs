@@ -14,7 +14,7 @@
 use super::message::{Body, JoinRequest};
 use super::{Cluster, Effect, RESEND_MS, Target};
 use crate::member::NodeName;
-use crate::plan::Refusal;
+use crate::plan::AdminError;
 use crate::ring::{ClusterId, RingId};
 
 /// The progress of a rejoin.
@@ -23,7 +23,7 @@ pub(super) struct RejoinState {
     /// The time of the latest request, and the number of requests sent.
     asked: Option<(u64, usize)>,
     /// The most recently logged error.
-    refused: Option<Refusal>,
+    refused: Option<AdminError>,
 }
 
 impl Cluster {
@@ -81,7 +81,7 @@ impl Cluster {
     pub(super) fn on_rejoin_reply(
         &mut self,
         now: u64,
-        result: Result<RingId, Refusal>,
+        result: Result<RingId, AdminError>,
         effects: &mut Vec<Effect>,
     ) {
         let Err(refusal) = result else {
@@ -93,7 +93,7 @@ impl Cluster {
             return;
         }
         let text = match &refusal {
-            Refusal::DuplicateName { node } => format!(
+            AdminError::DuplicateName { node } => format!(
                 "a process on a clone of this data directory is running as {node}; stop that one, \
                  and this node takes its place"
             ),

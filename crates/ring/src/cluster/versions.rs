@@ -9,7 +9,7 @@ use super::Cluster;
 use super::message::{AdminRequest, JoinRequest};
 use crate::keyspace::KeyspaceChange;
 use crate::member::{Incarnation, NodeName};
-use crate::plan::{self, Refusal};
+use crate::plan::{self, AdminError};
 use crate::ring::{RING_VERSION, Ring, WITH_RESIZE};
 use crate::slot::PartitionCount;
 
@@ -36,7 +36,7 @@ impl Cluster {
 
     /// Returns the error that prevents raising `ring` to `version`, or `None` if all members
     /// support it.
-    fn cannot_read(&self, ring: &Ring, version: u16) -> Option<Refusal> {
+    fn cannot_read(&self, ring: &Ring, version: u16) -> Option<AdminError> {
         if ring.version() >= version {
             return None;
         }
@@ -46,10 +46,10 @@ impl Cluster {
             known.is_some_and(|reads| reads < version)
         };
         if let Some(node) = members().find(is_old) {
-            return Some(Refusal::TooOld { node });
+            return Some(AdminError::TooOld { node });
         }
         let unheard = members().find(|node| self.known_to_read(ring, node).is_none());
-        unheard.map(|node| Refusal::NotReachable { node })
+        unheard.map(|node| AdminError::NotReachable { node })
     }
 
     /// Returns `ring` with `change` applied to its keyspaces.
@@ -57,7 +57,7 @@ impl Cluster {
         &self,
         ring: &Ring,
         change: &KeyspaceChange,
-    ) -> Result<Ring, Refusal> {
+    ) -> Result<Ring, AdminError> {
         let mut draft = ring.clone();
         draft.keyspaces = ring.keyspaces.after(change, ring.replicas)?;
         match self.cannot_read(ring, draft.version()) {
@@ -71,7 +71,7 @@ impl Cluster {
         &self,
         ring: &Ring,
         partitions: PartitionCount,
-    ) -> Result<Ring, Refusal> {
+    ) -> Result<Ring, AdminError> {
         let draft = plan::stage_resize(ring, partitions)?;
         match self.cannot_read(ring, draft.version()) {
             Some(refusal) => Err(refusal),
@@ -81,9 +81,9 @@ impl Cluster {
 
     /// Returns an error if a member is known to be too old for `request`. This is checked before
     /// forwarding, because an old claimant could not even decode the request.
-    pub(super) fn is_too_new(&self, request: &AdminRequest) -> Option<Refusal> {
+    pub(super) fn is_too_new(&self, request: &AdminRequest) -> Option<AdminError> {
         let refusal = self.cannot_read(&self.stored.ring, version_of(request)?)?;
-        matches!(refusal, Refusal::TooOld { .. }).then_some(refusal)
+        matches!(refusal, AdminError::TooOld { .. }).then_some(refusal)
     }
 
     /// Returns whether the claimant is known to support `request`.
@@ -98,7 +98,7 @@ impl Cluster {
 
     /// Returns an error if the joiner cannot read the current ring. An old release knows no
     /// specific error for this, so the explanation is embedded in the node name, which it displays.
-    pub(super) fn joins_too_old(&self, request: &JoinRequest) -> Option<Refusal> {
+    pub(super) fn joins_too_old(&self, request: &JoinRequest) -> Option<AdminError> {
         let version = self.stored.ring.version();
         let text = || {
             format!(
@@ -106,7 +106,7 @@ impl Cluster {
                 request.name
             )
         };
-        (request.reads < version).then(|| Refusal::NotReachable {
+        (request.reads < version).then(|| AdminError::NotReachable {
             node: text().into(),
         })
     }

@@ -10,12 +10,15 @@ use std::sync::Arc;
 
 use super::Keyspace;
 
+#[doc(hidden)]
+pub use crate::compat::keyspace_floors_names::*;
+
 /// The watermark of a dropped keyspace. No write is above it.
 pub const DROPPED: u64 = u64::MAX;
 
 /// The non-zero flush watermarks. The table is small, cheap to clone and consulted for every entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Floors(Arc<[Raised]>);
+pub struct FlushWatermarks(Arc<[Raised]>);
 
 /// A range of keyspace numbers with the same watermark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,11 +28,11 @@ struct Raised {
     floor: u64,
 }
 
-impl Floors {
+impl FlushWatermarks {
     /// Extracts the watermarks from a keyspace table. An unlisted number below the highest belonged
     /// to a dropped keyspace. A number above the highest belongs to a later ring and has no
     /// watermark.
-    pub(super) fn of_table(table: &BTreeMap<u32, Keyspace>) -> Floors {
+    pub(super) fn of_table(table: &BTreeMap<u32, Keyspace>) -> FlushWatermarks {
         let mut all = Vec::new();
         let mut next = 0;
         for (number, listed) in table {
@@ -44,7 +47,7 @@ impl Floors {
             push(&mut all, *number, *number, floor);
             next = number.saturating_add(1);
         }
-        Floors(all.into())
+        FlushWatermarks(all.into())
     }
 
     /// Returns the watermark of `keyspace`, or 0 if it was never flushed.
@@ -71,7 +74,7 @@ impl Floors {
     }
 
     /// Returns whether both share one allocation, which is a cheap sufficient test for equality.
-    pub fn is_same(&self, other: &Floors) -> bool {
+    pub fn is_same(&self, other: &FlushWatermarks) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }

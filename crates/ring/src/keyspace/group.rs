@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Keyspace, Keyspaces, Rule, Shard, Shards};
+use crate::error::AdminError;
 use crate::member::NodeName;
-use crate::refusal::Refusal;
 use crate::slot::{SLOTS, Slot};
 
 /// The name of the built-in strong keyspace, which is created on its first request.
@@ -41,7 +41,7 @@ impl Keyspaces {
         founder: &NodeName,
         store: u64,
         rule: Rule,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AdminError> {
         if shard > 0 {
             return self.begin_shard(name, (shard, over), founder, store);
         }
@@ -58,12 +58,12 @@ impl Keyspaces {
         if listed.rule != rule {
             let (is, wanted) = (listed.rule.as_str(), rule.as_str());
             let why = format!("keyspace {name:?} has rule={is}, not {wanted}");
-            return Err(Refusal::BadProperty { why });
+            return Err(AdminError::BadProperty { why });
         }
         if listed.group.as_ref().map(|group| group.generation) != over {
             // Another node bootstrapped this generation first.
             let name = name.to_owned();
-            return Err(Refusal::KeyspaceExists { name });
+            return Err(AdminError::KeyspaceExists { name });
         }
         let hash = xxh3_64(format!("{number} {name}").as_bytes()) % u64::from(SLOTS);
         let group = Group {
@@ -92,7 +92,7 @@ impl Keyspaces {
         (shard, over): (u32, Option<u32>),
         founder: &NodeName,
         store: u64,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AdminError> {
         let number = self.listed(name)?.0;
         let listed = self.0.get_mut(&number).expect("the keyspace exists");
         let mut all = listed.shards.beside.values_mut();
@@ -100,7 +100,7 @@ impl Keyspaces {
         let Some(shard) = all.find(is_it) else {
             // Another node bootstrapped this generation first.
             let name = name.to_owned();
-            return Err(Refusal::KeyspaceExists { name });
+            return Err(AdminError::KeyspaceExists { name });
         };
         shard.generation += 1;
         shard.founder = Some((founder.clone(), store));

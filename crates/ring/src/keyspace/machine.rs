@@ -4,7 +4,7 @@
 //! merges like a strong keyspace.
 
 use super::{Keyspace, Keyspaces, Policy, Rule, Settings};
-use crate::refusal::Refusal;
+use crate::error::AdminError;
 
 impl Keyspaces {
     /// Creates the keyspace of a state machine with one state per key.
@@ -12,7 +12,7 @@ impl Keyspaces {
         &mut self,
         name: &str,
         settings: &Settings,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AdminError> {
         let name = self.free(name)?;
         let mut policy = Policy::default();
         policy.change(settings)?;
@@ -29,14 +29,14 @@ impl Keyspaces {
 
 impl Keyspace {
     /// Fails if a state machine with a single state has a sharding policy.
-    pub(super) fn check_machine_policy(&self) -> Result<(), Refusal> {
+    pub(super) fn check_machine_policy(&self) -> Result<(), AdminError> {
         let rest = Policy {
             stale_reads: None,
             ..self.policy
         };
         match self.has_keys || rest.is_default() {
             true => Ok(()),
-            false => Err(Refusal::BadProperty {
+            false => Err(AdminError::BadProperty {
                 why: format!(
                     "state machine {} has a single state, which is never split: only \
                      stale_reads can be set",

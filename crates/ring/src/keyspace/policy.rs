@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::properties::Settings;
-use crate::refusal::Refusal;
+use crate::error::AdminError;
 
 /// The value that resets a property.
 const UNSET: &str = "default";
@@ -108,7 +108,7 @@ impl Policy {
     }
 
     /// Applies `settings`. Fails on an unknown property or an invalid value.
-    pub(super) fn change(&mut self, settings: &Settings) -> Result<(), Refusal> {
+    pub(super) fn change(&mut self, settings: &Settings) -> Result<(), AdminError> {
         for (name, value) in &settings.0 {
             let text = (value != UNSET).then_some(value.as_str());
             match name.as_str() {
@@ -169,7 +169,7 @@ impl Policy {
 }
 
 /// Parses `4`, `1..16` or `1..=16`. Both range forms are inclusive.
-fn shards(text: &str) -> Result<(u16, u16), Refusal> {
+fn shards(text: &str) -> Result<(u16, u16), AdminError> {
     let (least, most) = text.split_once("..").unwrap_or((text, text));
     let most = most.strip_prefix('=').unwrap_or(most);
     match (least.parse(), most.parse()) {
@@ -183,7 +183,7 @@ fn shards(text: &str) -> Result<(u16, u16), Refusal> {
     }
 }
 
-fn number(name: &str, text: &str) -> Result<u64, Refusal> {
+fn number(name: &str, text: &str) -> Result<u64, AdminError> {
     let number = text.parse().ok().filter(|number| *number > 0);
     number.ok_or_else(|| {
         bad(format!(
@@ -192,7 +192,7 @@ fn number(name: &str, text: &str) -> Result<u64, Refusal> {
     })
 }
 
-fn ratio(text: &str) -> Result<u8, Refusal> {
+fn ratio(text: &str) -> Result<u8, AdminError> {
     let ratio = text.parse().ok().filter(|ratio| (0.0..1.0).contains(ratio));
     let percent = ratio.map(|ratio: f64| (ratio * 100.0).round() as u8);
     percent.map(|percent| percent.min(99)).ok_or_else(|| {
@@ -202,7 +202,7 @@ fn ratio(text: &str) -> Result<u8, Refusal> {
     })
 }
 
-fn boolean(text: &str) -> Result<bool, Refusal> {
+fn boolean(text: &str) -> Result<bool, AdminError> {
     text.parse().map_err(|_| {
         bad(format!(
             "stale_reads must be true or false, or `{UNSET}`, not {text:?}"
@@ -210,8 +210,8 @@ fn boolean(text: &str) -> Result<bool, Refusal> {
     })
 }
 
-fn bad(why: String) -> Refusal {
-    Refusal::BadProperty { why }
+fn bad(why: String) -> AdminError {
+    AdminError::BadProperty { why }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::refusal::Refusal;
+use crate::error::AdminError;
 
 /// The value that resets a property, so that each node's `default.*` setting applies.
 const UNSET: &str = "default";
@@ -52,7 +52,7 @@ impl Rule {
     }
 
     /// Splits `settings` into the rule and the remaining settings. Fails if the rule is unknown.
-    pub(super) fn taken_from(settings: &Settings) -> Result<(Rule, Settings), Refusal> {
+    pub(super) fn taken_from(settings: &Settings) -> Result<(Rule, Settings), AdminError> {
         let mut rest = settings.clone();
         let rule = match rest.0.remove("rule").as_deref() {
             None | Some("lww") => Rule::Lww,
@@ -83,7 +83,7 @@ impl Quorum {
         *self == Quorum::default()
     }
 
-    fn parse(value: &str) -> Result<Quorum, Refusal> {
+    fn parse(value: &str) -> Result<Quorum, AdminError> {
         match value.trim().to_ascii_lowercase().as_str() {
             "sloppy" | UNSET => Ok(Quorum::Sloppy),
             "strict" => Ok(Quorum::Strict),
@@ -157,7 +157,7 @@ impl Properties {
 
     /// Applies `settings` for a ring with the given replica count. Fails on an unknown property or
     /// an invalid value.
-    pub(super) fn change(&mut self, settings: &Settings, replicas: u8) -> Result<(), Refusal> {
+    pub(super) fn change(&mut self, settings: &Settings, replicas: u8) -> Result<(), AdminError> {
         for (name, value) in &settings.0 {
             match name.as_str() {
                 "n" => self.n = number(name, value, 1, replicas)?,
@@ -198,7 +198,7 @@ impl Properties {
     }
 
     /// Fails if r, w, pr or pw exceeds n.
-    fn fit(&self) -> Result<(), Refusal> {
+    fn fit(&self) -> Result<(), AdminError> {
         let waits = [
             ("r", self.r),
             ("w", self.w),
@@ -239,7 +239,7 @@ impl Properties {
     }
 }
 
-fn number<T>(name: &str, value: &str, least: T, most: T) -> Result<Option<T>, Refusal>
+fn number<T>(name: &str, value: &str, least: T, most: T) -> Result<Option<T>, AdminError>
 where
     T: FromStr + PartialOrd + std::fmt::Display + Copy,
 {
@@ -251,7 +251,7 @@ where
     }
 }
 
-fn parsed<T: FromStr>(name: &str, value: &str, what: &str) -> Result<Option<T>, Refusal> {
+fn parsed<T: FromStr>(name: &str, value: &str, what: &str) -> Result<Option<T>, AdminError> {
     if value == UNSET {
         return Ok(None);
     }
@@ -261,12 +261,12 @@ fn parsed<T: FromStr>(name: &str, value: &str, what: &str) -> Result<Option<T>, 
         .ok_or_else(|| invalid_value(name, value, what))
 }
 
-fn invalid_value(name: &str, value: &str, what: &str) -> Refusal {
+fn invalid_value(name: &str, value: &str, what: &str) -> AdminError {
     bad(format!(
         "{name} must be {what}, or `{UNSET}`, not {value:?}"
     ))
 }
 
-fn bad(why: String) -> Refusal {
-    Refusal::BadProperty { why }
+fn bad(why: String) -> AdminError {
+    AdminError::BadProperty { why }
 }

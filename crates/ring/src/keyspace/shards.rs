@@ -1,19 +1,22 @@
 //! The ring's record of a strong keyspace's shards: slot ranges, their Raft groups, and pending
 //! splits and merges.
 //!
-//! A split or merge takes two epochs. The first records the request ([`Wish`]), and a later one
-//! records the outcome. In between, the groups decide through their Raft logs, and the ring follows
-//! their leaders' reports. The lower half of a split and the left side of a merge keep their group
-//! number, so the first shard is always the keyspace's first group.
+//! A split or merge takes two epochs. The first records the request ([`ShardRequest`]), and a later
+//! one records the outcome. In between, the groups decide through their Raft logs, and the ring
+//! follows their leaders' reports. The lower half of a split and the left side of a merge keep
+//! their group number, so the first shard is always the keyspace's first group.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Keyspace, Keyspaces, group_number};
+use crate::error::AdminError;
 use crate::member::NodeName;
-use crate::refusal::Refusal;
 use crate::slot::{SLOTS, Slot};
+
+#[doc(hidden)]
+pub use crate::compat::keyspace_shards_names::*;
 
 /// The sharding state of a strong keyspace, apart from its first shard.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -26,7 +29,7 @@ pub struct Shards {
     pub last: u32,
     /// The pending splits and merges, by request number.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub wishes: BTreeMap<u32, Wish>,
+    pub wishes: BTreeMap<u32, ShardRequest>,
     /// The groups most recently merged into others. Nodes delete their replicas of these groups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub retired: Vec<u32>,
@@ -70,7 +73,7 @@ impl Shards {
 
 /// A pending split or merge.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum ShardRequest {
     /// The group hands the slots from `at` onwards to a new group, which gets this request's
     /// number.
     Split {
@@ -88,11 +91,11 @@ pub enum Wish {
     },
 }
 
-impl Wish {
+impl ShardRequest {
     fn is_about(&self, group: u32) -> bool {
         match self {
-            Wish::Split { group: split, .. } => *split == group,
-            Wish::Merge { left, right } => *left == group || *right == group,
+            ShardRequest::Split { group: split, .. } => *split == group,
+            ShardRequest::Merge { left, right } => *left == group || *right == group,
         }
     }
 }
@@ -150,7 +153,7 @@ pub struct ListedShard<'a> {
     /// The node and store that bootstrap this generation. `None` if the group came from a split.
     pub founder: Option<(&'a NodeName, u64)>,
     /// The pending split or merge that involves this shard, with its request number.
-    pub wish: Option<(u32, &'a Wish)>,
+    pub wish: Option<(u32, &'a ShardRequest)>,
     /// Whether the shard is the result of a pending split and may not exist yet.
     pub is_expected: bool,
 }
@@ -195,7 +198,7 @@ impl Keyspace {
             is_expected: false,
         });
         let expected = self.shards.wishes.iter().filter_map(|(id, wish)| {
-            let Wish::Split { at, .. } = wish else {
+            let ShardRequest::Split { at, .. } = wish else {
                 return None;
             };
             Some(ListedShard {
@@ -217,16 +220,16 @@ impl Keyspace {
         let now = 1 + self.shards.beside.len();
         let wishes = self.shards.wishes.values();
         let then = wishes.fold(now, |count, wish| match wish {
-            Wish::Split { .. } => count + 1,
-            Wish::Merge { .. } => count - 1,
+            ShardRequest::Split { .. } => count + 1,
+            ShardRequest::Merge { .. } => count - 1,
         });
         (now, then)
     }
 }
 
-fn outdated(why: &str) -> Refusal {
+fn outdated(why: &str) -> AdminError {
     let why = why.to_owned();
-    Refusal::BadProperty { why }
+    AdminError::BadProperty { why }
 }
 
 impl Keyspaces {
@@ -235,7 +238,7 @@ impl Keyspaces {
         &mut self,
         name: &str,
         change: &ShardChange,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), AdminError> {
         let number = self.listed(name)?.0;
         let listed = self.0.get_mut(&number).expect("the keyspace exists");
         let (_, then) = listed.shard_count();
@@ -260,7 +263,7 @@ impl Keyspaces {
                     return Err(outdated("this shard cannot be split there now"));
                 }
                 shards.last += 1;
-                let wish = Wish::Split {
+                let wish = ShardRequest::Split {
                     group: *group,
                     at: *at,
                 };
@@ -275,7 +278,7 @@ impl Keyspaces {
                     return Err(outdated("the keyspace is at its minimum shard count"));
                 }
                 shards.last += 1;
-                let wish = Wish::Merge {
+                let wish = ShardRequest::Merge {
                     left: *left,
                     right: *right,
                 };
@@ -321,7 +324,7 @@ mod tests {
     use super::super::{KeyspaceChange, Settings};
     use super::*;
 
-    fn change(all: &Keyspaces, change: ShardChange) -> Result<Keyspaces, Refusal> {
+    fn change(all: &Keyspaces, change: ShardChange) -> Result<Keyspaces, AdminError> {
         let name = "orders".to_owned();
         all.after(&KeyspaceChange::Shards { name, change }, 3)
     }

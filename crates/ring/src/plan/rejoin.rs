@@ -1,10 +1,10 @@
 //! Rejoins a member that has kept its data but has a new incarnation.
 
 use crate::change::Change;
+use crate::error::AdminError;
 use crate::member::{Member, NodeName};
 use crate::moves;
 use crate::plan::stage::mark_back;
-use crate::refusal::Refusal;
 use crate::ring::Ring;
 
 /// Replaces the incarnation and addresses of `node` with those of `anew`. Its positions, weight and
@@ -17,16 +17,16 @@ pub fn take_back(
     node: NodeName,
     anew: Member,
     is_lost: bool,
-) -> Result<Ring, Refusal> {
+) -> Result<Ring, AdminError> {
     let mut draft = ring.clone();
     let Some(member) = draft.members.get_mut(&node) else {
-        return Err(Refusal::NotMember { node });
+        return Err(AdminError::NotMember { node });
     };
     if member.incarnation == anew.incarnation {
         return Ok(draft);
     }
     if !is_lost {
-        return Err(Refusal::DuplicateName { node });
+        return Err(AdminError::DuplicateName { node });
     }
     member.incarnation = anew.incarnation;
     member.addresses = anew.addresses;

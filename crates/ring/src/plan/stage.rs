@@ -3,10 +3,10 @@
 //! Each function takes the current ring and returns a draft of the next one, or an error.
 
 use crate::change::Change;
+use crate::error::AdminError;
 use crate::member::{Member, NodeName, Status};
 use crate::moves;
 use crate::plan::with_changes_made;
-use crate::refusal::Refusal;
 use crate::ring::Ring;
 use crate::slot::PartitionCount;
 
@@ -20,7 +20,7 @@ pub fn stage_join(
     name: NodeName,
     member: Member,
     is_lost: bool,
-) -> Result<Ring, Refusal> {
+) -> Result<Ring, AdminError> {
     let mut draft = ring.clone();
     add_join(&mut draft, name, member, is_lost)?;
     Ok(draft)
@@ -33,19 +33,19 @@ pub(crate) fn add_join(
     name: NodeName,
     member: Member,
     is_lost: bool,
-) -> Result<(), Refusal> {
+) -> Result<(), AdminError> {
     let known = draft.members.get(&name);
     match known.map(|known| (known.incarnation == member.incarnation, known.status)) {
         None | Some((true, Status::Joining)) => list_joining(draft, name, member),
         Some((true, Status::Valid | Status::Down)) => {}
         Some((true, Status::Leaving | Status::Exiting)) => {
-            return Err(Refusal::AlreadyLeaving { node: name });
+            return Err(AdminError::AlreadyLeaving { node: name });
         }
         Some((false, Status::Valid | Status::Down)) if is_lost => {
             let member = Box::new(member);
             stage(draft, Change::Rejoin { node: name, member });
         }
-        Some((false, _)) => return Err(Refusal::DuplicateName { node: name }),
+        Some((false, _)) => return Err(AdminError::DuplicateName { node: name }),
     }
     Ok(())
 }
@@ -59,14 +59,14 @@ fn list_joining(draft: &mut Ring, name: NodeName, member: Member) {
 }
 
 /// Stages the departure of `node` with handoff. Idempotent.
-pub fn stage_leave(ring: &Ring, node: &NodeName) -> Result<Ring, Refusal> {
+pub fn stage_leave(ring: &Ring, node: &NodeName) -> Result<Ring, AdminError> {
     may_go(ring, node, false)?;
     let leave = Change::Leave { node: node.clone() };
     stage_departure(ring, leave)
 }
 
 /// Stages the removal of `node` without handoff. Idempotent.
-pub fn stage_remove(ring: &Ring, node: &NodeName) -> Result<Ring, Refusal> {
+pub fn stage_remove(ring: &Ring, node: &NodeName) -> Result<Ring, AdminError> {
     may_go(ring, node, true)?;
     let remove = Change::Remove { node: node.clone() };
     stage_departure(ring, remove)
@@ -79,7 +79,7 @@ pub fn stage_replace(
     node: &NodeName,
     with: &NodeName,
     force: bool,
-) -> Result<Ring, Refusal> {
+) -> Result<Ring, AdminError> {
     may_go(ring, node, force)?;
     let (node, with) = (node.clone(), with.clone());
     let is_joining = ring
@@ -87,12 +87,12 @@ pub fn stage_replace(
         .get(&with)
         .is_some_and(|member| member.status == Status::Joining);
     if !is_joining {
-        return Err(Refusal::InvalidReplacement { node: with });
+        return Err(AdminError::InvalidReplacement { node: with });
     }
     let takes =
         |change: &Change| change.replacement() == Some(&with) && change.node() != Some(&node);
     if ring.staged.iter().any(takes) {
-        return Err(Refusal::AlreadyReplacement { node: with });
+        return Err(AdminError::AlreadyReplacement { node: with });
     }
     let mut draft = ring.clone();
     let change = if force {
@@ -105,7 +105,7 @@ pub fn stage_replace(
 }
 
 /// Stages a new weight for `node`. Staging its current weight undoes a staged weight change.
-pub fn stage_weight(ring: &Ring, node: &NodeName, weight: f64) -> Result<Ring, Refusal> {
+pub fn stage_weight(ring: &Ring, node: &NodeName, weight: f64) -> Result<Ring, AdminError> {
     stays(ring, node)?;
     let mut draft = ring.clone();
     let node = node.clone();
@@ -114,7 +114,7 @@ pub fn stage_weight(ring: &Ring, node: &NodeName, weight: f64) -> Result<Ring, R
 }
 
 /// Stages a new failure domain for `node`. `None` is the zone shared by all members without one.
-pub fn stage_zone(ring: &Ring, node: &NodeName, zone: Option<String>) -> Result<Ring, Refusal> {
+pub fn stage_zone(ring: &Ring, node: &NodeName, zone: Option<String>) -> Result<Ring, AdminError> {
     stays(ring, node)?;
     let mut draft = ring.clone();
     let node = node.clone();
@@ -123,16 +123,16 @@ pub fn stage_zone(ring: &Ring, node: &NodeName, zone: Option<String>) -> Result<
 }
 
 /// Stages a new partition count. Fails if it is unchanged, or if it is lower and a member is down.
-pub fn stage_resize(ring: &Ring, partitions: PartitionCount) -> Result<Ring, Refusal> {
+pub fn stage_resize(ring: &Ring, partitions: PartitionCount) -> Result<Ring, AdminError> {
     if partitions == ring.partitions {
         let partitions = partitions.get();
-        return Err(Refusal::SameRingSize { partitions });
+        return Err(AdminError::SameRingSize { partitions });
     }
     // Merging partitions may require handoffs from or to any member.
     let mut members = ring.members.iter();
     let down = members.find(|(_, member)| member.status == Status::Down);
     if let Some((node, _)) = down.filter(|_| partitions.get() < ring.partitions.get()) {
-        return Err(Refusal::NotReachable { node: node.clone() });
+        return Err(AdminError::NotReachable { node: node.clone() });
     }
     let mut draft = ring.clone();
     stage(&mut draft, Change::Resize { partitions });
@@ -140,37 +140,37 @@ pub fn stage_resize(ring: &Ring, partitions: PartitionCount) -> Result<Ring, Ref
 }
 
 /// Fails unless `node` is listed and is not leaving or exiting.
-fn stays(ring: &Ring, node: &NodeName) -> Result<(), Refusal> {
+fn stays(ring: &Ring, node: &NodeName) -> Result<(), AdminError> {
     let node = || node.clone();
     match ring.members.get(&node()).map(|member| member.status) {
-        None => Err(Refusal::NotMember { node: node() }),
-        Some(Status::Leaving | Status::Exiting) => Err(Refusal::AlreadyLeaving { node: node() }),
+        None => Err(AdminError::NotMember { node: node() }),
+        Some(Status::Leaving | Status::Exiting) => Err(AdminError::AlreadyLeaving { node: node() }),
         Some(Status::Joining | Status::Valid | Status::Down) => Ok(()),
     }
 }
 
 /// Fails unless `node` is a valid member. With `by_force`, it may also be down, leaving or exiting.
-fn may_go(ring: &Ring, node: &NodeName, by_force: bool) -> Result<(), Refusal> {
+fn may_go(ring: &Ring, node: &NodeName, by_force: bool) -> Result<(), AdminError> {
     let node = || node.clone();
     match ring.members.get(&node()).map(|member| member.status) {
-        None | Some(Status::Joining) => Err(Refusal::NotMember { node: node() }),
+        None | Some(Status::Joining) => Err(AdminError::NotMember { node: node() }),
         Some(_) if by_force => Ok(()),
-        Some(Status::Leaving | Status::Exiting) => Err(Refusal::AlreadyLeaving { node: node() }),
+        Some(Status::Leaving | Status::Exiting) => Err(AdminError::AlreadyLeaving { node: node() }),
         // A down member cannot hand off.
-        Some(Status::Down) => Err(Refusal::NotReachable { node: node() }),
+        Some(Status::Down) => Err(AdminError::NotReachable { node: node() }),
         Some(Status::Valid) => Ok(()),
     }
 }
 
 /// Stages `change`. Fails if no member would be left to own partitions.
-fn stage_departure(ring: &Ring, change: Change) -> Result<Ring, Refusal> {
+fn stage_departure(ring: &Ring, change: Change) -> Result<Ring, AdminError> {
     let mut draft = ring.clone();
     let node = change.node().cloned();
     stage(&mut draft, change);
     let after = with_changes_made(&draft);
     let claims = after.members.values().any(|m| m.status.claims());
     match node.filter(|_| !claims) {
-        Some(node) => Err(Refusal::OnlyMember { node }),
+        Some(node) => Err(AdminError::OnlyMember { node }),
         None => Ok(draft),
     }
 }
@@ -197,14 +197,14 @@ pub fn clear(ring: &Ring) -> Ring {
 
 /// Marks `node` as down, so that it has no vote and is not waited for until it returns. Idempotent.
 /// Fails if it is up, is not a full member or is the last valid member.
-pub fn mark_down(ring: &Ring, node: &NodeName, is_up: bool) -> Result<Ring, Refusal> {
+pub fn mark_down(ring: &Ring, node: &NodeName, is_up: bool) -> Result<Ring, AdminError> {
     let status = ring.members.get(node).map(|member| member.status);
     let node = || node.clone();
     match status {
-        None | Some(Status::Joining) => return Err(Refusal::NotMember { node: node() }),
+        None | Some(Status::Joining) => return Err(AdminError::NotMember { node: node() }),
         Some(Status::Down) => return Ok(ring.clone()),
-        Some(_) if is_up => return Err(Refusal::NodeIsUp { node: node() }),
-        Some(Status::Exiting) => return Err(Refusal::AlreadyLeaving { node: node() }),
+        Some(_) if is_up => return Err(AdminError::NodeIsUp { node: node() }),
+        Some(Status::Exiting) => return Err(AdminError::AlreadyLeaving { node: node() }),
         Some(Status::Valid | Status::Leaving) => {}
     }
     let mut draft = ring.clone();
@@ -212,7 +212,7 @@ pub fn mark_down(ring: &Ring, node: &NodeName, is_up: bool) -> Result<Ring, Refu
     let claims = draft.members.values().any(|m| m.status.claims());
     claims
         .then_some(draft)
-        .ok_or_else(|| Refusal::OnlyMember { node: node() })
+        .ok_or_else(|| AdminError::OnlyMember { node: node() })
 }
 
 /// Restores the previous status of a member that was marked down. Returns whether it was marked.

@@ -23,7 +23,7 @@ fn newcomer(i: u32) -> Member {
     Member::joining(Incarnation(u128::from(i)), Addresses::default(), None, 1.0)
 }
 
-fn commit_now(ring: &Ring, id: Option<&str>) -> Result<Ring, Refusal> {
+fn commit_now(ring: &Ring, id: Option<&str>) -> Result<Ring, AdminError> {
     commit(ring, id, 1_000)
 }
 
@@ -140,7 +140,7 @@ fn plan_id_depends_only_on_changes_and_target() {
     let now = plan(&more).unwrap().id;
     assert_eq!(
         commit_now(&more, Some(&id)),
-        Err(Refusal::PlanChanged {
+        Err(AdminError::PlanChanged {
             seen: id,
             now,
             staged: ["join node2", "join node3", "join node4"]
@@ -150,7 +150,7 @@ fn plan_id_depends_only_on_changes_and_target() {
     );
     assert_eq!(
         commit_now(&clear(&more), None),
-        Err(Refusal::NothingPlanned)
+        Err(AdminError::NothingPlanned)
     );
 }
 
@@ -252,7 +252,8 @@ fn down_node_keeps_its_replicas() {
 
 #[test]
 fn invalid_changes_are_rejected_with_specific_errors() {
-    let word = |result: Result<Ring, Refusal>| result.map(|_| "done").unwrap_or_else(|r| r.word());
+    let word =
+        |result: Result<Ring, AdminError>| result.map(|_| "done").unwrap_or_else(|r| r.word());
     let alone = founded();
     let three = cluster(3);
     let leaving = commit_now(&stage_leave(&cluster(4), &node(4)).unwrap(), None).unwrap();
@@ -425,7 +426,7 @@ fn replacement_takes_exactly_the_old_nodes_positions() {
         let goal = moves::goal(&after);
         for (was, is) in before.rows.iter().zip(&goal) {
             let heir = |n: &NodeName| if *n == node(2) { node(9) } else { n.clone() };
-            assert_eq!(was.iter().map(heir).collect::<Row>(), *is);
+            assert_eq!(was.iter().map(heir).collect::<ReplicaSet>(), *is);
         }
         let (made, filled) = (plan.transfers.len(), plan.refills.len());
         let copies = before.copies(&node(2));
@@ -459,7 +460,7 @@ fn only_completed_handoffs_are_recorded() {
 fn lost_node_rejoins_with_new_incarnation() {
     let before = cluster(4);
     let word = stage_join(&before, node(2), newcomer(22), false);
-    assert_eq!(word, Err(Refusal::DuplicateName { node: node(2) }));
+    assert_eq!(word, Err(AdminError::DuplicateName { node: node(2) }));
     let staged = stage_join(&before, node(2), newcomer(22), true).unwrap();
     assert_eq!(staged.members, before.members, "not before a commit");
     assert_eq!(Ring::decode(&staged.encode()).unwrap(), staged);
@@ -500,7 +501,7 @@ fn weight_and_zone_take_effect_on_commit() {
 fn marking_down_and_back_restores_previous_status() {
     let before = cluster(4);
     let up = mark_down(&before, &node(2), true);
-    assert_eq!(up, Err(Refusal::NodeIsUp { node: node(2) }));
+    assert_eq!(up, Err(AdminError::NodeIsUp { node: node(2) }));
     let mut down = mark_down(&before, &node(2), false).unwrap();
     assert_eq!(mark_down(&down, &node(2), false).unwrap(), down);
     assert_eq!(statuses(&down), "valid down valid valid");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::change::Change;
 use crate::member::{NodeName, Status};
 use crate::plan::Forced;
-use crate::ring::{Ring, Row};
+use crate::ring::{ReplicaSet, Ring};
 use crate::slot::SLOTS;
 
 /// The rings before and after a commit.
@@ -15,7 +15,7 @@ pub(super) struct Preview<'a> {
     /// The ring after the commit.
     pub(super) draft: &'a Ring,
     /// The replica sets after all transfers.
-    pub(super) goal: &'a [Row],
+    pub(super) goal: &'a [ReplicaSet],
     /// The ownership changes made without handoff.
     pub(super) forced: &'a Forced,
 }
@@ -117,7 +117,8 @@ impl Preview<'_> {
     fn too_few_nodes(&self) -> Option<String> {
         let replicas = usize::from(self.draft.replicas);
         let owners: BTreeSet<&NodeName> = self.goal.iter().flatten().collect();
-        let short = |rows: &[Row]| rows.iter().filter(|row| nodes_in(row) < replicas).count();
+        let short =
+            |rows: &[ReplicaSet]| rows.iter().filter(|row| nodes_in(row) < replicas).count();
         let (then, now) = (short(self.goal), short(&self.now.rows));
         let all = self.goal.len();
         if owners.len() < replicas {
@@ -146,8 +147,8 @@ impl Preview<'_> {
         {
             return None;
         }
-        let shared = |ring: &Ring, rows: &[Row]| {
-            let shares = |row: &&Row| zones_in(ring, row.iter()) < nodes_in(row);
+        let shared = |ring: &Ring, rows: &[ReplicaSet]| {
+            let shares = |row: &&ReplicaSet| zones_in(ring, row.iter()) < nodes_in(row);
             rows.iter().filter(shares).count()
         };
         let owners: BTreeSet<&NodeName> = self.goal.iter().flatten().collect();
@@ -180,7 +181,7 @@ impl Preview<'_> {
     }
 }
 
-fn nodes_in(row: &Row) -> usize {
+fn nodes_in(row: &ReplicaSet) -> usize {
     row.iter().collect::<BTreeSet<_>>().len()
 }
 

@@ -64,7 +64,7 @@ fn resize(ring: &Ring, partitions: u16) -> Ring {
 }
 
 /// Returns the sorted owners of each slot. Their order is irrelevant because it moves no data.
-fn owners(ring: &Ring) -> Vec<Row> {
+fn owners(ring: &Ring) -> Vec<ReplicaSet> {
     let row = |slot| {
         let mut row = ring.row(ring.partition_of(Slot(slot))).clone();
         row.sort();

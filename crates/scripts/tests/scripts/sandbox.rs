@@ -24,8 +24,8 @@ fn assert_returns(scripts: &mut Scripts, source: &str, expected: &str) {
     assert_eq!(run(scripts, source), expected, "{source}");
 }
 
-fn is_out_of_memory(result: &Result<Reply, Ended>) -> bool {
-    matches!(result, Err(Ended(text)) if text.contains("bytes of memory"))
+fn is_out_of_memory(result: &Result<Reply, Aborted>) -> bool {
+    matches!(result, Err(Aborted(text)) if text.contains("bytes of memory"))
 }
 
 /// CVE-2025-46817

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::error::Error;
-use crate::logged::Missing;
+use crate::wal::DataLossCallback;
 
 const START: u8 = 1;
 const ITEM: u8 = 2;
@@ -39,7 +39,7 @@ const TORN: &str = "torn";
 
 /// Truncates each journal in `dir` after its last intact batch. Calls `missing` before it discards
 /// synced data.
-pub(super) fn truncate_torn(dir: &Path, missing: Missing<'_>) -> Result<(), Error> {
+pub(super) fn truncate_torn(dir: &Path, missing: DataLossCallback<'_>) -> Result<(), Error> {
     let from_io = |error: io::Error| Error::from_io(&error);
     let journals = files(dir, JOURNAL).map_err(from_io)?;
     for (number, path) in &journals {

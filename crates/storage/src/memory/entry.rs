@@ -13,7 +13,7 @@ use std::cmp::Ordering;
 
 use bytes::Bytes;
 
-use crate::order::StoreKey;
+use crate::key_encoding::StoreKey;
 use crate::prefetch;
 
 /// Size in bytes of a key's prefix and of its head.

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use rkv_storage::fjall::Fjall;
-use rkv_storage::logged::Logged;
+use rkv_storage::wal::Wal;
 use rkv_storage::{
     Backend, BackendKind, Batch, Durability, Error, Faults, Job, Store, open, start,
 };
@@ -33,9 +33,9 @@ fn key(n: u64) -> Bytes {
 
 /// Opens an engine whose WAL segments fill after a few hundred writes, so that it constantly seals
 /// and flushes memtables.
-fn with_small_logs(dir: &Path) -> Logged<Fjall> {
+fn with_small_logs(dir: &Path) -> Wal<Fjall> {
     let engine = Fjall::open(&dir.join("fjall")).unwrap();
-    Logged::with_logs_of(32 << 10, engine, &dir.join("logs")).unwrap()
+    Wal::with_logs_of(32 << 10, engine, &dir.join("logs")).unwrap()
 }
 
 /// Returns the value of write `n`. Some values are larger than a sled segment.

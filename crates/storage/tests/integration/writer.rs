@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
-use rkv_storage::commit::{QUEUE_BYTES, QUEUE_JOBS};
+use rkv_storage::commit::{MAX_QUEUE_BYTES, MAX_QUEUE_JOBS};
 use rkv_storage::memory::Memory;
 use rkv_storage::{
-    Awaited, Backend, BackendKind, Batch, DiskFault, Durability, Ended, Error, Faults, Job,
-    Listener, Op, Scan, Stats, Store, open, start,
+    Backend, BackendKind, Batch, DiskFault, Durability, Error, Faults, Job, Listener, Op, Scan,
+    Stats, Store, WriteResult, WriteTicket, open, start,
 };
 
 const NEVER: Duration = Duration::from_secs(3600);
@@ -386,7 +386,7 @@ fn full_disk_accepts_deletes_grouped_with_puts() {
 struct ForwardingListener(Mutex<Results>);
 
 impl Listener for ForwardingListener {
-    fn landed(&self, ended: Vec<Ended>) {
+    fn landed(&self, ended: Vec<WriteResult>) {
         let sender = self.0.lock();
         let names = ended.iter().map(|e| format!("{}.{}", e.of, e.number));
         let names: Vec<String> = names.collect();
@@ -409,7 +409,7 @@ fn submit_awaited(
 ) {
     let by = Arc::downgrade(by);
     let by: std::sync::Weak<dyn Listener> = by;
-    store.submit_awaited(batch, Awaited { by, of, number });
+    store.submit_awaited(batch, WriteTicket { by, of, number });
 }
 
 #[test]
@@ -502,7 +502,7 @@ fn full_queue_rejects_immediately() {
     let (store, _) = store_over(&disk, Durability::Os);
     let (sender, receiver) = mpsc::channel();
     block_writer(&disk, &*store, &sender);
-    for _ in 0..QUEUE_JOBS {
+    for _ in 0..MAX_QUEUE_JOBS {
         submit(&*store, &sender, "queued", false);
     }
     assert!(receiver.try_recv().is_err());
@@ -515,12 +515,12 @@ fn full_queue_rejects_immediately() {
     assert!(
         receiver
             .iter()
-            .take(QUEUE_JOBS + 1)
+            .take(MAX_QUEUE_JOBS + 1)
             .all(|(_, result)| result.is_ok())
     );
 
     block_writer(&disk, &*store, &sender);
-    let large = Bytes::from(vec![0; QUEUE_BYTES / 4]);
+    let large = Bytes::from(vec![0; MAX_QUEUE_BYTES / 4]);
     let mut answers = Vec::new();
     for n in 0..5 {
         let mut batch = Batch::default();

@@ -14,7 +14,7 @@ use super::scan::page;
 use crate::command::Keys::First;
 use crate::error::{Result, reject};
 use crate::head::Head;
-use crate::place::key_of;
+use crate::key_layout::key_of;
 use crate::{Evaluation, Spec, Table};
 
 pub(super) const COMMANDS: &[Spec] = &[
@@ -45,7 +45,7 @@ pub fn scan_from(slot: u16) -> u64 {
 
 /// The result of scanning one page of keys for expired ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ended {
+pub struct ExpiryScan {
     /// The expired keys. Any write command that accesses them, such as DEL, removes them.
     pub keys: Vec<Bytes>,
     /// The position at which to resume, or 0 if the scan is complete.
@@ -57,7 +57,7 @@ pub struct Ended {
     pub ending: u64,
 }
 
-pub(crate) fn ended(on: &mut Evaluation<'_>, position: u64, limit: usize) -> Result<Ended> {
+pub(crate) fn ended(on: &mut Evaluation<'_>, position: u64, limit: usize) -> Result<ExpiryScan> {
     let (found, next) = read_all(on, position, limit)?;
     let (mut keys, mut then_ms, mut ending) = (Vec::new(), u64::MAX, 0);
     for (key, head) in found {
@@ -69,7 +69,7 @@ pub(crate) fn ended(on: &mut Evaluation<'_>, position: u64, limit: usize) -> Res
             }
         }
     }
-    Ok(Ended {
+    Ok(ExpiryScan {
         keys,
         next,
         then_ms,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::common::{Keyspace, words};
 use bytes::Bytes;
 use rkv_resp::Reply;
-use rkv_types::{Entry, Evaluation, Limits, Table, Unreadable};
+use rkv_types::{Entry, Evaluation, Limits, ReadError, Table};
 
 fn run(keyspace: &mut Keyspace, line: &str) -> Reply {
     keyspace.run(&[words(line)]).remove(0)
@@ -45,12 +45,12 @@ struct Counting<'t> {
 }
 
 impl Table for Counting<'_> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         self.entries.set(self.entries.get() + 1);
         Table::get(self.table, key)
     }
 
-    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, ReadError> {
         let found = Table::range(self.table, from, to, max_count)?;
         self.entries.set(self.entries.get() + found.len());
         Ok(found)
@@ -61,7 +61,7 @@ impl Table for Counting<'_> {
         from: &[u8],
         to: &[u8],
         max_count: usize,
-    ) -> Result<Vec<Entry>, Unreadable> {
+    ) -> Result<Vec<Entry>, ReadError> {
         let found = self.table.range_back(from, to, max_count)?;
         self.entries.set(self.entries.get() + found.len());
         Ok(found)
@@ -256,11 +256,11 @@ impl TombstoneTable {
 }
 
 impl Table for TombstoneTable {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Unreadable> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
         Ok(self.entries.get(key).cloned().flatten())
     }
 
-    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, Unreadable> {
+    fn range(&self, from: &[u8], to: &[u8], max_count: usize) -> Result<Vec<Entry>, ReadError> {
         Ok(self.living(from, to, max_count, false))
     }
 
@@ -269,7 +269,7 @@ impl Table for TombstoneTable {
         from: &[u8],
         to: &[u8],
         max_count: usize,
-    ) -> Result<Vec<Entry>, Unreadable> {
+    ) -> Result<Vec<Entry>, ReadError> {
         Ok(self.living(from, to, max_count, true))
     }
 }

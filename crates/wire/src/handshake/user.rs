@@ -4,8 +4,8 @@
 use super::{
     Handshake, HandshakeError, HandshakeMessage, Hello, MAX_TEXT, Openings, Role, State, Step,
 };
+use crate::encryption::{End, Keys};
 use crate::login::{Binding, Credentials};
-use crate::seal::{End, Keys};
 
 /// The result of a login on either end.
 pub(super) struct Session {

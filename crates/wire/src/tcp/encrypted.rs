@@ -1,4 +1,4 @@
-//! Adapters that run the encryption of [`crate::seal`] over a socket.
+//! Adapters that run the encryption of [`crate::encryption`] over a socket.
 //!
 //! [`Reader`] and [`Writer`] wrap the two halves of the socket.
 
@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
-use crate::seal::{Decryptor, Encryptor};
+use crate::encryption::{Decryptor, Encryptor};
 
 /// Buffer capacity reserved for each read.
 const READ_RESERVE_BYTES: usize = 64 * 1024;

@@ -11,8 +11,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::encryption::{Exchange, Keys};
 use crate::handshake::{Handshake, HandshakeError, PeerInfo, Purpose, Remote, Role, Step};
-use crate::seal::{Exchange, Keys};
 use crate::tcp::TcpConfig;
 use crate::tcp::dial::connect;
 use crate::tcp::stream::Stream;

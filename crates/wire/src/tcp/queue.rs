@@ -13,13 +13,13 @@ use tokio::time::Instant;
 use rkv_messages::message::Envelope;
 
 /// Maximum number of queued messages per connection.
-pub const QUEUE_MESSAGES: usize = 16 * 1024;
+pub const MAX_QUEUE_MESSAGES: usize = 16 * 1024;
 /// Maximum number of queued bytes per connection. An empty queue accepts a message of any size.
-pub const QUEUE_BYTES: usize = 128 * 1024 * 1024;
+pub const MAX_QUEUE_BYTES: usize = 128 * 1024 * 1024;
 /// Maximum number of messages in one write.
-pub const BATCH_MESSAGES: usize = 64;
+pub const MAX_BATCH_MESSAGES: usize = 64;
 /// A write batch takes no more messages once it has this many bytes.
-pub const BATCH_BYTES: usize = 1024 * 1024;
+pub const MAX_BATCH_BYTES: usize = 1024 * 1024;
 /// A connection with more unwritten bytes than this has a backlog.
 const BACKLOG_BYTES: usize = 128 * 1024;
 /// The kernel's send buffer can hide megabytes of backlog. Bodies of at least this size are
@@ -89,12 +89,12 @@ impl Queue {
         if inner.address != address {
             inner.address = address.to_owned();
         }
-        let full = inner.queued.len() >= QUEUE_MESSAGES
-            || (inner.size + size > QUEUE_BYTES && !inner.queued.is_empty());
+        let full = inner.queued.len() >= MAX_QUEUE_MESSAGES
+            || (inner.size + size > MAX_QUEUE_BYTES && !inner.queued.is_empty());
         if full {
             // The list of rejected messages is bounded too. Any excess is dropped silently, as if
             // lost in transit.
-            if inner.rejected.len() < QUEUE_MESSAGES {
+            if inner.rejected.len() < MAX_QUEUE_MESSAGES {
                 inner.rejected.push(envelope);
             }
             drop(inner);
@@ -119,12 +119,12 @@ impl Queue {
         let mut inner = self.inner.lock();
         inner.writing = 0;
         let (mut count, mut bytes, mut large_bytes) = (0, 0, 0);
-        for queued in inner.queued.iter().take(BATCH_MESSAGES) {
+        for queued in inner.queued.iter().take(MAX_BATCH_MESSAGES) {
             let due = queued.due.filter(|due| *due > Instant::now());
             match due {
                 Some(due) if count == 0 => return Taken::NotBefore(due),
                 Some(_) => break,
-                None if bytes >= BATCH_BYTES => break,
+                None if bytes >= MAX_BATCH_BYTES => break,
                 None => {}
             }
             count += 1;

@@ -4,16 +4,16 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use bytes::{Bytes, BytesMut};
+use rkv_messages::alarm::{Alarm, AlarmKind};
 use rkv_messages::codec::{Batch, PREFIX};
 use rkv_messages::items::one_item;
 use rkv_messages::message::{
-    Answer, Command, CopyId, CopyReport, CopyState, HintReport, RepairReport, Report, RequestId,
-    Role, ServiceId, SessionId, Totals, TransferKind, TransferReport, Vitals,
+    Answer, Command, HintReport, NodeHealth, RepairReport, ReplicaReport, ReplicaState, Report,
+    RequestId, Role, ServiceId, SessionId, Totals, TransferKind, TransferReport, VnodeId,
 };
 use rkv_messages::request::{Reply, Request};
-use rkv_messages::trouble::{Cause, Trouble};
-use rkv_quorum::clock::Stamp;
-use rkv_quorum::outcome::{ReplicaResult, ResultWord};
+use rkv_quorum::clock::Timestamp;
+use rkv_quorum::outcome::{ReplicaResult, ReplicaStatus};
 use rkv_quorum::tally;
 use rkv_ring::cluster::{Body, ClusterMessage, EncodedRing};
 use rkv_ring::{
@@ -97,7 +97,7 @@ fn samples() -> Vec<(&'static str, Message)> {
     let id = RequestId(7);
     let ring = ring();
     let ring_id = ring.id();
-    let copy = CopyId {
+    let copy = VnodeId {
         service: ServiceId(1),
         partition: Partition(3),
     };
@@ -124,13 +124,13 @@ fn samples() -> Vec<(&'static str, Message)> {
         answer,
         body: Bytes::new(),
     };
-    let stamp = Stamp::default();
+    let stamp = Timestamp::default();
     let stored = |node: &str, replica| ReplicaResult {
         node: node.into(),
         partition: Partition(3),
         replica,
         role: tally::Role::Owner,
-        result: ResultWord::Ok,
+        result: ReplicaStatus::Ok,
     };
     let cluster_message = |body| {
         Message::Cluster(Box::new(ClusterMessage {
@@ -236,7 +236,7 @@ fn samples() -> Vec<(&'static str, Message)> {
                 maybe_applied: true,
             }),
         ),
-        ("held", answer(Answer::Held(CopyState::Serving))),
+        ("held", answer(Answer::Held(ReplicaState::Serving))),
         (
             "open",
             Message::HandoffOpen {
@@ -396,7 +396,7 @@ fn samples() -> Vec<(&'static str, Message)> {
                 begun: 1,
                 copies: vec![RepairReport {
                     copy,
-                    state: CopyState::Serving,
+                    state: ReplicaState::Serving,
                     exchanged_ms: Some(9),
                     repaired: 1,
                     divergence: 2,
@@ -428,16 +428,16 @@ fn ring() -> Ring {
     Ring::found(ClusterId(7), "rkv", partitions, 3, "a".into(), member)
 }
 
-fn report(copy: CopyId, totals: Totals) -> Report {
+fn report(copy: VnodeId, totals: Totals) -> Report {
     Report {
         ring: Some(ring().id()),
         digest: "00".into(),
         version: "0.1.0".into(),
         clock: 0,
         newest: 9,
-        copies: vec![CopyReport {
+        copies: vec![ReplicaReport {
             copy,
-            state: CopyState::Sending,
+            state: ReplicaState::Sending,
             totals,
             live: 1,
             ending: 1,
@@ -467,13 +467,13 @@ fn report(copy: CopyId, totals: Totals) -> Report {
             last_error: None,
         }],
         warnings: vec!["a folder".into()],
-        troubles: vec![Trouble {
-            cause: Cause::DiskFull,
+        troubles: vec![Alarm {
+            cause: AlarmKind::DiskFull,
             what: "the disk is full".into(),
             remedy: "free some space".into(),
             since_ms: 1,
         }],
-        vitals: Some(Vitals {
+        vitals: Some(NodeHealth {
             wall_ms: 9,
             up_ms: 7,
             disk: Some((1, 2)),

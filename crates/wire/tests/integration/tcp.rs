@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rkv_messages::message::{Answer, CopyId, RequestId, ServiceId, SessionId};
+use rkv_messages::message::{Answer, RequestId, ServiceId, SessionId, VnodeId};
 use rkv_messages::request::Request;
 use rkv_ring::{Incarnation, NodeName, boot};
 use rkv_wire::handshake::{HandshakeError, PROTOCOL_MAX, PROTOCOL_MIN, Role};
-use rkv_wire::tcp::{ConnectError, QUEUE_MESSAGES, TcpConfig, TcpTransport, Timings, Tls};
+use rkv_wire::tcp::{ConnectError, MAX_QUEUE_MESSAGES, TcpConfig, TcpTransport, Timings, Tls};
 use rkv_wire::{
     Envelope, FaultSwitch, Faults, Handler, Identity, MAX_BODY, Message, Peer, PeerInfo, Secrets,
 };
@@ -229,7 +229,7 @@ fn bulk(seq: u64, body: Bytes) -> Envelope {
     Envelope {
         clock: seq,
         message: Message::HandoffItems {
-            copy: CopyId {
+            copy: VnodeId {
                 service: ServiceId(1),
                 partition: rkv_ring::Partition(3),
             },
@@ -545,7 +545,7 @@ async fn overflowing_and_oversized_messages_are_returned() {
     }
     // The runtime has one thread, so nothing is written between these sends.
     let first = 10;
-    let bound = first + QUEUE_MESSAGES as u64;
+    let bound = first + MAX_QUEUE_MESSAGES as u64;
     for id in first..bound + 5 {
         a.send(&b.peer, request(id));
     }

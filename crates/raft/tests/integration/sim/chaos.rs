@@ -1,6 +1,6 @@
 //! Injects faults, and heals them at the end.
 
-use rkv_raft::{Event, Message, ReplicaId, Site};
+use rkv_raft::{Event, Message, ReplicaId, StoreAddress};
 
 use super::checks::Verdict;
 use super::store::{Op, Store};
@@ -163,7 +163,7 @@ impl World {
             .map(|replica| replica.group.status().members);
         let members: Vec<_> = members.collect();
         let all_up = self.stores.iter().all(|store| store.is_up);
-        let sites: Vec<&Site> = self.stores.iter().map(|store| &store.site).collect();
+        let sites: Vec<&StoreAddress> = self.stores.iter().map(|store| &store.site).collect();
         let is_healthy = members.len() >= 3
             && members.iter().all(|each| *each == members[0])
             && members[0].voters.len() == 3
@@ -188,7 +188,8 @@ impl World {
 
     /// Assigns the group to a random three of the four nodes.
     fn change_target(&mut self) {
-        let mut sites: Vec<Site> = self.stores.iter().map(|store| store.site.clone()).collect();
+        let mut sites: Vec<StoreAddress> =
+            self.stores.iter().map(|store| store.site.clone()).collect();
         sites.remove(self.any_node());
         let first = self.rng.below(3) as usize;
         sites.rotate_left(first);

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use rkv_raft::{
-    Base, Delivery, Effect, Event, Group, Members, Message, Record, ReplicaId, Saved, Stone,
+    Delivery, Effect, Event, Group, Members, Message, PersistentState, Record, ReplicaId,
+    ReplicaTombstone, SnapshotMeta,
 };
 
 use super::checks::Verdict;
@@ -204,7 +205,7 @@ impl World {
         }
         let store = &self.stores[node];
         let here = store.replica.as_ref().map(|replica| &replica.id);
-        match Stone::receive(Some(&store.stone), here, to.number) {
+        match ReplicaTombstone::receive(Some(&store.stone), here, to.number) {
             Delivery::Deliver => {}
             Delivery::Create => self.create(node, to)?,
             Delivery::Drop => return Ok(()),
@@ -227,7 +228,13 @@ impl World {
         self.stores[node]
             .queue
             .push_back(Op::Open(instance, id.clone()));
-        self.open(node, id, instance, Saved::default(), State::default())
+        self.open(
+            node,
+            id,
+            instance,
+            PersistentState::default(),
+            State::default(),
+        )
     }
 
     pub(crate) fn open(
@@ -235,7 +242,7 @@ impl World {
         node: usize,
         id: ReplicaId,
         instance: u64,
-        saved: Saved,
+        saved: PersistentState,
         state: State,
     ) -> Verdict {
         let (seed, now) = (self.rng.draw(), self.now / MS);
@@ -272,7 +279,8 @@ impl World {
             .into_iter()
             .find(|initial_member| initial_member.site == store.site);
         if let Some(initial_member) = initial_member {
-            let delivery = Stone::receive(Some(&store.stone), here.as_ref(), initial_member.number);
+            let delivery =
+                ReplicaTombstone::receive(Some(&store.stone), here.as_ref(), initial_member.number);
             if delivery == Delivery::Create {
                 self.create(node, initial_member)?;
             }
@@ -296,7 +304,7 @@ impl World {
         &mut self,
         from: ReplicaId,
         to: ReplicaId,
-        base: Base,
+        base: SnapshotMeta,
         state: State,
     ) -> Verdict {
         let node = self.node_of(&to);

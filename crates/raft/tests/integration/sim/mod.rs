@@ -22,7 +22,7 @@ mod store;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use rkv_raft::{Base, Event, Message, Options, ReplicaId, Site, StoreId};
+use rkv_raft::{Event, Message, Options, ReplicaId, SnapshotMeta, StoreAddress, StoreId};
 use rkv_ring::NodeName;
 
 use chaos::Storm;
@@ -97,7 +97,7 @@ enum SimEvent {
     Snapshot {
         from: ReplicaId,
         to: ReplicaId,
-        base: Base,
+        base: SnapshotMeta,
         state: Box<State>,
     },
     Begin {
@@ -194,7 +194,7 @@ pub(crate) struct World {
     cut: [[bool; NODES]; NODES],
     loss_per_mille: u64,
     /// The group's placement in each ring epoch.
-    targets: Vec<Vec<Site>>,
+    targets: Vec<Vec<StoreAddress>>,
     is_healed: bool,
     healed_at: u64,
     /// Whether the clients have stopped.
@@ -204,8 +204,8 @@ pub(crate) struct World {
     counts: Counts,
 }
 
-fn site(node: usize, store: u64) -> Site {
-    Site {
+fn site(node: usize, store: u64) -> StoreAddress {
+    StoreAddress {
         node: NodeName::from(format!("n{node}")),
         store: StoreId(store),
     }

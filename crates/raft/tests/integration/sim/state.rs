@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
-use rkv_raft::{Change, CommandId, Content, Entry, Proposal, Sessions, Standing};
+use rkv_raft::{Change, CommandId, Content, DedupResult, Entry, Proposal, Sessions};
 
 /// The applied state of a replica.
 #[derive(Debug, Clone, Default)]
@@ -51,11 +51,11 @@ impl State {
 
     fn run(&mut self, id: &CommandId, body: &Bytes) -> Option<u64> {
         let reply = match self.sessions.look(id) {
-            Standing::Closed => return None,
-            Standing::Done(reply) => {
+            DedupResult::Closed => return None,
+            DedupResult::Done(reply) => {
                 return Some(u64::from_be_bytes(reply[..].try_into().unwrap()));
             }
-            Standing::Open => {
+            DedupResult::Open => {
                 let (list, number) = read_command(body);
                 let list = self.lists.entry(list).or_default();
                 list.push(number);

@@ -4,20 +4,23 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use rkv_raft::{Base, Entry, Group, Record, ReplicaId, Saved, Site, Stone, Vote};
+use rkv_raft::{
+    Entry, Group, PersistentState, Record, ReplicaId, ReplicaTombstone, SnapshotMeta, StoreAddress,
+    Vote,
+};
 
 use super::state::State;
 
 /// A node and its current store.
 pub(crate) struct Store {
-    pub site: Site,
+    pub site: StoreAddress,
     pub is_up: bool,
     /// Incremented by each crash, which invalidates the events of earlier boots.
     pub boot: u64,
     /// The latest ring epoch that the node knows.
     pub epoch: usize,
     pub replica: Option<Replica>,
-    pub stone: Stone,
+    pub stone: ReplicaTombstone,
     pub disk: Disk,
     pub queue: VecDeque<Op>,
     pub is_syncing: bool,
@@ -42,7 +45,7 @@ pub(crate) enum Op {
     Open(u64, ReplicaId),
     Raft(u64, u64, Vec<Record>),
     Apply(u64, u64, Entry),
-    Stage(u64, Base, State),
+    Stage(u64, SnapshotMeta, State),
     Leave(u64, u64),
 }
 
@@ -59,7 +62,7 @@ pub(crate) struct OnDisk {
     pub id: ReplicaId,
     pub instance: u64,
     pub vote: Vote,
-    pub base: Base,
+    pub base: SnapshotMeta,
     pub entries: BTreeMap<u64, Bytes>,
     pub state: State,
     staged: BTreeMap<u64, State>,
@@ -69,18 +72,18 @@ pub(crate) struct OnDisk {
 pub(crate) enum Landed {
     Write(u64),
     Synced(u64),
-    Staged(Base, State),
+    Staged(SnapshotMeta, State),
 }
 
 impl Store {
-    pub(crate) fn new(site: Site, boot: u64) -> Store {
+    pub(crate) fn new(site: StoreAddress, boot: u64) -> Store {
         Store {
             site,
             is_up: true,
             boot,
             epoch: 0,
             replica: None,
-            stone: Stone::default(),
+            stone: ReplicaTombstone::default(),
             disk: Disk::default(),
             queue: VecDeque::new(),
             is_syncing: false,
@@ -133,7 +136,7 @@ impl OnDisk {
             id,
             instance,
             vote: Vote::default(),
-            base: Base::default(),
+            base: SnapshotMeta::default(),
             entries: BTreeMap::new(),
             state: State::default(),
             staged: BTreeMap::new(),
@@ -169,14 +172,14 @@ impl OnDisk {
     }
 
     /// Returns the persistent state from which to open the replica.
-    pub(crate) fn saved(&self) -> Saved {
+    pub(crate) fn saved(&self) -> PersistentState {
         let first = self.base.at.index + 1;
         let indexes = self.entries.keys().copied();
         assert!(
             indexes.eq(first..first + self.entries.len() as u64),
             "no hole in the log"
         );
-        Saved {
+        PersistentState {
             vote: self.vote,
             base: self.base.clone(),
             entries: self.entries.values().cloned().collect(),

@@ -11,11 +11,11 @@ use std::sync::Arc;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use rkv_ring::cluster::{
-    AdminReply, AdminRequest, Cluster, ClusterMessage, Config, Event, Facts, Identity, Stored,
-    Target,
+    AdminReply, AdminRequest, Cluster, ClusterMessage, Config, Event, GossipState, Identity,
+    Stored, Target,
 };
-use rkv_ring::keeper::{Keeper, Outward, RingStore};
-use rkv_ring::{Addresses, ClusterId, Incarnation, NodeName, PartitionCount, Refusal, Ring};
+use rkv_ring::driver::{RingDriver, RingIo, RingStore};
+use rkv_ring::{Addresses, AdminError, ClusterId, Incarnation, NodeName, PartitionCount, Ring};
 
 use crate::large::network::Network;
 use crate::large::transfers::{self, Transfers};
@@ -92,14 +92,14 @@ enum SimEvent {
 enum Output {
     Send(Target, ClusterMessage),
     Adopt(Arc<Ring>),
-    Answer(Result<AdminReply, Refusal>),
-    Publish(Facts),
+    Answer(Result<AdminReply, AdminError>),
+    Publish(GossipState),
 }
 
 #[derive(Default)]
 struct Outputs(RefCell<Vec<Output>>);
 
-impl Outward for Outputs {
+impl RingIo for Outputs {
     fn send(&self, to: Target, message: ClusterMessage) {
         self.0.borrow_mut().push(Output::Send(to, message));
     }
@@ -108,11 +108,11 @@ impl Outward for Outputs {
         self.0.borrow_mut().push(Output::Adopt(ring));
     }
 
-    fn answer(&self, _id: u64, result: Result<AdminReply, Refusal>) {
+    fn answer(&self, _id: u64, result: Result<AdminReply, AdminError>) {
         self.0.borrow_mut().push(Output::Answer(result));
     }
 
-    fn publish(&self, facts: Facts) {
+    fn publish(&self, facts: GossipState) {
         self.0.borrow_mut().push(Output::Publish(facts));
     }
 
@@ -137,9 +137,9 @@ impl RingStore for Disk {
 
 struct Node {
     name: NodeName,
-    keeper: Keeper,
+    keeper: RingDriver,
     has_saved: Arc<std::sync::atomic::AtomicBool>,
-    facts: Facts,
+    facts: GossipState,
 }
 
 /// The simulated cluster.
@@ -155,7 +155,7 @@ pub(crate) struct Large {
     network: Network,
     transfers: Transfers,
     /// Unprocessed replies to the first node's operator.
-    answers: Vec<Result<AdminReply, Refusal>>,
+    answers: Vec<Result<AdminReply, AdminError>>,
     outcome: Outcome,
 }
 
@@ -211,7 +211,7 @@ impl Large {
         self.nodes.push(Node {
             name,
             facts: machine.facts(),
-            keeper: Keeper::new(machine, Box::new(Disk(Arc::clone(&has_saved)))),
+            keeper: RingDriver::new(machine, Box::new(Disk(Arc::clone(&has_saved)))),
             has_saved,
         });
         let jitter_us = self.rng.random_range(0..1_000 * TICK_MS);

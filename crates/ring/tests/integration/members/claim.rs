@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
-use rkv_ring::{Claimable, NodeName, PartitionCount, Row, claim};
+use rkv_ring::{Claimable, NodeName, PartitionCount, ReplicaSet, claim};
 
 /// Returns a node name that sorts in numeric order.
 fn name(i: usize) -> NodeName {
@@ -24,12 +24,12 @@ fn node(i: usize, zone: Option<usize>, weight: f64) -> Claimable {
     }
 }
 
-fn distinct(row: &Row) -> BTreeSet<&NodeName> {
+fn distinct(row: &ReplicaSet) -> BTreeSet<&NodeName> {
     row.iter().collect()
 }
 
 /// Returns the number of replicas on each node.
-fn copies(rows: &[Row]) -> BTreeMap<&NodeName, usize> {
+fn copies(rows: &[ReplicaSet]) -> BTreeMap<&NodeName, usize> {
     let mut copies = BTreeMap::new();
     for node in rows.iter().flat_map(distinct) {
         *copies.entry(node).or_default() += 1;
@@ -38,8 +38,8 @@ fn copies(rows: &[Row]) -> BTreeMap<&NodeName, usize> {
 }
 
 /// Returns the number of replicas in `after` that are not in `before`.
-fn moved(before: &[Row], after: &[Row]) -> usize {
-    let new = |(b, a): (&Row, &Row)| distinct(a).difference(&distinct(b)).count();
+fn moved(before: &[ReplicaSet], after: &[ReplicaSet]) -> usize {
+    let new = |(b, a): (&ReplicaSet, &ReplicaSet)| distinct(a).difference(&distinct(b)).count();
     before.iter().zip(after).map(new).sum()
 }
 
@@ -81,7 +81,7 @@ fn ceil(share: f64) -> usize {
 }
 
 /// Returns a lower bound on the transfers needed to give each node its share, rounded down or up.
-fn lower_bound(nodes: &[Claimable], before: &[Row], q: usize, replicas: usize) -> usize {
+fn lower_bound(nodes: &[Claimable], before: &[ReplicaSet], q: usize, replicas: usize) -> usize {
     let held = copies(before);
     let shares = shares(nodes, q, replicas);
     let total = q * replicas.min(nodes.len());
@@ -119,7 +119,12 @@ impl Cheapest {
         }
     }
 
-    fn moves(nodes: &[Claimable], before: &[Row], q: usize, replicas: usize) -> (usize, usize) {
+    fn moves(
+        nodes: &[Claimable],
+        before: &[ReplicaSet],
+        q: usize,
+        replicas: usize,
+    ) -> (usize, usize) {
         const MUST: i64 = 1_000_000_000_000;
         const ZONE: i64 = 1_000_000;
         let mut zones: Vec<&Option<String>> = nodes.iter().map(|n| &n.zone).collect();
@@ -189,7 +194,13 @@ impl Cheapest {
 }
 
 /// Checks rules 1, 2, 4 and 5.
-fn check(nodes: &[Claimable], before: &[Row], after: &[Row], replicas: usize, zones: bool) {
+fn check(
+    nodes: &[Claimable],
+    before: &[ReplicaSet],
+    after: &[ReplicaSet],
+    replicas: usize,
+    zones: bool,
+) {
     let q = after.len();
     for row in after {
         assert_eq!(row.len(), replicas);
@@ -282,9 +293,9 @@ proptest! {
 }
 
 /// Returns the number of replicas that share a zone with an earlier replica of their partition.
-fn zone_repeats(nodes: &[Claimable], rows: &[Row]) -> usize {
+fn zone_repeats(nodes: &[Claimable], rows: &[ReplicaSet]) -> usize {
     let zone = |name: &NodeName| &nodes.iter().find(|n| n.name == *name).unwrap().zone;
-    let repeats = |row: &Row| {
+    let repeats = |row: &ReplicaSet| {
         let row = distinct(row);
         row.len() - row.iter().map(|n| zone(n)).collect::<BTreeSet<_>>().len()
     };

@@ -3,11 +3,11 @@
 use crate::members::network::{DETECTION_MS, Faults, Network, STORM, identity, name, settled_ring};
 use rkv_ring::cluster::{
     AdminReply, AdminRequest, Body, Cluster, ClusterMessage, Config, Effect, EncodedRing, Event,
-    Facts, Fault, Stored, Target,
+    Fault, GossipState, Stored, Target,
 };
 use rkv_ring::keyspace::{KeyspaceChange, Settings};
 use rkv_ring::{
-    ClusterId, Epoch, Handoff, HandoffChange, Incarnation, Member, Partition, Plan, Refusal,
+    AdminError, ClusterId, Epoch, Handoff, HandoffChange, Incarnation, Member, Partition, Plan,
     Removed, Ring, RingDigest, Status, WITH_COLLECTIONS,
 };
 
@@ -66,7 +66,7 @@ fn three() -> Network {
 #[test]
 fn three_nodes_become_one_cluster() {
     let mut network = Network::of_singles(&["a", "b", "c"]);
-    assert_eq!(network.answer("a", COMMIT), Err(Refusal::NothingPlanned));
+    assert_eq!(network.answer("a", COMMIT), Err(AdminError::NothingPlanned));
     assert!(network.answer("b", join("a")).is_ok());
     assert!(network.answer("c", join("a")).is_ok());
     // The joins are only staged, so each node is still a single-node cluster.
@@ -170,7 +170,7 @@ fn flush_raises_watermark_in_one_epoch_and_never_lowers_it() {
     };
     let refused = network.answer("a", nowhere);
     let (keyspace, name) = (9, String::new());
-    assert_eq!(refused, Err(Refusal::NoSuchKeyspace { keyspace, name }));
+    assert_eq!(refused, Err(AdminError::NoSuchKeyspace { keyspace, name }));
 }
 
 fn create(name: &str) -> AdminRequest {
@@ -185,7 +185,7 @@ fn keyspace_changes_reach_all_nodes() {
     let mut network = three();
     assert!(network.answer("c", create("orders")).is_ok());
     let taken = network.answer("b", create("orders"));
-    assert!(matches!(taken, Err(Refusal::KeyspaceExists { .. })));
+    assert!(matches!(taken, Err(AdminError::KeyspaceExists { .. })));
     let name = String::from("orders");
     let dropped = AdminRequest::Keyspace(KeyspaceChange::Drop { name });
     assert!(network.answer("a", dropped.clone()).is_ok());
@@ -214,7 +214,7 @@ fn keyspace_change_is_rejected_while_a_member_is_too_old() {
     for node in ["a", "c"] {
         for change in [create("orders"), collections()] {
             let refused = network.answer(node, change);
-            assert_eq!(refused, Err(Refusal::TooOld { node: name("b") }));
+            assert_eq!(refused, Err(AdminError::TooOld { node: name("b") }));
         }
     }
     assert_eq!(network.ring("a").digest(), before);
@@ -339,7 +339,7 @@ fn commit_of_stale_plan_is_rejected() {
         },
     );
     assert!(
-        matches!(answer, Err(Refusal::PlanChanged { .. })),
+        matches!(answer, Err(AdminError::PlanChanged { .. })),
         "{answer:?}"
     );
     assert_eq!(network.ring("a").epoch, epoch);
@@ -350,16 +350,19 @@ fn incompatible_joins_are_rejected() {
     let mut network = three();
     network.add_single("d", 32);
     network.add_single("e", 16);
-    let refused = |answer: Result<AdminReply, Refusal>| answer.expect_err("it is refused");
-    assert_eq!(refused(network.answer("e", join("e"))), Refusal::SelfJoin);
+    let refused = |answer: Result<AdminReply, AdminError>| answer.expect_err("it is refused");
+    assert_eq!(
+        refused(network.answer("e", join("e"))),
+        AdminError::SelfJoin
+    );
     assert_eq!(
         refused(network.answer("b", join("e"))),
-        Refusal::NotSingleNode
+        AdminError::NotSingleNode
     );
     let refusal = refused(network.answer("d", join("c")));
     assert_eq!(
         refusal,
-        Refusal::DifferentRingSizes {
+        AdminError::DifferentRingSizes {
             ours: 16,
             theirs: 32
         }
@@ -367,7 +370,7 @@ fn incompatible_joins_are_rejected() {
     let refusal = refused(network.answer("e", join("nobody")));
     assert_eq!(
         refusal,
-        Refusal::NotReachable {
+        AdminError::NotReachable {
             node: name("nobody:7379")
         }
     );
@@ -406,7 +409,7 @@ fn join_fails_with_reason_of_rejected_connection() {
     effects_of(&mut joiner, 0, Event::Admin { id: 1, request });
     let away = |address: &str| Event::TurnedAway {
         address: address.to_owned(),
-        refusal: Refusal::WrongSecret,
+        refusal: AdminError::WrongSecret,
     };
     let of_another = effects_of(&mut joiner, 1, away("b:7379"));
     let answers = |effects: &[Effect]| {
@@ -415,7 +418,7 @@ fn join_fails_with_reason_of_rejected_connection() {
     };
     assert!(!answers(&of_another), "{of_another:?}");
     let told = effects_of(&mut joiner, 2, away("a:7379"));
-    let result = Err(Refusal::WrongSecret);
+    let result = Err(AdminError::WrongSecret);
     assert!(told.contains(&Effect::Answer { id: 1, result }), "{told:?}");
     let once_more = effects_of(&mut joiner, 3, away("a:7379"));
     assert!(!answers(&once_more), "{once_more:?}");
@@ -441,14 +444,14 @@ fn joiner_is_not_listed_until_it_has_stored_the_proposal() {
     let mut network = Network::of_singles(&["a", "b"]);
     network.dropped_messages.push("JoinerStored");
     let answer = network.answer("b", join("a"));
-    assert_eq!(answer, Err(Refusal::NotReachable { node: name("b") }));
+    assert_eq!(answer, Err(AdminError::NotReachable { node: name("b") }));
     assert_eq!(network.ring("a").members.len(), 1);
 
     network.dropped_messages.clear();
     assert!(network.answer("b", join("a")).is_ok());
     network.crash(&name("b"));
     let answer = network.answer("a", COMMIT);
-    assert_eq!(answer, Err(Refusal::NotReachable { node: name("b") }));
+    assert_eq!(answer, Err(AdminError::NotReachable { node: name("b") }));
     assert_eq!(
         network.ring("a").members[&name("b")].status,
         Status::Joining
@@ -501,7 +504,7 @@ fn staged_plan_survives_claimant_failure() {
     // Send one request before the failure is detected, and another after the takeover.
     let early = network.ask("c", AdminRequest::Clear);
     network.run(4 * DETECTION_MS);
-    assert_eq!(network.answers[&early], Err(Refusal::NoMajority));
+    assert_eq!(network.answers[&early], Err(AdminError::NoMajority));
     assert_eq!(network.ring("c").claimant, name("b"));
     let commit = AdminRequest::Commit {
         plan: Some(seen),
@@ -587,7 +590,7 @@ fn member_marked_down_becomes_valid_after_restart() {
     let node = name("b");
     let down = AdminRequest::Down { node: node.clone() };
     let refused = network.answer("a", down.clone());
-    assert_eq!(refused, Err(Refusal::NodeIsUp { node }));
+    assert_eq!(refused, Err(AdminError::NodeIsUp { node }));
     network.crash(&name("b"));
     network.run(2 * DETECTION_MS);
     assert!(network.answer("c", down).is_ok());
@@ -610,20 +613,20 @@ fn survivors_recover_from_lost_majority() {
     };
     network.run(1_000);
     let refused = network.answer("a", recover(true));
-    assert_eq!(refused, Err(Refusal::NodeIsUp { node: name("c") }));
+    assert_eq!(refused, Err(AdminError::NodeIsUp { node: name("c") }));
     for node in ["c", "d", "e"] {
         network.crash(&name(node));
     }
     network.run(2 * DETECTION_MS);
     let told = network.answer("a", recover(false));
-    assert!(matches!(told, Err(Refusal::DataLoss { losses }) if losses.len() == 3));
+    assert!(matches!(told, Err(AdminError::DataLoss { losses }) if losses.len() == 3));
     assert_eq!(network.ring("a").lineage, 0, "nothing is done");
     let done = network.answer("a", recover(true));
     assert!(done.is_ok(), "{done:?}");
     let followed = network.run_until(20_000, |n| n.ring("b").lineage == n.ring("a").lineage);
     assert!(followed && members(&network, "b").len() == 2);
     let again = network.answer("a", recover(true));
-    assert_eq!(again, Err(Refusal::NotMember { node: name("c") }));
+    assert_eq!(again, Err(AdminError::NotMember { node: name("c") }));
     network.start(&name("d"));
     assert!(network.run_until(60_000, |n| n.nodes[&name("d")].left));
     let leave = network.answer("b", leave("b"));
@@ -681,7 +684,7 @@ fn message_from(node: &str, boot: u64, body: Body) -> Event {
 
 fn facts_of(node: &str, boot: u64, epoch: u64) -> Event {
     let ring = settled_ring(&["a", "b", "c"], 16);
-    let facts = Facts {
+    let facts = GossipState {
         incarnation: identity(node).incarnation,
         boot,
         cluster: ring.cluster,

@@ -2,7 +2,7 @@
 
 use crate::members::network::{DETECTION_MS, Network, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
-use rkv_ring::{Refusal, Ring};
+use rkv_ring::{AdminError, Ring};
 
 const COMMIT: AdminRequest = AdminRequest::Commit {
     plan: None,
@@ -30,7 +30,7 @@ fn staged_rejoin_is_dropped_when_original_member_returns() {
     let is_settled = |ring: &Ring| ring.staged.is_empty();
     let withdrawn = network.run_until(5_000, |network| is_settled(network.ring("a")));
     assert!(withdrawn, "{:?}", network.ring("a").staged);
-    assert_eq!(network.answer("a", COMMIT), Err(Refusal::NothingPlanned));
+    assert_eq!(network.answer("a", COMMIT), Err(AdminError::NothingPlanned));
     let listed = &network.ring("c").members[&b];
     assert_eq!(listed.incarnation, identity.incarnation);
     assert_eq!(network.violations, Vec::<String>::new());

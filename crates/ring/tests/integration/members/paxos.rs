@@ -2,7 +2,7 @@
 
 use crate::members::network::{DETECTION_MS, Network, STORM, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
-use rkv_ring::{Epoch, NodeName, Refusal};
+use rkv_ring::{AdminError, Epoch, NodeName};
 
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
@@ -53,7 +53,7 @@ fn faults_never_yield_two_rings_and_progress_resumes() {
         assert!(!members.is_empty(), "seed {seed}: no member is left");
         for node in &members {
             let answer = network.answer(node.as_str(), AdminRequest::Clear);
-            let no_majority = matches!(answer, Err(Refusal::NoMajority));
+            let no_majority = matches!(answer, Err(AdminError::NoMajority));
             assert!(
                 !no_majority,
                 "seed {seed}: {node} gets nothing done: {answer:?}"
@@ -136,7 +136,7 @@ fn minority_cannot_choose_a_ring() {
         network.cut.insert((name(other), name("a")));
     }
     let answer = network.answer("a", AdminRequest::Leave { node: name("c") });
-    assert_eq!(answer, Err(Refusal::NoMajority));
+    assert_eq!(answer, Err(AdminError::NoMajority));
     assert_eq!(network.ring("a").epoch, Epoch(1));
     network.run(4 * DETECTION_MS);
     assert_eq!(network.ring("b").claimant, name("b"));

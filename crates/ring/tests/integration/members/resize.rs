@@ -3,7 +3,7 @@
 use crate::members::network::{Faults, Network, STORM, name};
 use rkv_ring::cluster::{AdminRequest, Fault};
 use rkv_ring::keyspace::{KeyspaceChange, Settings};
-use rkv_ring::{PartitionCount, Refusal, Ring, WITH_RESIZE, WITH_STRICT_QUORUMS};
+use rkv_ring::{AdminError, PartitionCount, Ring, WITH_RESIZE, WITH_STRICT_QUORUMS};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 const COMMIT: AdminRequest = AdminRequest::Commit {
@@ -64,7 +64,7 @@ fn resize_is_rejected_while_a_member_is_too_old() {
     );
     for node in ["a", "c"] {
         let refused = network.answer(node, resize(2 * born));
-        assert_eq!(refused, Err(Refusal::TooOld { node: name("b") }));
+        assert_eq!(refused, Err(AdminError::TooOld { node: name("b") }));
     }
     assert_eq!(network.ring("a").digest(), before);
     network.old.clear();
@@ -94,7 +94,7 @@ fn strict_quorums_need_all_members_upgraded_even_in_a_resized_ring() {
     network.run(2_000);
     for node in ["a", "c"] {
         let rejected = network.answer(node, strict());
-        assert_eq!(rejected, Err(Refusal::TooOld { node: name("b") }));
+        assert_eq!(rejected, Err(AdminError::TooOld { node: name("b") }));
     }
     network.old.clear();
     network.run(2_000);

@@ -13,7 +13,7 @@ use std::net::TcpStream;
 
 use bytes::{Bytes, BytesMut};
 use rkv_resp::{Protocol, Reply, ReplyLimits, ReplyParser};
-use rkv_types::{Context, Evaluation, KnownBlocks, Limits, apply};
+use rkv_types::{BlockCache, Context, Evaluation, Limits, apply};
 
 /// An in-memory keyspace.
 pub struct Keyspace {
@@ -22,7 +22,7 @@ pub struct Keyspace {
     /// Drop markers that have not been swept yet.
     pub dropped: Vec<Bytes>,
     /// The block cache, kept between log entries as on a leader.
-    blocks: KnownBlocks,
+    blocks: BlockCache,
 }
 
 impl Keyspace {
@@ -36,7 +36,7 @@ impl Keyspace {
             table: BTreeMap::new(),
             context,
             dropped: Vec::new(),
-            blocks: KnownBlocks::default(),
+            blocks: BlockCache::default(),
         }
     }
 

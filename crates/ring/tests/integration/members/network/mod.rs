@@ -18,12 +18,12 @@ use rand_chacha::ChaCha8Rng;
 use rkv_ring::boot;
 use rkv_ring::claimant;
 use rkv_ring::cluster::{
-    AdminReply, AdminRequest, Cluster, ClusterMessage, Comeback, Config, Effect, Event, Facts,
-    Fault, Identity, Stored, Target,
+    AdminReply, AdminRequest, Cluster, ClusterMessage, Config, Effect, Event, Fault, GossipState,
+    Identity, Rejoin, Stored, Target,
 };
 use rkv_ring::{
-    Addresses, Ballot, ClusterId, Epoch, Incarnation, Member, NodeName, Partition, PartitionCount,
-    Refusal, Ring, RingDigest, Status,
+    Addresses, AdminError, Ballot, ClusterId, Epoch, Incarnation, Member, NodeName, Partition,
+    PartitionCount, Ring, RingDigest, Status,
 };
 
 pub const DETECTION_MS: u64 = 2_000;
@@ -62,7 +62,7 @@ pub struct Node {
     /// The previous incarnation of its data directory.
     pub former: Option<Incarnation>,
     pub warnings: Vec<String>,
-    told: Vec<Facts>,
+    told: Vec<GossipState>,
     down_since: u64,
     up_at: Option<u64>,
 }
@@ -76,7 +76,7 @@ enum SimEvent {
     },
 }
 
-type Answer = Result<AdminReply, Refusal>;
+type Answer = Result<AdminReply, AdminError>;
 
 pub struct Network {
     pub now: u64,
@@ -239,7 +239,7 @@ impl Network {
 
     pub fn start(&mut self, node: &NodeName) {
         let seed = self.rng.random();
-        let comeback = self.nodes[node].former.map(|from| Comeback {
+        let comeback = self.nodes[node].former.map(|from| Rejoin {
             from,
             until_ms: u64::MAX,
         });

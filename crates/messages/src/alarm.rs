@@ -2,10 +2,13 @@
 
 use serde::{Deserialize, Serialize};
 
+#[doc(hidden)]
+pub use crate::compat::alarm_names::*;
+
 /// The kind of an alarm. A node has at most one active alarm of each kind.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Cause {
+pub enum AlarmKind {
     /// The disk has no space for more values.
     DiskFull,
     /// The disk fails or loses writes.
@@ -44,48 +47,48 @@ pub enum Cause {
     Other,
 }
 
-impl Cause {
+impl AlarmKind {
     /// All causes known to this version, most urgent first.
-    pub const ALL: [Cause; 17] = [
-        Cause::NoLeader,
-        Cause::NoMajority,
-        Cause::ReplicaStopped,
-        Cause::MachineMissing,
-        Cause::ServiceConflict,
-        Cause::DiskFailing,
-        Cause::DiskFull,
-        Cause::MemoryFull,
-        Cause::Cloned,
-        Cause::NameTaken,
-        Cause::ClockOff,
-        Cause::RingNotSaved,
-        Cause::CutLinks,
-        Cause::DiskSlow,
-        Cause::Address,
-        Cause::Certificate,
-        Cause::Other,
+    pub const ALL: [AlarmKind; 17] = [
+        AlarmKind::NoLeader,
+        AlarmKind::NoMajority,
+        AlarmKind::ReplicaStopped,
+        AlarmKind::MachineMissing,
+        AlarmKind::ServiceConflict,
+        AlarmKind::DiskFailing,
+        AlarmKind::DiskFull,
+        AlarmKind::MemoryFull,
+        AlarmKind::Cloned,
+        AlarmKind::NameTaken,
+        AlarmKind::ClockOff,
+        AlarmKind::RingNotSaved,
+        AlarmKind::CutLinks,
+        AlarmKind::DiskSlow,
+        AlarmKind::Address,
+        AlarmKind::Certificate,
+        AlarmKind::Other,
     ];
 
     /// Returns the name used in JSON output and metric labels.
     pub fn as_str(self) -> &'static str {
         match self {
-            Cause::DiskFull => "disk_full",
-            Cause::DiskFailing => "disk_failing",
-            Cause::DiskSlow => "disk_slow",
-            Cause::MemoryFull => "memory_full",
-            Cause::ClockOff => "clock_off",
-            Cause::RingNotSaved => "ring_not_saved",
-            Cause::Cloned => "cloned",
-            Cause::NameTaken => "name_taken",
-            Cause::NoMajority => "no_majority",
-            Cause::NoLeader => "no_leader",
-            Cause::ReplicaStopped => "replica_stopped",
-            Cause::MachineMissing => "machine_missing",
-            Cause::ServiceConflict => "service_conflict",
-            Cause::CutLinks => "cut_links",
-            Cause::Address => "address",
-            Cause::Certificate => "certificate",
-            Cause::Other => "other",
+            AlarmKind::DiskFull => "disk_full",
+            AlarmKind::DiskFailing => "disk_failing",
+            AlarmKind::DiskSlow => "disk_slow",
+            AlarmKind::MemoryFull => "memory_full",
+            AlarmKind::ClockOff => "clock_off",
+            AlarmKind::RingNotSaved => "ring_not_saved",
+            AlarmKind::Cloned => "cloned",
+            AlarmKind::NameTaken => "name_taken",
+            AlarmKind::NoMajority => "no_majority",
+            AlarmKind::NoLeader => "no_leader",
+            AlarmKind::ReplicaStopped => "replica_stopped",
+            AlarmKind::MachineMissing => "machine_missing",
+            AlarmKind::ServiceConflict => "service_conflict",
+            AlarmKind::CutLinks => "cut_links",
+            AlarmKind::Address => "address",
+            AlarmKind::Certificate => "certificate",
+            AlarmKind::Other => "other",
         }
     }
 
@@ -93,7 +96,7 @@ impl Cause {
     pub fn refuses_writes(self) -> bool {
         matches!(
             self,
-            Cause::DiskFull | Cause::DiskFailing | Cause::MemoryFull
+            AlarmKind::DiskFull | AlarmKind::DiskFailing | AlarmKind::MemoryFull
         )
     }
 }
@@ -117,9 +120,9 @@ pub fn apart(ahead_ms: i64) -> String {
 
 /// An active alarm of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trouble {
+pub struct Alarm {
     /// The kind of alarm.
-    pub cause: Cause,
+    pub cause: AlarmKind,
     /// A short description of the problem, without the node's name.
     pub what: String,
     /// The action that an operator should take.
@@ -136,21 +139,21 @@ mod tests {
     fn unknown_cause_decodes_as_other() {
         let later = rmp_serde::to_vec_named("moon_phase").expect("a string can be encoded");
         assert_eq!(
-            rmp_serde::from_slice::<Cause>(&later).ok(),
-            Some(Cause::Other)
+            rmp_serde::from_slice::<AlarmKind>(&later).ok(),
+            Some(AlarmKind::Other)
         );
-        let known = rmp_serde::to_vec_named(&Cause::DiskFull).expect("a string can be encoded");
+        let known = rmp_serde::to_vec_named(&AlarmKind::DiskFull).expect("a string can be encoded");
         assert_eq!(
-            rmp_serde::from_slice::<Cause>(&known).ok(),
-            Some(Cause::DiskFull)
+            rmp_serde::from_slice::<AlarmKind>(&known).ok(),
+            Some(AlarmKind::DiskFull)
         );
     }
 
     #[test]
     fn as_str_matches_the_serialized_name() {
-        for cause in Cause::ALL {
+        for cause in AlarmKind::ALL {
             let named = rmp_serde::to_vec_named(cause.as_str()).expect("a string can be encoded");
-            assert_eq!(rmp_serde::from_slice::<Cause>(&named).ok(), Some(cause));
+            assert_eq!(rmp_serde::from_slice::<AlarmKind>(&named).ok(), Some(cause));
         }
     }
 

@@ -1,8 +1,8 @@
 //! The driver of the membership state machine.
 //!
-//! [`Keeper`] feeds events to [`Cluster`] one at a time and performs the effects strictly in order.
-//! A ring or promise is synced to disk before any message that depends on it is sent. The driver
-//! makes no decisions.
+//! [`RingDriver`] feeds events to [`Cluster`] one at a time and performs the effects strictly in
+//! order. A ring or promise is synced to disk before any message that depends on it is sent. The
+//! driver makes no decisions.
 //!
 //! **If a save fails**, the state machine is ahead of the disk, so the driver stalls it. The save
 //! is retried until it succeeds. Then the remaining effects are performed and the buffered events
@@ -12,9 +12,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use crate::cluster::{AdminReply, Cluster, ClusterMessage, Effect, Event, Facts, Stored, Target};
-use crate::plan::Refusal;
+use crate::cluster::{
+    AdminReply, Cluster, ClusterMessage, Effect, Event, GossipState, Stored, Target,
+};
+use crate::plan::AdminError;
 use crate::{NodeName, Partition, Ring};
+
+#[doc(hidden)]
+pub use crate::compat::driver_names::*;
 
 /// Interval between retries of a failed save.
 pub const RETRY_MS: u64 = 500;
@@ -27,16 +32,16 @@ pub trait RingStore: Send {
     fn save(&mut self, stored: &Stored) -> Result<(), String>;
 }
 
-/// The driver's I/O interface. Implementations must not call back into the [`Keeper`].
-pub trait Outward {
+/// The driver's I/O interface. Implementations must not call back into the [`RingDriver`].
+pub trait RingIo {
     /// Sends a message. Delivery is not guaranteed.
     fn send(&self, to: Target, message: ClusterMessage);
     /// Makes the node route by `ring` from now on.
     fn adopt(&self, ring: Arc<Ring>);
     /// Delivers the result of an operator request.
-    fn answer(&self, id: u64, result: Result<AdminReply, Refusal>);
+    fn answer(&self, id: u64, result: Result<AdminReply, AdminError>);
     /// Publishes this node's state by gossip.
-    fn publish(&self, facts: Facts);
+    fn publish(&self, facts: GossipState);
     /// Reports that this node was removed from the cluster.
     fn left(&self);
     /// Reports that a process started from this node's data directory, or from a clone of it, has
@@ -54,7 +59,7 @@ pub trait Outward {
 }
 
 /// The driver of a [`Cluster`] state machine.
-pub struct Keeper {
+pub struct RingDriver {
     machine: Cluster,
     store: Box<dyn RingStore>,
     effects: Vec<Effect>,
@@ -119,10 +124,10 @@ impl Buffered {
     }
 }
 
-impl Keeper {
+impl RingDriver {
     /// Creates a driver for `machine` that persists to `store`.
-    pub fn new(machine: Cluster, store: Box<dyn RingStore>) -> Keeper {
-        Keeper {
+    pub fn new(machine: Cluster, store: Box<dyn RingStore>) -> RingDriver {
+        RingDriver {
             machine,
             store,
             effects: Vec::new(),
@@ -131,7 +136,7 @@ impl Keeper {
     }
 
     /// Delivers one event and performs its effects.
-    pub fn step(&mut self, now_ms: u64, event: Event, world: &dyn Outward) {
+    pub fn step(&mut self, now_ms: u64, event: Event, world: &dyn RingIo) {
         if self.stall.is_some() && !self.retry_save(now_ms, world) {
             return self.buffer(event, world);
         }
@@ -148,7 +153,7 @@ impl Keeper {
         &self.machine
     }
 
-    fn deliver(&mut self, now_ms: u64, event: Event, world: &dyn Outward) {
+    fn deliver(&mut self, now_ms: u64, event: Event, world: &dyn RingIo) {
         let mut effects = std::mem::take(&mut self.effects);
         self.machine.step(now_ms, event, &mut effects);
         let mut left = effects.drain(..);
@@ -171,7 +176,7 @@ impl Keeper {
 
     /// Retries the failed save if that is due, and on success performs the waiting effects and
     /// delivers the buffered events. Returns whether the stall has ended.
-    fn retry_save(&mut self, now_ms: u64, world: &dyn Outward) -> bool {
+    fn retry_save(&mut self, now_ms: u64, world: &dyn RingIo) -> bool {
         let Some(stall) = &mut self.stall else {
             return true;
         };
@@ -198,14 +203,14 @@ impl Keeper {
         self.stall.is_none()
     }
 
-    fn buffer(&mut self, event: Event, world: &dyn Outward) {
+    fn buffer(&mut self, event: Event, world: &dyn RingIo) {
         let Some(stall) = &mut self.stall else {
             return;
         };
         match event {
             Event::Admin { id, .. } => {
                 let why = stall.why.clone();
-                world.answer(id, Err(Refusal::RingNotSaved { why }));
+                world.answer(id, Err(AdminError::RingNotSaved { why }));
             }
             event => stall.buffered.note(event),
         }
@@ -220,7 +225,7 @@ fn save(store: &mut dyn RingStore, effect: &Effect) -> Result<(), String> {
     }
 }
 
-fn perform(effect: Effect, world: &dyn Outward) {
+fn perform(effect: Effect, world: &dyn RingIo) {
     match effect {
         Effect::Persist(_) => {}
         Effect::Send { to, message } => world.send(to, message),

@@ -7,8 +7,11 @@
 use rkv_ring::{NodeName, Partition, Preflist, RingId};
 use smallvec::SmallVec;
 
-use crate::outcome::{ErrorKind, ReplicaResult, Replicas, ResultWord};
+use crate::outcome::{ErrorKind, ReplicaResult, ReplicaStatus, Replicas};
 use crate::tally::{Role, Tally};
+
+#[doc(hidden)]
+pub use crate::compat::tracker_names::*;
 
 /// Initial backoff before a busy replica is retried. It doubles with each retry.
 const MIN_BACKOFF_MS: u64 = 10;
@@ -17,11 +20,11 @@ const MAX_BACKOFF_MS: u64 = 640;
 
 /// The ID of one replica request within a get or put. The reply carries the same ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ask(pub u32);
+pub struct ReplicaRequestId(pub u32);
 
 /// The reason why a replica rejected a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum Rejection {
     /// The replica does not own the slot according to its ring, which has this ID.
     NotOwner(RingId),
     /// The slot moved, under this ring, while the write was in progress. The write may be stored
@@ -80,7 +83,7 @@ pub(crate) struct ReplicaState<A> {
     pub(crate) sends: u32,
     /// Whether an earlier, superseded request may have been applied.
     pub(crate) unsure: bool,
-    ask: Ask,
+    ask: ReplicaRequestId,
     pauses: u32,
 }
 
@@ -93,7 +96,7 @@ impl<A> ReplicaState<A> {
             status: if up { Status::Idle } else { Status::Down },
             sends: 0,
             unsure: false,
-            ask: Ask(0),
+            ask: ReplicaRequestId(0),
             pauses: 0,
         }
     }
@@ -190,7 +193,7 @@ pub(crate) fn select_owners(
 }
 
 /// The replica requests of a get or put that are awaiting a reply.
-pub type Awaited<'a> = SmallVec<[(&'a NodeName, Ask); 3]>;
+pub type PendingRequests<'a> = SmallVec<[(&'a NodeName, ReplicaRequestId); 3]>;
 
 /// The state of all replicas involved in one request.
 #[derive(Debug, Clone)]
@@ -325,7 +328,11 @@ impl<A> ReplicaTracker<A> {
     }
 
     /// Returns the replica that `ask` was sent to, if its reply is still awaited.
-    pub(crate) fn awaited(&mut self, node: &NodeName, ask: Ask) -> Option<&mut ReplicaState<A>> {
+    pub(crate) fn awaited(
+        &mut self,
+        node: &NodeName,
+        ask: ReplicaRequestId,
+    ) -> Option<&mut ReplicaState<A>> {
         let awaited = |state: &ReplicaState<A>| state.ask == ask && state.is_pending();
         self.states
             .iter_mut()
@@ -333,7 +340,7 @@ impl<A> ReplicaTracker<A> {
     }
 
     /// Returns all requests that are awaiting a reply.
-    pub(crate) fn pending(&self) -> Awaited<'_> {
+    pub(crate) fn pending(&self) -> PendingRequests<'_> {
         let pending = self.states.iter().filter(|state| state.is_pending());
         pending.map(|state| (&state.node, state.ask)).collect()
     }
@@ -367,37 +374,43 @@ impl<A> ReplicaTracker<A> {
     }
 
     /// Marks a request to the replica at `index` as sent, and returns its ID.
-    pub(crate) fn ask(&mut self, index: usize) -> Ask {
+    pub(crate) fn ask(&mut self, index: usize) -> ReplicaRequestId {
         self.asks += 1;
         let state = &mut self.states[index];
-        state.ask = Ask(self.asks);
+        state.ask = ReplicaRequestId(self.asks);
         state.sends += 1;
         state.status = Status::Pending;
         state.ask
     }
 
     /// Handles a rejection of `ask`.
-    pub(crate) fn refuse(&mut self, now_ms: u64, node: &NodeName, ask: Ask, refusal: Refusal) {
+    pub(crate) fn refuse(
+        &mut self,
+        now_ms: u64,
+        node: &NodeName,
+        ask: ReplicaRequestId,
+        refusal: Rejection,
+    ) {
         let ring = self.ring;
         let Some(state) = self.awaited(node, ask) else {
             return;
         };
         let pause_ms = MIN_BACKOFF_MS << state.pauses.min(10);
         let until_ms = now_ms.saturating_add(pause_ms.min(MAX_BACKOFF_MS));
-        state.unsure |= matches!(refusal, Refusal::Moved(_));
+        state.unsure |= matches!(refusal, Rejection::Moved(_));
         state.status = match refusal {
-            Refusal::NotOwner(theirs) | Refusal::Moved(theirs) if theirs.supersedes(&ring) => {
+            Rejection::NotOwner(theirs) | Rejection::Moved(theirs) if theirs.supersedes(&ring) => {
                 Status::Misrouted
             }
-            Refusal::NotOwner(_) | Refusal::Moved(_) | Refusal::Behind => Status::Paused {
+            Rejection::NotOwner(_) | Rejection::Moved(_) | Rejection::Behind => Status::Paused {
                 until_ms,
                 busy: false,
             },
-            Refusal::Busy => Status::Paused {
+            Rejection::Busy => Status::Paused {
                 until_ms,
                 busy: true,
             },
-            Refusal::Failed {
+            Rejection::Failed {
                 message,
                 maybe_applied,
             } => Status::Failed {
@@ -409,7 +422,7 @@ impl<A> ReplicaTracker<A> {
     }
 
     /// Records that `ask` will get no reply. `sent` is whether it may have arrived.
-    pub(crate) fn lose(&mut self, node: &NodeName, ask: Ask, sent: bool) {
+    pub(crate) fn lose(&mut self, node: &NodeName, ask: ReplicaRequestId, sent: bool) {
         if let Some(state) = self.awaited(node, ask) {
             state.sends -= u32::from(!sent);
             state.status = Status::Lost { sent };
@@ -491,7 +504,7 @@ impl<A> ReplicaTracker<A> {
     pub(crate) fn results(
         &self,
         failed: Option<ErrorKind>,
-        word: impl Fn(&A) -> ResultWord,
+        word: impl Fn(&A) -> ReplicaStatus,
         good: impl Fn(&ReplicaState<A>) -> bool,
     ) -> Replicas {
         let mut results = Replicas::new();
@@ -525,19 +538,19 @@ impl<A> ReplicaState<A> {
     fn word(
         &self,
         failed: Option<ErrorKind>,
-        word: impl Fn(&A) -> ResultWord,
-    ) -> Option<ResultWord> {
-        let error = |text: &str| Some(ResultWord::Error(text.to_owned()));
+        word: impl Fn(&A) -> ReplicaStatus,
+    ) -> Option<ReplicaStatus> {
+        let error = |text: &str| Some(ReplicaStatus::Error(text.to_owned()));
         match &self.status {
             Status::Idle | Status::Deferred => None,
             Status::Pending => match failed? {
-                ErrorKind::Timeout | ErrorKind::Busy => Some(ResultWord::Timeout),
+                ErrorKind::Timeout | ErrorKind::Busy => Some(ReplicaStatus::Timeout),
                 // The request failed before its deadline.
                 _ => error("not waited for"),
             },
             Status::Down | Status::Lost { .. } if failed.is_none() => None,
             Status::Down | Status::Lost { .. } => error("unreachable"),
-            Status::Paused { busy: true, .. } => Some(ResultWord::Busy),
+            Status::Paused { busy: true, .. } => Some(ReplicaStatus::Busy),
             Status::Paused { busy: false, .. } => error("its ring is behind"),
             Status::Misrouted => error("not an owner"),
             Status::Failed { message, .. } => error(message),

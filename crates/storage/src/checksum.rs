@@ -24,6 +24,12 @@ use crate::backend::{
 };
 use crate::error::Error;
 
+#[doc(hidden)]
+pub use crate::compat::checksum_names::*;
+
+/// The log target under which this module was released. Log filters refer to it.
+const LOG_TARGET: &str = "rkv_storage::checked";
+
 /// Maximum length of an engine key. Leaves one byte for the range bound just after it.
 const ENGINE_KEY_BYTES: usize = u16::MAX as usize - 1;
 
@@ -43,14 +49,14 @@ const MAX_KNOWN_KEYS: usize = 4_096;
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// An engine that checksums its values.
-pub struct Checked<B> {
+pub struct Checksummed<B> {
     engine: B,
-    damage: Arc<Damage>,
+    damage: Arc<CorruptionLog>,
 }
 
 /// A record of the corrupt values encountered. It is kept when the engine is reopened.
 #[derive(Default)]
-pub struct Damage {
+pub struct CorruptionLog {
     count: AtomicU64,
     warned: Mutex<Option<Instant>>,
     keys: Mutex<CorruptKeys>,
@@ -64,7 +70,7 @@ struct CorruptKeys {
     unreported: Vec<Bytes>,
 }
 
-impl Damage {
+impl CorruptionLog {
     fn record(&self, key: &[u8]) {
         let count = self.count.fetch_add(1, Ordering::Relaxed) + 1;
         let keys = &mut *self.keys.lock();
@@ -77,7 +83,7 @@ impl Damage {
         if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             *warned = Some(Instant::now());
             let key = key[..key.len().min(64)].escape_ascii();
-            tracing::warn!(%key, count, "stored value is corrupt; treating it as missing");
+            tracing::warn!(target: LOG_TARGET, %key, count, "stored value is corrupt; treating it as missing");
         }
     }
 
@@ -165,19 +171,19 @@ fn bounds(start: &[u8], end: &[u8]) -> (Bytes, Bytes) {
     (head(start), end)
 }
 
-impl<B: Backend> Checked<B> {
+impl<B: Backend> Checksummed<B> {
     /// Wraps `engine` with checksums.
-    pub fn new(engine: B) -> Checked<B> {
-        Checked::noting(engine, Arc::default())
+    pub fn new(engine: B) -> Checksummed<B> {
+        Checksummed::noting(engine, Arc::default())
     }
 
-    /// Like [`Checked::new`], but records corruption in `damage`.
-    pub fn noting(engine: B, damage: Arc<Damage>) -> Checked<B> {
-        Checked { engine, damage }
+    /// Like [`Checksummed::new`], but records corruption in `damage`.
+    pub fn noting(engine: B, damage: Arc<CorruptionLog>) -> Checksummed<B> {
+        Checksummed { engine, damage }
     }
 }
 
-impl<B: Backend> Backend for Checked<B> {
+impl<B: Backend> Backend for Checksummed<B> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let engine_key = match shorten(key) {
             Some((engine_key, _)) => engine_key,
@@ -315,7 +321,7 @@ mod tests {
 
     #[test]
     fn corrupt_key_is_reported_once() {
-        let checked = Checked::new(crate::memory::Memory::new());
+        let checked = Checksummed::new(crate::memory::Memory::new());
         let key = Bytes::from_static(b"key");
         let mut batch = Batch::default();
         batch.put(key.clone(), Bytes::from_static(b"no checksum"));
@@ -332,7 +338,7 @@ mod tests {
 
     #[test]
     fn page_continues_after_corrupt_entry() {
-        let checked = Checked::new(crate::memory::Memory::new());
+        let checked = Checksummed::new(crate::memory::Memory::new());
         let keys = [b"a", b"b", b"c", b"d"].map(|key| Bytes::from_static(key));
         let mut batch = Batch::default();
         for key in &keys {
@@ -349,7 +355,7 @@ mod tests {
 
     #[test]
     fn drop_range_removes_corrupt_entries() {
-        let cached = Cached::new(Checked::new(crate::memory::Memory::new()));
+        let cached = Cached::new(Checksummed::new(crate::memory::Memory::new()));
         let (damaged, intact) = (Bytes::from_static(b"damaged"), Bytes::from_static(b"whole"));
         let mut batch = Batch::default();
         batch.put(intact.clone(), Bytes::from_static(b"v"));

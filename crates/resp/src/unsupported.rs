@@ -9,9 +9,12 @@
 
 use std::sync::LazyLock;
 
+#[doc(hidden)]
+pub use crate::compat::unsupported_names::*;
+
 /// A command that eventual keyspaces reject, with its Redis 7 metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refused {
+pub struct UnsupportedCommand {
     /// The lowercase name.
     pub name: &'static str,
     /// The argument syntax.
@@ -32,7 +35,7 @@ pub struct Refused {
     pub text: &'static str,
 }
 
-static ALL: LazyLock<Vec<Refused>> = LazyLock::new(|| {
+static ALL: LazyLock<Vec<UnsupportedCommand>> = LazyLock::new(|| {
     let mut text = "";
     let mut all = Vec::new();
     for line in include_str!("refused.txt").lines() {
@@ -45,7 +48,7 @@ static ALL: LazyLock<Vec<Refused>> = LazyLock::new(|| {
     all
 });
 
-fn parse(line: &'static str, text: &'static str) -> Refused {
+fn parse(line: &'static str, text: &'static str) -> UnsupportedCommand {
     let mut parts = line.split(" ; ");
     let mut next = || parts.next().unwrap_or_default();
     let command = next();
@@ -53,7 +56,7 @@ fn parse(line: &'static str, text: &'static str) -> Refused {
     let number = |text: &str| text.parse::<i32>().unwrap_or_default();
     let (arity, flag) = (number(next()), next());
     let mut indexes = next().split(' ').map(number);
-    Refused {
+    UnsupportedCommand {
         name,
         usage,
         arity,
@@ -67,13 +70,13 @@ fn parse(line: &'static str, text: &'static str) -> Refused {
 }
 
 /// Returns all rejected commands, grouped by reason.
-pub fn all() -> &'static [Refused] {
+pub fn all() -> &'static [UnsupportedCommand] {
     &ALL
 }
 
 /// Looks up a command by name, ignoring case.
-pub(crate) fn find(name: &[u8]) -> Option<&'static Refused> {
-    let is = |row: &&Refused| name.eq_ignore_ascii_case(row.name.as_bytes());
+pub(crate) fn find(name: &[u8]) -> Option<&'static UnsupportedCommand> {
+    let is = |row: &&UnsupportedCommand| name.eq_ignore_ascii_case(row.name.as_bytes());
     ALL.iter().find(is)
 }
 
@@ -94,7 +97,7 @@ mod tests {
     fn entries_are_unique_well_formed_and_not_in_the_table() {
         let mut seen = BTreeSet::new();
         for refused in all() {
-            let Refused { name, text, .. } = refused;
+            let UnsupportedCommand { name, text, .. } = refused;
             assert!(text.contains(": ") && !text.contains("  "), "{text}");
             assert!(seen.insert(name), "duplicate command {name}");
             assert_eq!(*name, name.to_ascii_lowercase());

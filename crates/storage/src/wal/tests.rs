@@ -3,7 +3,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::order::{Space, StoreKey, after};
+use crate::key_encoding::{Space, StoreKey, after};
 
 /// A segment size small enough for a test to fill many segments.
 const SMALL: u64 = 4 << 10;
@@ -76,8 +76,8 @@ impl Backend for Disk {
     }
 }
 
-fn open(disk: &Disk, dir: &Path) -> Logged<Disk> {
-    Logged::with_logs_of(SMALL, disk.clone(), dir).unwrap()
+fn open(disk: &Disk, dir: &Path) -> Wal<Disk> {
+    Wal::with_logs_of(SMALL, disk.clone(), dir).unwrap()
 }
 
 fn key(n: u64) -> Bytes {
@@ -85,7 +85,7 @@ fn key(n: u64) -> Bytes {
     StoreKey::entry(Space::Data, 1, slot, 0, &n.to_be_bytes())
 }
 
-fn put(logged: &Logged<Disk>, n: u64, value: &str) -> Result<(), Error> {
+fn put(logged: &Wal<Disk>, n: u64, value: &str) -> Result<(), Error> {
     let mut batch = Batch::default();
     batch.put(key(n), Bytes::from(value.to_owned()));
     logged.apply(&batch)
@@ -96,7 +96,7 @@ fn random(seed: &mut u64) -> u64 {
     *seed >> 33
 }
 
-fn pages(logged: &Logged<Disk>, start: &[u8], end: &[u8], entries: usize) -> Vec<(Bytes, Bytes)> {
+fn pages(logged: &Wal<Disk>, start: &[u8], end: &[u8], entries: usize) -> Vec<(Bytes, Bytes)> {
     let mut all: Vec<(Bytes, Bytes)> = Vec::new();
     loop {
         let from = all
@@ -111,7 +111,7 @@ fn pages(logged: &Logged<Disk>, start: &[u8], end: &[u8], entries: usize) -> Vec
     }
 }
 
-fn assert_matches(logged: &Logged<Disk>, model: &BTreeMap<Bytes, Bytes>) {
+fn assert_matches(logged: &Wal<Disk>, model: &BTreeMap<Bytes, Bytes>) {
     let (start, end) = (Bytes::new(), Bytes::from_static(&[9]));
     assert_eq!(pages(logged, &start, &end, usize::MAX).len(), model.len());
     for slots in [0..=199, 20..=90] {
@@ -287,7 +287,7 @@ fn writes_are_rejected_after_failure_until_reopened() {
         (Err(rejected.clone()), Err(rejected))
     );
     drop(logged);
-    assert!(Logged::with_logs_of(SMALL, disk.clone(), dir.path()).is_err());
+    assert!(Wal::with_logs_of(SMALL, disk.clone(), dir.path()).is_err());
     disk.fail(false);
     let again = open(&disk, dir.path());
     for n in 0..taken {
@@ -332,7 +332,7 @@ fn corrupt_segment_fails_open() {
     let mut bytes = std::fs::read(&log).unwrap();
     bytes[30] ^= 1;
     std::fs::write(&log, bytes).unwrap();
-    let opened = Logged::with_logs_of(SMALL, Disk::default(), left.path());
+    let opened = Wal::with_logs_of(SMALL, Disk::default(), left.path());
     let error = opened.err().expect("the segment is corrupt");
     assert!(matches!(error, Error::Corrupt(_)), "{error}");
     assert!(error.to_string().contains("segment 1"), "{error}");

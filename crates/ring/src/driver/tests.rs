@@ -31,11 +31,11 @@ impl RingStore for Arc<Disk> {
 struct World {
     disk: Arc<Disk>,
     adopted: Mutex<Vec<Arc<Ring>>>,
-    answers: Mutex<BTreeMap<u64, Result<AdminReply, Refusal>>>,
+    answers: Mutex<BTreeMap<u64, Result<AdminReply, AdminError>>>,
     troubled: AtomicBool,
 }
 
-impl Outward for World {
+impl RingIo for World {
     fn send(&self, _: Target, _: ClusterMessage) {}
 
     fn adopt(&self, ring: Arc<Ring>) {
@@ -44,12 +44,12 @@ impl Outward for World {
         self.adopted.lock().unwrap().push(ring);
     }
 
-    fn answer(&self, id: u64, result: Result<AdminReply, Refusal>) {
+    fn answer(&self, id: u64, result: Result<AdminReply, AdminError>) {
         let before = self.answers.lock().unwrap().insert(id, result);
         assert_eq!(before, None, "answered twice");
     }
 
-    fn publish(&self, _: Facts) {}
+    fn publish(&self, _: GossipState) {}
     fn left(&self) {}
     fn warn(&self, _: String) {}
 
@@ -62,7 +62,7 @@ impl Outward for World {
     }
 }
 
-fn keeper(disk: &Arc<Disk>) -> Keeper {
+fn keeper(disk: &Arc<Disk>) -> RingDriver {
     let me = Identity {
         name: "a".into(),
         incarnation: Incarnation(1),
@@ -74,7 +74,7 @@ fn keeper(disk: &Arc<Disk>) -> Keeper {
     let partitions = PartitionCount::new(8).unwrap();
     let stored = Stored::found(&me, ClusterId(7), "test", partitions, 3);
     let machine = Cluster::new(me, stored, Config::default(), 0);
-    Keeper::new(machine, Box::new(disk.clone()))
+    RingDriver::new(machine, Box::new(disk.clone()))
 }
 
 fn pause(id: u64) -> Event {
@@ -103,7 +103,7 @@ fn failed_save_is_retried_before_any_later_effect() {
     assert!(world.adopted.lock().unwrap().is_empty());
     keeper.step(5_000, pause(2), &world);
     let why = "no space left".to_owned();
-    let refused = Some(Err(Refusal::RingNotSaved { why }));
+    let refused = Some(Err(AdminError::RingNotSaved { why }));
     assert_eq!(world.answers.lock().unwrap().get(&2).cloned(), refused);
 
     disk.refuses.store(false, Ordering::Relaxed);

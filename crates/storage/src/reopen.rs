@@ -20,6 +20,12 @@ use crate::backend::{Backend, Batch, Scan, Stats};
 use crate::error::Error;
 use crate::problem::Problem;
 
+#[doc(hidden)]
+pub use crate::compat::reopen_names::*;
+
+/// The log target under which this module was released. Log filters refer to it.
+const LOG_TARGET: &str = "rkv_storage::healing";
+
 /// Puts are rejected when less than this is free, or less than 1/16 of the disk if that is smaller.
 /// The reserve must fit two full WAL segments, which still go through the engine's journal into its
 /// tables.
@@ -41,11 +47,11 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(8);
 
 /// Timeout for closing and reopening the engine. After it the disk counts as unresponsive, and only
 /// a process restart can recover.
-pub const MOST_REOPENING: Duration = Duration::from_secs(60);
+pub const REOPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the free and total bytes of the disk. `None` means unknown and is treated as enough
 /// space.
-pub type Space = Box<dyn Fn() -> Option<(u64, u64)> + Send + Sync>;
+pub type DiskSpaceFn = Box<dyn Fn() -> Option<(u64, u64)> + Send + Sync>;
 
 /// Returns the free and total bytes of the file system that contains `dir`.
 pub(crate) fn space(dir: &Path) -> Option<(u64, u64)> {
@@ -69,7 +75,7 @@ fn resume_threshold(total: u64) -> u64 {
 pub type Opener = Box<dyn Fn(bool) -> Result<Box<dyn Backend>, Error> + Send + Sync>;
 
 /// An engine that is reopened when it fails.
-pub struct Healing {
+pub struct Reopening {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
@@ -80,7 +86,7 @@ struct Shared {
     /// block on it.
     engine: RwLock<Option<Box<dyn Backend>>>,
     opener: Opener,
-    space: Space,
+    space: DiskSpaceFn,
     is_broken: AtomicBool,
     /// Incremented on each reopen, under the write lock of `engine`.
     generation: AtomicU64,
@@ -280,6 +286,7 @@ impl Shared {
                 self.generation.fetch_add(1, Ordering::Relaxed);
                 self.is_broken.store(false, Ordering::Relaxed);
                 tracing::info!(
+                    target: LOG_TARGET,
                     "the storage engine was opened again after a failure: {}",
                     failure.what
                 );
@@ -295,7 +302,7 @@ impl Shared {
     /// Returns whether the current reopen has timed out.
     fn is_lost(&self) -> bool {
         let since = self.failure.lock().reopening_since;
-        since.is_some_and(|since| since.elapsed() > MOST_REOPENING)
+        since.is_some_and(|since| since.elapsed() > REOPEN_TIMEOUT)
     }
 }
 
@@ -307,9 +314,9 @@ fn reason(error: Error) -> String {
     }
 }
 
-impl Healing {
+impl Reopening {
     /// Opens the engine and starts the thread that reopens it after failures.
-    pub fn open(opener: Opener, space: Space) -> Result<Healing, Error> {
+    pub fn open(opener: Opener, space: DiskSpaceFn) -> Result<Reopening, Error> {
         let engine = opener(false)?;
         let shared = Arc::new(Shared {
             engine: RwLock::new(Some(engine)),
@@ -330,14 +337,14 @@ impl Healing {
             .name("rkv-healer".to_owned())
             .spawn(move || thread_shared.monitor())
             .map_err(|error| Error::from_io(&error))?;
-        Ok(Healing {
+        Ok(Reopening {
             shared,
             thread: Some(thread),
         })
     }
 }
 
-impl Drop for Healing {
+impl Drop for Reopening {
     fn drop(&mut self) {
         self.shared.failure.lock().is_closing = true;
         self.shared.failed.notify_all();
@@ -348,7 +355,7 @@ impl Drop for Healing {
     }
 }
 
-impl Backend for Healing {
+impl Backend for Reopening {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let guard = self.shared.engine()?;
         self.shared.watch(guard, |engine| engine.get(key))
@@ -501,7 +508,7 @@ mod tests {
     fn full_disk_rejects_puts_until_space_is_freed() {
         let free = Arc::new(AtomicU64::new(1 << 40));
         let seen = Arc::clone(&free);
-        let healing = Healing::open(
+        let healing = Reopening::open(
             Box::new(|_| Ok(Box::new(Memory::new()))),
             Box::new(move || Some((seen.load(Ordering::Relaxed), 1 << 40))),
         )
@@ -555,7 +562,7 @@ mod tests {
     #[test]
     fn engine_is_reopened_after_panic() {
         let opener: Opener = Box::new(|_| Ok(Box::new(Failing(Memory::new(), Arc::default()))));
-        let healing = Healing::open(opener, Box::new(|| None)).unwrap();
+        let healing = Reopening::open(opener, Box::new(|| None)).unwrap();
         healing.apply(&put("old")).unwrap();
         assert!(matches!(healing.get(b"bad"), Err(Error::Broken(_))));
         while healing.get(b"k").is_err() {
@@ -586,7 +593,7 @@ mod tests {
                 false => Ok(Box::new(Failing(Memory::new(), Arc::clone(&flag)))),
             }
         });
-        let healing = Healing::open(opener, Box::new(|| None)).unwrap();
+        let healing = Reopening::open(opener, Box::new(|| None)).unwrap();
         healing.apply(&put("a")).unwrap();
         failing.store(true, Ordering::Relaxed);
         assert!(matches!(healing.apply(&put("b")), Err(Error::Broken(_))));
@@ -649,7 +656,7 @@ mod tests {
             let failing = Failing(Memory::new(), Arc::default());
             Ok(Box::new(Hanging(failing, Arc::clone(&engine_disk))))
         });
-        let healing = Healing::open(opener, Box::new(|| None)).unwrap();
+        let healing = Reopening::open(opener, Box::new(|| None)).unwrap();
         let guard = disk.lock();
         assert!(healing.get(b"bad").is_err());
         while healing.shared.failure.lock().reopening_since.is_none() {

@@ -6,14 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::member::NodeName;
 
+#[doc(hidden)]
+pub use crate::compat::error_names::*;
+
 /// The reason why a request to change the cluster was rejected. Except after
-/// [`Refusal::NoMajority`], nothing has changed.
+/// [`AdminError::NoMajority`], nothing has changed.
 ///
-/// It displays as the machine-readable [`Refusal::word`]. [`Refusal::message`] explains the error
-/// and names a remedy.
+/// It displays as the machine-readable [`AdminError::word`]. [`AdminError::message`] explains the
+/// error and names a remedy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "reason", rename_all = "snake_case")]
-pub enum Refusal {
+pub enum AdminError {
     /// A node tried to join its own cluster.
     SelfJoin,
     /// Only a single-node cluster can join another cluster.
@@ -156,39 +159,39 @@ pub enum Refusal {
     },
 }
 
-impl Refusal {
+impl AdminError {
     /// Returns the stable, machine-readable error code.
     pub fn word(&self) -> &'static str {
         match self {
-            Refusal::SelfJoin => "self_join",
-            Refusal::NotSingleNode => "not_single_node",
-            Refusal::DifferentClusterName { .. } => "different_cluster_name",
-            Refusal::WrongSecret => "wrong_secret",
-            Refusal::DifferentRingSizes { .. } => "different_ring_sizes",
-            Refusal::DuplicateName { .. } => "duplicate_name",
-            Refusal::NotReachable { .. } => "not_reachable",
-            Refusal::NotMember { .. } => "not_member",
-            Refusal::OnlyMember { .. } => "only_member",
-            Refusal::AlreadyLeaving { .. } => "already_leaving",
-            Refusal::AlreadyReplacement { .. } => "already_replacement",
-            Refusal::InvalidReplacement { .. } => "invalid_replacement",
-            Refusal::NodeIsUp { .. } => "node_is_up",
-            Refusal::NothingPlanned => "nothing_planned",
-            Refusal::PlanChanged { .. } => "plan_changed",
-            Refusal::NoSuchKeyspace { .. } => "no_such_keyspace",
-            Refusal::KeyspaceExists { .. } => "keyspace_exists",
-            Refusal::BadName { .. } => "bad_name",
-            Refusal::BadProperty { .. } => "bad_property",
-            Refusal::BuiltIn { .. } => "built_in",
-            Refusal::TooOld { .. } => "too_old",
-            Refusal::HasKeyspaceData { .. } => "has_keyspace_data",
-            Refusal::HasStrongData { .. } => "has_strong_data",
-            Refusal::HasCollections => "has_collections",
-            Refusal::SameRingSize { .. } => "same_ring_size",
-            Refusal::NoMajority => "no_majority",
-            Refusal::RingNotSaved { .. } => "ring_not_saved",
-            Refusal::MajorityIsThere => "majority_is_there",
-            Refusal::DataLoss { .. } => "data_loss",
+            AdminError::SelfJoin => "self_join",
+            AdminError::NotSingleNode => "not_single_node",
+            AdminError::DifferentClusterName { .. } => "different_cluster_name",
+            AdminError::WrongSecret => "wrong_secret",
+            AdminError::DifferentRingSizes { .. } => "different_ring_sizes",
+            AdminError::DuplicateName { .. } => "duplicate_name",
+            AdminError::NotReachable { .. } => "not_reachable",
+            AdminError::NotMember { .. } => "not_member",
+            AdminError::OnlyMember { .. } => "only_member",
+            AdminError::AlreadyLeaving { .. } => "already_leaving",
+            AdminError::AlreadyReplacement { .. } => "already_replacement",
+            AdminError::InvalidReplacement { .. } => "invalid_replacement",
+            AdminError::NodeIsUp { .. } => "node_is_up",
+            AdminError::NothingPlanned => "nothing_planned",
+            AdminError::PlanChanged { .. } => "plan_changed",
+            AdminError::NoSuchKeyspace { .. } => "no_such_keyspace",
+            AdminError::KeyspaceExists { .. } => "keyspace_exists",
+            AdminError::BadName { .. } => "bad_name",
+            AdminError::BadProperty { .. } => "bad_property",
+            AdminError::BuiltIn { .. } => "built_in",
+            AdminError::TooOld { .. } => "too_old",
+            AdminError::HasKeyspaceData { .. } => "has_keyspace_data",
+            AdminError::HasStrongData { .. } => "has_strong_data",
+            AdminError::HasCollections => "has_collections",
+            AdminError::SameRingSize { .. } => "same_ring_size",
+            AdminError::NoMajority => "no_majority",
+            AdminError::RingNotSaved { .. } => "ring_not_saved",
+            AdminError::MajorityIsThere => "majority_is_there",
+            AdminError::DataLoss { .. } => "data_loss",
         }
     }
 
@@ -196,140 +199,140 @@ impl Refusal {
     /// it.
     pub fn message(&self) -> String {
         match self {
-            Refusal::SelfJoin => {
+            AdminError::SelfJoin => {
                 "a node cannot join its own cluster: give the peer address of a node in \
                  another cluster".into()
             }
-            Refusal::NotSingleNode => {
+            AdminError::NotSingleNode => {
                 "this node is already in a cluster with other nodes: see `rkv cluster \
                  members`, and run `rkv cluster leave` for it first"
                     .into()
             }
-            Refusal::DifferentClusterName { ours, theirs } => format!(
+            AdminError::DifferentClusterName { ours, theirs } => format!(
                 "the cluster is named {ours:?} but the joining node was created with \
                  {theirs:?}: set its `cluster.name` to {ours:?} and start it on an empty \
                  `node.data_dir`"
             ),
-            Refusal::WrongSecret => {
+            AdminError::WrongSecret => {
                 "the secrets differ: set `cluster.secret` (or `cluster.secret_file`) to that of the cluster".into()
             }
-            Refusal::DifferentRingSizes { ours, theirs } => format!(
+            AdminError::DifferentRingSizes { ours, theirs } => format!(
                 "the cluster has {ours} but the joining node was created with {theirs}: set \
                  its `ring.partitions` and `ring.replicas` to the cluster's values and start \
                  it on an empty `node.data_dir`"
             ),
-            Refusal::DuplicateName { node } => format!(
+            AdminError::DuplicateName { node } => format!(
                 "a member named {node} is already up: start this node with a unique \
                  `node.name` on an empty `node.data_dir`, or first run `rkv cluster leave \
                  {node}`"
             ),
             // Only an address contains a colon, and an address cannot be removed as a member.
-            Refusal::NotReachable { node } if node.as_str().contains(':') => format!(
+            AdminError::NotReachable { node } if node.as_str().contains(':') => format!(
                 "{node} does not answer: check that a node is running there, and that both \
                  nodes can reach each other's `advertise.peer`"
             ),
-            Refusal::NotReachable { node } => format!(
+            AdminError::NotReachable { node } => format!(
                 "{node} does not answer: check that it is running and that its \
                  `advertise.peer` is reachable from this node; if it is permanently lost, run \
                  `rkv cluster remove {node}`"
             ),
-            Refusal::NotMember { node } => {
+            AdminError::NotMember { node } => {
                 format!("{node} is not a full member: see `rkv cluster members`")
             }
-            Refusal::OnlyMember { node } => format!(
+            AdminError::OnlyMember { node } => format!(
                 "no other member could take over the data of {node}: add a node with `rkv \
                  cluster join` first"
             ),
-            Refusal::AlreadyLeaving { node } => {
+            AdminError::AlreadyLeaving { node } => {
                 format!("{node} is already leaving: `rkv cluster transfers` shows its progress")
             }
-            Refusal::AlreadyReplacement { node } => format!(
+            AdminError::AlreadyReplacement { node } => format!(
                 "{node} is already staged to replace another node: see `rkv cluster plan`, or \
                  run `rkv cluster clear`"
             ),
-            Refusal::InvalidReplacement { node } => format!(
+            AdminError::InvalidReplacement { node } => format!(
                 "{node} cannot replace another node because it is not joining: run `rkv \
                  cluster join` on it first"
             ),
-            Refusal::NodeIsUp { node } => format!(
+            AdminError::NodeIsUp { node } => format!(
                 "{node} is up, and only an unreachable node can be marked down: run `rkv \
                  cluster leave {node}`, or stop the node first"
             ),
-            Refusal::NothingPlanned => {
+            AdminError::NothingPlanned => {
                 "nothing is staged: stage a change first, for example with `rkv cluster join` \
                  or `rkv cluster leave`".into()
             }
-            Refusal::PlanChanged { seen, now, staged } => format!(
+            AdminError::PlanChanged { seen, now, staged } => format!(
                 "the plan has changed from {seen} to {now} because the staged changes or the \
                  partition owners have changed. Staged now: {}. Review `rkv cluster plan` \
                  again",
                 staged.join(", ")
             ),
-            Refusal::NoSuchKeyspace { keyspace, name } if name.is_empty() => format!(
+            AdminError::NoSuchKeyspace { keyspace, name } if name.is_empty() => format!(
                 "no keyspace has the number {keyspace}; `default` is 0"
             ),
-            Refusal::NoSuchKeyspace { name, .. } => {
+            AdminError::NoSuchKeyspace { name, .. } => {
                 format!("there is no keyspace {name:?}: `rkv keyspace list` shows all keyspaces")
             }
-            Refusal::KeyspaceExists { name } => format!(
+            AdminError::KeyspaceExists { name } => format!(
                 "keyspace {name:?} already exists: `rkv keyspace show {name}` shows its \
                  properties, and `rkv keyspace set` changes them"
             ),
-            Refusal::BadName { name } => format!(
+            AdminError::BadName { name } => format!(
                 "a keyspace name must consist of 1 to 64 letters, digits and `-_.@`, not {name:?}"
             ),
-            Refusal::BadProperty { why } => format!("{why}; see `rkv keyspace create --help`"),
-            Refusal::BuiltIn { name } => format!(
+            AdminError::BadProperty { why } => format!("{why}; see `rkv keyspace create --help`"),
+            AdminError::BuiltIn { name } => format!(
                 "{name} is built in and cannot be removed with `rkv keyspace drop`: use \
                  FLUSHDB to empty it"
             ),
-            Refusal::TooOld { node } => format!(
+            AdminError::TooOld { node } => format!(
                 "{node} runs a version that is too old for this: upgrade it first; `rkv \
                  cluster members` shows each member's version"
             ),
-            Refusal::HasKeyspaceData { keyspaces } => format!(
+            AdminError::HasKeyspaceData { keyspaces } => format!(
                 "this node has keys in its own keyspaces ({}), which would mix with the \
                  cluster's: copy the data that you need, then run `rkv keyspace drop` on this \
                  node and retry",
                 keyspaces.join(", ")
             ),
-            Refusal::HasStrongData { keyspaces } => format!(
+            AdminError::HasStrongData { keyspaces } => format!(
                 "this node has keys in strong keyspaces ({}), whose histories cannot be merged \
                  with the cluster's: copy the data that you need to the cluster, empty them on \
                  this node with FLUSHDB (`redis-cli -n 1 flushdb`) or `rkv keyspace drop`, and \
                  retry",
                 keyspaces.join(", ")
             ),
-            Refusal::HasCollections => {
+            AdminError::HasCollections => {
                 "this node has hashes, sets, sorted sets or counters in database 0, which some \
                  members of the cluster may not support: copy the data that you need to the \
                  cluster, delete those keys on this node (or all keys, with `FLUSHDB`), and \
                  retry"
                     .into()
             }
-            Refusal::SameRingSize { partitions } => format!(
+            AdminError::SameRingSize { partitions } => format!(
                 "the ring already has {partitions} partitions: `rkv cluster resize` takes a \
                  different power of two from 8 to 16384, and `rkv cluster cancel` aborts a \
                  resize in progress"
             ),
-            Refusal::NoMajority => {
+            AdminError::NoMajority => {
                 "the next ring was not agreed on in time, but the change may still take \
                  effect: see `rkv cluster status` for unreachable members and `rkv cluster \
                  plan` for staged changes; if a majority is permanently lost, run `rkv cluster \
                  recover`"
                     .into()
             }
-            Refusal::RingNotSaved { why } => format!(
+            AdminError::RingNotSaved { why } => format!(
                 "this node cannot save the ring ({why}), so it cannot take part in changes: \
                  free space on the disk of its `node.data_dir` or repair the disk; until then, \
                  use another node"
             ),
-            Refusal::MajorityIsThere => {
+            AdminError::MajorityIsThere => {
                 "a majority of the members is reachable, so recovery is not needed: remove \
                  lost nodes with `rkv cluster remove`"
                     .into()
             }
-            Refusal::DataLoss { losses } => format!(
+            AdminError::DataLoss { losses } => format!(
                 "this may lose data: {}. If these nodes are permanently lost, retry with \
                  `--accept-data-loss`",
                 losses.join("; ")
@@ -338,70 +341,70 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for AdminError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(self.word())
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for AdminError {}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn all() -> Vec<Refusal> {
+    fn all() -> Vec<AdminError> {
         let node = NodeName::from("node2");
         let text = String::from("rkv");
         vec![
-            Refusal::SelfJoin,
-            Refusal::NotSingleNode,
-            Refusal::DifferentClusterName {
+            AdminError::SelfJoin,
+            AdminError::NotSingleNode,
+            AdminError::DifferentClusterName {
                 ours: text.clone(),
                 theirs: text.clone(),
             },
-            Refusal::WrongSecret,
-            Refusal::DifferentRingSizes {
+            AdminError::WrongSecret,
+            AdminError::DifferentRingSizes {
                 ours: 64,
                 theirs: 16,
             },
-            Refusal::DuplicateName { node: node.clone() },
-            Refusal::NotReachable { node: node.clone() },
-            Refusal::NotMember { node: node.clone() },
-            Refusal::OnlyMember { node: node.clone() },
-            Refusal::AlreadyLeaving { node: node.clone() },
-            Refusal::AlreadyReplacement { node: node.clone() },
-            Refusal::InvalidReplacement { node: node.clone() },
-            Refusal::NodeIsUp { node: node.clone() },
-            Refusal::NothingPlanned,
-            Refusal::PlanChanged {
+            AdminError::DuplicateName { node: node.clone() },
+            AdminError::NotReachable { node: node.clone() },
+            AdminError::NotMember { node: node.clone() },
+            AdminError::OnlyMember { node: node.clone() },
+            AdminError::AlreadyLeaving { node: node.clone() },
+            AdminError::AlreadyReplacement { node: node.clone() },
+            AdminError::InvalidReplacement { node: node.clone() },
+            AdminError::NodeIsUp { node: node.clone() },
+            AdminError::NothingPlanned,
+            AdminError::PlanChanged {
                 seen: text.clone(),
                 now: text.clone(),
                 staged: Vec::new(),
             },
-            Refusal::NoSuchKeyspace {
+            AdminError::NoSuchKeyspace {
                 keyspace: 7,
                 name: String::new(),
             },
-            Refusal::KeyspaceExists { name: text.clone() },
-            Refusal::BadName { name: text.clone() },
-            Refusal::BadProperty { why: text.clone() },
-            Refusal::BuiltIn { name: text.clone() },
-            Refusal::TooOld { node: node.clone() },
-            Refusal::HasKeyspaceData {
+            AdminError::KeyspaceExists { name: text.clone() },
+            AdminError::BadName { name: text.clone() },
+            AdminError::BadProperty { why: text.clone() },
+            AdminError::BuiltIn { name: text.clone() },
+            AdminError::TooOld { node: node.clone() },
+            AdminError::HasKeyspaceData {
                 keyspaces: vec![text.clone()],
             },
-            Refusal::HasStrongData {
+            AdminError::HasStrongData {
                 keyspaces: vec![text.clone()],
             },
-            Refusal::HasCollections,
-            Refusal::SameRingSize { partitions: 64 },
-            Refusal::NoMajority,
-            Refusal::RingNotSaved {
+            AdminError::HasCollections,
+            AdminError::SameRingSize { partitions: 64 },
+            AdminError::NoMajority,
+            AdminError::RingNotSaved {
                 why: String::from("full"),
             },
-            Refusal::MajorityIsThere,
-            Refusal::DataLoss {
+            AdminError::MajorityIsThere,
+            AdminError::DataLoss {
                 losses: vec!["a".into()],
             },
         ]
@@ -409,7 +412,7 @@ mod tests {
 
     #[test]
     fn error_codes_are_stable_and_round_trip() {
-        let words: Vec<&str> = all().iter().map(Refusal::word).collect();
+        let words: Vec<&str> = all().iter().map(AdminError::word).collect();
         assert_eq!(
             words.join(" "),
             "self_join not_single_node different_cluster_name wrong_secret different_ring_sizes duplicate_name \
@@ -420,7 +423,10 @@ mod tests {
         );
         for refusal in all() {
             let bytes = rmp_serde::to_vec_named(&refusal).unwrap();
-            assert_eq!(rmp_serde::from_slice::<Refusal>(&bytes).unwrap(), refusal);
+            assert_eq!(
+                rmp_serde::from_slice::<AdminError>(&bytes).unwrap(),
+                refusal
+            );
             let word = refusal.word().as_bytes();
             assert!(
                 bytes.windows(word.len()).any(|part| part == word),
@@ -433,7 +439,7 @@ mod tests {
     #[test]
     fn removal_is_suggested_for_a_member_but_not_for_an_address() {
         let suggests_removal = |node: &str| {
-            let message = Refusal::NotReachable { node: node.into() }.message();
+            let message = AdminError::NotReachable { node: node.into() }.message();
             message.contains("cluster remove")
         };
         assert!(suggests_removal("node4"));

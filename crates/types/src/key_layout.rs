@@ -17,6 +17,9 @@ use rkv_ring::Slot;
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
+#[doc(hidden)]
+pub use crate::compat::key_layout_names::*;
+
 /// The bit set in the plot of every entry that is not a metadata record.
 const PARTS: u32 = 1 << 31;
 
@@ -50,7 +53,7 @@ pub(crate) fn joined(pieces: &[&[u8]]) -> Short {
 
 /// The store key prefix of one replica's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct KeyPrefix {
     /// The kind of entry: 1 for data.
     pub space: u8,
     /// The service number.
@@ -59,9 +62,9 @@ pub struct Place {
     pub plot: u32,
 }
 
-impl Default for Place {
-    fn default() -> Place {
-        Place {
+impl Default for KeyPrefix {
+    fn default() -> KeyPrefix {
+        KeyPrefix {
             space: 1,
             service: 2,
             plot: 0,
@@ -97,15 +100,15 @@ pub(crate) enum Tag {
     Consumer = 10,
 }
 
-impl Place {
+impl KeyPrefix {
     /// Returns the store key of a key's metadata record.
     pub fn head(self, key: &[u8]) -> Bytes {
-        let mut bytes = Vec::with_capacity(Place::head_bytes(key));
+        let mut bytes = Vec::with_capacity(KeyPrefix::head_bytes(key));
         self.put_head(&mut bytes, key);
         bytes.into()
     }
 
-    /// Appends [`Place::head`] to a shared buffer.
+    /// Appends [`KeyPrefix::head`] to a shared buffer.
     #[inline]
     pub fn put_head(self, buffer: &mut Vec<u8>, key: &[u8]) {
         buffer.extend_from_slice(&self.first_bytes(Slot::of(key).0, 0));
@@ -113,7 +116,7 @@ impl Place {
         buffer.extend_from_slice(key);
     }
 
-    /// Returns the length of [`Place::head`].
+    /// Returns the length of [`KeyPrefix::head`].
     pub fn head_bytes(key: &[u8]) -> usize {
         PLOT.end + HASH_BYTES + key.len()
     }
@@ -137,7 +140,7 @@ impl Place {
         bytes
     }
 
-    /// Like [`Place::parts`], as an array that can be reused for many keys.
+    /// Like [`KeyPrefix::parts`], as an array that can be reused for many keys.
     pub(crate) fn stem(self, slot: u16, id: u64, tag: Tag) -> Stem {
         let mut stem = [tag as u8; ID.end + 1];
         stem[..ID.start].copy_from_slice(&self.first_bytes(slot, PARTS));
@@ -253,7 +256,7 @@ mod tests {
 
     #[test]
     fn metadata_key_matches_the_store_layout() {
-        let place = Place {
+        let place = KeyPrefix {
             space: 1,
             service: 1,
             plot: 7,
@@ -267,10 +270,10 @@ mod tests {
     #[test]
     fn replot_replaces_only_the_plot() {
         let (here, there) = (
-            Place::default(),
-            Place {
+            KeyPrefix::default(),
+            KeyPrefix {
                 plot: 9,
-                ..Place::default()
+                ..KeyPrefix::default()
             },
         );
         for name in [&b"a"[..], &[7; SHORT]] {
@@ -278,7 +281,7 @@ mod tests {
             let exists = replotted(&here.head(name), 9, |key| *key == there.head(name));
             assert!(exists);
         }
-        let part = |place: Place| place.parts(5, 6, Tag::Dropped).freeze();
+        let part = |place: KeyPrefix| place.parts(5, 6, Tag::Dropped).freeze();
         assert_eq!(replot(&part(here), 9), part(there));
         assert_eq!(replot(&part(there), 0), part(here));
     }

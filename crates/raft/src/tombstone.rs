@@ -10,9 +10,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::ReplicaId;
 
+#[doc(hidden)]
+pub use crate::compat::tombstone_names::*;
+
 /// The tombstone of one group on one store.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct Stone {
+pub struct ReplicaTombstone {
     /// The numbers of the replicas that were removed from this store.
     pub left: BTreeSet<u64>,
     /// Whether the whole group has been deleted.
@@ -31,13 +34,17 @@ pub enum Delivery {
     Drop,
 }
 
-impl Stone {
+impl ReplicaTombstone {
     /// Decides what to do with a message for replica number `to`, given the group's tombstone and
     /// local replica, if any.
     ///
     /// Call this only for messages addressed to this store. Discard those for an earlier store of
     /// the node, because this one does not have its votes and entries.
-    pub fn receive(stone: Option<&Stone>, here: Option<&ReplicaId>, to: u64) -> Delivery {
+    pub fn receive(
+        stone: Option<&ReplicaTombstone>,
+        here: Option<&ReplicaId>,
+        to: u64,
+    ) -> Delivery {
         if stone.is_some_and(|stone| stone.is_over || stone.left.contains(&to)) {
             return Delivery::Drop;
         }
@@ -54,22 +61,34 @@ mod tests {
     use rkv_ring::NodeName;
 
     use super::*;
-    use crate::id::{Site, StoreId};
+    use crate::id::{StoreAddress, StoreId};
 
     #[test]
     fn removed_replica_is_not_recreated() {
         let node = NodeName::from("a");
         let store = StoreId(1);
-        let site = Site { node, store };
+        let site = StoreAddress { node, store };
         let here = ReplicaId { site, number: 5 };
-        let stone = Stone {
+        let stone = ReplicaTombstone {
             left: BTreeSet::from([5]),
             is_over: false,
         };
-        assert_eq!(Stone::receive(None, None, 5), Delivery::Create);
-        assert_eq!(Stone::receive(None, Some(&here), 5), Delivery::Deliver);
-        assert_eq!(Stone::receive(None, Some(&here), 6), Delivery::Drop);
-        assert_eq!(Stone::receive(Some(&stone), None, 5), Delivery::Drop);
-        assert_eq!(Stone::receive(Some(&stone), None, 6), Delivery::Create);
+        assert_eq!(ReplicaTombstone::receive(None, None, 5), Delivery::Create);
+        assert_eq!(
+            ReplicaTombstone::receive(None, Some(&here), 5),
+            Delivery::Deliver
+        );
+        assert_eq!(
+            ReplicaTombstone::receive(None, Some(&here), 6),
+            Delivery::Drop
+        );
+        assert_eq!(
+            ReplicaTombstone::receive(Some(&stone), None, 5),
+            Delivery::Drop
+        );
+        assert_eq!(
+            ReplicaTombstone::receive(Some(&stone), None, 6),
+            Delivery::Create
+        );
     }
 }

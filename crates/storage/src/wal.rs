@@ -18,7 +18,7 @@
 //! is not retired. Segments are retired in order, and each is synced before the next one starts.
 //! Replaying the remaining segments after a crash therefore yields a prefix of the applied writes
 //! that includes all synced ones. If recovery finds otherwise, it first notifies the caller, which
-//! may accept the remaining data (see [`Missing`]).
+//! may accept the remaining data (see [`DataLossCallback`]).
 //!
 //! Every failure is permanent, because a file whose sync has failed may report success on the next
 //! attempt. Writes are rejected until the WAL is reopened and replayed.
@@ -44,14 +44,20 @@ use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::backend::{Backend, Batch, Scan, Stats, by_parts, covered, drop_by_pages, take_page};
 use crate::error::Error;
-use crate::healing;
 use crate::memory::Memory;
+use crate::reopen;
 
 use layers::{MergedScan, Overlay, merge_page, value};
 use log::{Log, Name};
 
+#[doc(hidden)]
+pub use crate::compat::wal_names::*;
+
+/// The log target under which this module was released. Log filters refer to it.
+const LOG_TARGET: &str = "rkv_storage::logged";
+
 /// Size of a full WAL segment in bytes. Two segments are replayed in about a second.
-pub const LOG_BYTES: u64 = 64 << 20;
+pub const SEGMENT_BYTES: u64 = 64 << 20;
 
 /// The second segment's file is preallocated once the first segment is 1/8 full, so that a store
 /// with few writes needs none.
@@ -65,15 +71,15 @@ const MAX_LOCK_WAIT: Duration = Duration::from_micros(100);
 
 /// A callback that reports missing synced writes, before recovery destroys the evidence. Returning
 /// an error aborts the open.
-pub type Missing<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
+pub type DataLossCallback<'a> = &'a dyn Fn(&str) -> Result<(), Error>;
 
-/// A [`Missing`] callback that aborts the open.
+/// A [`DataLossCallback`] that aborts the open.
 pub(crate) fn fail_on_missing(what: &str) -> Result<(), Error> {
     Err(Error::Corrupt(what.to_owned()))
 }
 
 /// An engine behind a WAL.
-pub struct Logged<B: Backend> {
+pub struct Wal<B: Backend> {
     shared: Arc<Shared<B>>,
     /// Whether preallocation of the second segment's file has been requested since opening.
     file_requested: AtomicBool,
@@ -201,8 +207,8 @@ impl<B: Backend> Shared<B> {
 
     /// Preallocates the next segment's file, unless that would leave too little space for puts.
     fn prepare(&self) {
-        let has_room = |(free, total)| free >= self.log_bytes + 2 * healing::reserve(total);
-        if !healing::space(&self.dir).is_some_and(has_room) {
+        let has_room = |(free, total)| free >= self.log_bytes + 2 * reopen::reserve(total);
+        if !reopen::space(&self.dir).is_some_and(has_room) {
             return;
         }
         let should_continue = || {
@@ -210,7 +216,7 @@ impl<B: Backend> Shared<B> {
             flush.sealed.is_none() && !flush.is_closing
         };
         if let Err(error) = log::prepare(&self.dir, self.log_bytes, should_continue) {
-            tracing::warn!(%error, "failed to preallocate the next WAL segment; its syncs will be slower");
+            tracing::warn!(target: LOG_TARGET, %error, "failed to preallocate the next WAL segment; its syncs will be slower");
         }
     }
 
@@ -242,7 +248,7 @@ impl<B: Backend> Shared<B> {
             let flushed = catch_unwind(AssertUnwindSafe(flush_table))
                 .unwrap_or_else(|_| Err(Error::Broken("the engine panicked".to_owned())));
             if let Err(error) = flushed {
-                tracing::error!(%error, "failed to flush the memtable to the engine; rejecting writes");
+                tracing::error!(target: LOG_TARGET, %error, "failed to flush the memtable to the engine; rejecting writes");
                 self.fail(&error);
                 return;
             }
@@ -264,25 +270,25 @@ impl<B: Backend> Shared<B> {
     }
 }
 
-impl<B: Backend> Logged<B> {
+impl<B: Backend> Wal<B> {
     /// Opens the WAL in `dir` and replays it into `engine`. Fails if synced writes are missing.
-    pub fn open(engine: B, dir: &Path) -> Result<Logged<B>, Error> {
-        Logged::with_logs_of(LOG_BYTES, engine, dir)
+    pub fn open(engine: B, dir: &Path) -> Result<Wal<B>, Error> {
+        Wal::with_logs_of(SEGMENT_BYTES, engine, dir)
     }
 
-    /// Like [`Logged::open`], with segments of `log_bytes` instead of [`LOG_BYTES`].
-    pub fn with_logs_of(log_bytes: u64, engine: B, dir: &Path) -> Result<Logged<B>, Error> {
-        Logged::with_what_is_left(log_bytes, engine, dir, &fail_on_missing)
+    /// Like [`Wal::open`], with segments of `log_bytes` instead of [`SEGMENT_BYTES`].
+    pub fn with_logs_of(log_bytes: u64, engine: B, dir: &Path) -> Result<Wal<B>, Error> {
+        Wal::with_what_is_left(log_bytes, engine, dir, &fail_on_missing)
     }
 
-    /// Like [`Logged::with_logs_of`], but reports missing writes to `missing` and, if that returns
+    /// Like [`Wal::with_logs_of`], but reports missing writes to `missing` and, if that returns
     /// `Ok`, recovers all readable data.
     pub fn with_what_is_left(
         log_bytes: u64,
         engine: B,
         dir: &Path,
-        missing: Missing<'_>,
-    ) -> Result<Logged<B>, Error> {
+        missing: DataLossCallback<'_>,
+    ) -> Result<Wal<B>, Error> {
         let from_io = |error: io::Error| Error::from_io(&error);
         log::create_dir(dir).map_err(from_io)?;
         log::remove_draft(dir);
@@ -341,7 +347,7 @@ impl<B: Backend> Logged<B> {
             .name("rkv-drain".to_owned())
             .spawn(move || thread_shared.drain())
             .map_err(from_io)?;
-        Ok(Logged {
+        Ok(Wal {
             shared,
             file_requested: AtomicBool::new(false),
             log: Mutex::new(log),
@@ -429,7 +435,7 @@ impl<B: Backend> Logged<B> {
     }
 }
 
-impl<B: Backend> Backend for Logged<B> {
+impl<B: Backend> Backend for Wal<B> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         let stored = self.shared.tables.read().get(key);
         match stored {
@@ -588,7 +594,7 @@ impl<B: Backend> Backend for Logged<B> {
     }
 }
 
-impl<B: Backend> Logged<B> {
+impl<B: Backend> Wal<B> {
     /// Merges one page of each layer, starting at `from`. Returns the entries and the exclusive
     /// upper bound that all of the pages cover.
     fn part(
@@ -616,10 +622,10 @@ impl<B: Backend> Logged<B> {
     }
 }
 
-impl<B: Backend> Drop for Logged<B> {
+impl<B: Backend> Drop for Wal<B> {
     fn drop(&mut self) {
         if let Err(error) = self.finish() {
-            tracing::error!(%error, "failed to flush on close; the last writes remain in the WAL");
+            tracing::error!(target: LOG_TARGET, %error, "failed to flush on close; the last writes remain in the WAL");
         }
         self.shared.flush.lock().is_closing = true;
         self.shared.flush_changed.notify_all();
@@ -629,5 +635,5 @@ impl<B: Backend> Drop for Logged<B> {
 }
 
 #[cfg(test)]
-#[path = "logged/tests.rs"]
+#[path = "wal/tests.rs"]
 mod tests;

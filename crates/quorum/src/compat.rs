@@ -1,0 +1,95 @@
+//! Deprecated names of released items.
+
+#[doc(hidden)]
+pub use crate::ReplicaRequestId as Ask;
+
+#[doc(hidden)]
+#[deprecated(note = "use `CollectionVersion`")]
+pub type Birth = crate::CollectionVersion;
+
+#[doc(hidden)]
+#[deprecated(note = "use `Expiry`")]
+pub type Deadline = crate::Expiry;
+
+#[doc(hidden)]
+#[deprecated(note = "use `WriteOp`")]
+pub type Draft = crate::WriteOp;
+
+#[doc(hidden)]
+#[deprecated(note = "use `ReplicaPosition`")]
+pub type Place = crate::ReplicaPosition;
+
+#[doc(hidden)]
+#[deprecated(note = "use `Rejection`")]
+pub type Refusal = crate::Rejection;
+
+#[doc(hidden)]
+#[deprecated(note = "use `ReplicaStatus`")]
+pub type ResultWord = crate::ReplicaStatus;
+
+#[doc(hidden)]
+#[deprecated(note = "use `Timestamp`")]
+pub type Stamp = crate::Timestamp;
+
+#[doc(hidden)]
+#[deprecated(note = "use `WriteVersion`")]
+pub type Under = crate::WriteVersion;
+
+#[doc(hidden)]
+#[deprecated(note = "use `tracker`")]
+pub mod roster {
+    pub use crate::tracker::*;
+}
+
+/// Re-exported by `clock`.
+pub(crate) mod clock_names {
+    #[doc(hidden)]
+    pub use crate::clock::ParseTimestampError as NotAStamp;
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `Timestamp`")]
+    pub type Stamp = crate::clock::Timestamp;
+}
+
+/// Re-exported by `object`.
+pub(crate) mod object_names {
+    #[doc(hidden)]
+    #[deprecated(note = "use `CollectionVersion`")]
+    pub type Birth = crate::object::CollectionVersion;
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `Expiry`")]
+    pub type Deadline = crate::object::Expiry;
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `WriteVersion`")]
+    pub type Under = crate::object::WriteVersion;
+}
+
+/// Re-exported by `outcome`.
+pub(crate) mod outcome_names {
+    #[doc(hidden)]
+    #[deprecated(note = "use `ReplicaStatus`")]
+    pub type ResultWord = crate::outcome::ReplicaStatus;
+}
+
+/// Re-exported by `put`.
+pub(crate) mod put_names {
+    #[doc(hidden)]
+    #[deprecated(note = "use `WriteOp`")]
+    pub type Draft = crate::put::WriteOp;
+}
+
+/// Re-exported by `tracker`.
+pub(crate) mod tracker_names {
+    #[doc(hidden)]
+    pub use crate::tracker::ReplicaRequestId as Ask;
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `PendingRequests`")]
+    pub type Awaited<'a> = crate::tracker::PendingRequests<'a>;
+
+    #[doc(hidden)]
+    #[deprecated(note = "use `Rejection`")]
+    pub type Refusal = crate::tracker::Rejection;
+}

@@ -1,0 +1,12 @@
+//! Deprecated names of released items.
+
+#[doc(hidden)]
+#[deprecated(note = "use `TlsFileError`")]
+pub type Unusable = crate::TlsFileError;
+
+/// Re-exported by `server`.
+pub(crate) mod server_names {
+    #[doc(hidden)]
+    #[deprecated(note = "use `Reload`")]
+    pub type Look = crate::server::Reload;
+}
